@@ -23,7 +23,7 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `_actors.workflows.activation` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
 | `_actors.subscriptions.feed` gives updates directly to a subscriber that waits for them | wakes the subscription's task, which passes them on |
 | `etcd.methods` reads only the revision of a put's response | the codec |
-| `cli.quick` checks a node's health on a plain socket, without importing the client | the whole client |
+| `cli._node.quick` checks a node's health on a plain socket, without importing the client | the whole client |
 
 The codec's compiled functions have no plain path. Tests compare them with google.protobuf.
 """  # noqa: E501  # a table

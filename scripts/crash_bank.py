@@ -26,7 +26,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from orbit_lite.cli.demo.cluster import Cluster, NodeProcess
+from orbit_lite._demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import ClusterError, Executed, InvocationFailed, OrbitError
 from orbit_lite.node import OrbitClient
 from orbit_lite.testing.etcd import LocalEtcd

@@ -25,8 +25,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from orbit_lite.fast import FAST
+from orbit_lite.security._signing.tools import can_sign, sign
 from orbit_lite.security.certificates import Subject
-from orbit_lite.security.signing import can_sign, sign
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 from orbit_lite.testing.processes.cluster import reserve
 

@@ -16,6 +16,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NoReturn
 
+from orbit_lite._backup.archive import Archive, ArchiveWriter, Base, Batch, NotKept, is_archive
 from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, Status, TimeoutError
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.raft.driver import unix_ms
@@ -23,7 +24,6 @@ from orbit_lite.raft.transfer import in_thread
 from orbit_lite.rpc import Channel
 from orbit_lite.services import RaftAdminClient
 from orbit_lite.storage import read_backup
-from orbit_lite.storage._archive import Archive, ArchiveWriter, Base, Batch, NotKept, is_archive
 from orbit_lite.storage.files import Lock, make_directory
 from orbit_proto.orbit import lite
 

@@ -15,19 +15,19 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
+from orbit_lite._backup.keys import AUTHORITY_FILE, Keys
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.node.settings.naming import kept_name
 from orbit_lite.node.settings.node_config import CLUSTER_FILE, NodeConfig, raft_directory
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import ClusterFile, SecurityRecord
-from orbit_lite.security._keys import AUTHORITY_FILE, Keys
 from orbit_lite.security._origin import Origin
+from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.credentials import CredentialFiles
 from orbit_lite.security.enrolment import join
 from orbit_lite.security.registrar import INVITED
-from orbit_lite.security.signing import can_sign
 from orbit_lite.security.tokens import fingerprint
 from orbit_lite.storage import describe
 

@@ -11,9 +11,9 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._backup.keys import Keys
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model._formats import check_format
-from orbit_lite.security._keys import Keys
 from orbit_lite.security.cluster_file import write_private
 from orbit_lite.security.tokens import fingerprint
 

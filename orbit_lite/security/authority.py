@@ -15,9 +15,9 @@ from typing import Final, Self
 
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import Identity, Role
+from orbit_lite.security._signing.tools import sign
 from orbit_lite.security.certificates import Pair, Subject
 from orbit_lite.security.cluster_file import ClusterFile, blocks, read_private, write_private
-from orbit_lite.security.signing import sign
 from orbit_lite.security.tokens import fingerprint
 
 __all__ = ["AUTHORITY_LIFE", "Authority", "check_hosts", "draw_serial"]

@@ -24,9 +24,9 @@ from typing import Any, Final
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc.tls import Sessions, restrict_to_http2
+from orbit_lite.security._signing.tools import BACKDATED
 from orbit_lite.security.authority import _RESTORED
 from orbit_lite.security.cluster_file import check_pem
-from orbit_lite.security.signing import BACKDATED
 
 __all__ = ["ClusterCredentials", "CredentialFiles", "expiry"]
 

@@ -1,7 +1,7 @@
 """Durable storage behind the ports of consensus, on the standard library's SQLite."""
 
 from orbit_lite import _lazy
-from orbit_lite.storage.backup import (
+from orbit_lite._backup.file import (
     BackupReport,
     StoreReport,
     begin_backup,

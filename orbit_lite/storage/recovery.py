@@ -15,11 +15,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from orbit_lite._backup.file import _locked
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.raft import Configuration, HardState, Member, Stored
 from orbit_lite.storage import changes, contents, snapshots
-from orbit_lite.storage.backup import _locked
 from orbit_lite.storage.database import Database, Transaction, read_only
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 

@@ -19,8 +19,8 @@ from benchmarks import load, works
 from benchmarks.contender import HOST
 from benchmarks.side import serve
 from orbit_lite import ActorContext, AddressableReference, ConnectionPool, OrbitClient, OrbitNode, actor
+from orbit_lite._runtime.pauses import limit_pauses
 from orbit_lite._values.arguments import parse_result
-from orbit_lite.cli.pauses import limit_pauses
 from orbit_lite.model._updates import Topic
 from orbit_lite.services._subscriptions import subscribe_at
 

@@ -17,8 +17,8 @@ from typing import Any
 from benchmarks import load
 from benchmarks.side import Command, serve
 from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite._runtime.pauses import limit_pauses
 from orbit_lite.cli.demo.bank import Account
-from orbit_lite.cli.pauses import limit_pauses
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.shards import shard_of
 

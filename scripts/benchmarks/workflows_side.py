@@ -13,7 +13,7 @@ from benchmarks.served import serving
 from benchmarks.side import Command, serve, usage
 from benchmarks.workflows import STEPS
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
-from orbit_lite.cli.pauses import limit_pauses
+from orbit_lite._runtime.pauses import limit_pauses
 
 #: Runs that are launched at a time, to wait.
 LAUNCHERS = 128

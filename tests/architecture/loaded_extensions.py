@@ -20,7 +20,7 @@ import orbit_lite
 
 STANDARD_LIBRARY = Path(os.__file__).resolve().parent
 #: They need Hypothesis or cryptography, which have compiled parts, and are loaded only where somebody asks for them.
-OPTIONAL = ("orbit_lite.testing", "orbit_lite.security.pyca")
+OPTIONAL = ("orbit_lite.testing", "orbit_lite.security._signing.pyca")
 
 
 def main() -> int:

@@ -10,19 +10,19 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite._backup import feed as _log_feed
 from orbit_lite._backup import follower as _follower
+from orbit_lite._backup.archive import Archive
 from orbit_lite._backup.follower import Follower
-from orbit_lite.cli._chosen import _export
+from orbit_lite.cli._backup.chosen import _export
+from orbit_lite.cli._backup.moments import Until, find_moment
+from orbit_lite.cli._backup.taking import KeyPlace, download
 from orbit_lite.cli._meter import Meter
-from orbit_lite.cli._moments import Until, find_moment
-from orbit_lite.cli._taking import KeyPlace, download
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.cli.options import connected
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.raft import RaftConfig, StoreCorrupt, StoreLocked
 from orbit_lite.raft.driver import unix_ms
-from orbit_lite.services.raft import _log_feed
-from orbit_lite.storage._archive import Archive
 
 QUIET = Meter(as_json=True)
 

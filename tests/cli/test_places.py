@@ -12,10 +12,10 @@ from click.testing import CliRunner
 
 from orbit_lite.cli.places import DEFAULT_ENDPOINT, Place, endpoint_option, place_of
 from orbit_lite.model import Identity, Role
+from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import remember
-from orbit_lite.security.signing import can_sign
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
 

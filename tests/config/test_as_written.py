@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from orbit_lite import ConfigurationError, OrbitClient, OrbitNode, ParseError
+from orbit_lite._demo.rows import read_sheet
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.credentials import read_password
-from orbit_lite.cli.call import read_data
-from orbit_lite.cli.demo.rows import read_sheet
+from orbit_lite.cli._develop.call import read_data
 from orbit_lite.cli.main import main
 from orbit_lite.config import DURATION, SIZE
 from orbit_lite.etcd import EtcdConfig
@@ -23,10 +23,10 @@ from orbit_lite.node import NodeConfig, load_config
 from orbit_lite.node.settings.naming import KeptName, identified, keep_name
 from orbit_lite.node.settings.table import SETTINGS
 from orbit_lite.rpc.client.balance.service_config import read_service_config
+from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.bearer import TokenFile
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import credentials_of
-from orbit_lite.security.signing import can_sign
 
 WAYS_TO_SAVE = {
     "mark": lambda text: text.encode("utf-8-sig"),

@@ -21,13 +21,13 @@ from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.settings.values import Contact
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security import ClusterCredentials
+from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.enrolment import EnrolmentClient, join
 from orbit_lite.security.registrar import INVITED
 from orbit_lite.security.security_config import SecurityConfig
-from orbit_lite.security.signing import can_sign
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponseServingStatus, HealthStub
 from orbit_proto.orbit.lite import GetStatusRequest, NodeAdminStub
 

@@ -25,12 +25,12 @@ from orbit_lite.model import (
 )
 from orbit_lite.rpc import Channel
 from orbit_lite.security import JoinToken
+from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.enrolment import join
 from orbit_lite.security.entries import Invite, encode
 from orbit_lite.security.permissions import Rule
 from orbit_lite.security.security_config import SecurityConfig
-from orbit_lite.security.signing import can_sign
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageRequest, TransactionServiceStub
 

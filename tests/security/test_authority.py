@@ -13,7 +13,7 @@ import pytest
 
 from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.model import Identity, Role
-from orbit_lite.security import signing
+from orbit_lite.security._signing import tools as signing
 from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.certificates import Pair
 from orbit_lite.security.cluster_file import ClusterFile

@@ -117,7 +117,7 @@ async def test_clients_and_probes_find_a_node_that_is_not_at_the_default_address
 ) -> None:
     monkeypatch.setattr("orbit_lite._client.client._DEFAULT", "http://localhost:1")
     monkeypatch.setattr("orbit_lite.cli.places.DEFAULT_ENDPOINT", "http://localhost:1")
-    monkeypatch.delattr("orbit_lite.cli.health._health")  # the slow way
+    monkeypatch.delattr("orbit_lite.cli._node.health._health")  # the slow way
     async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
         remember(node.certificates.file, node.url)
         assert await asyncio.to_thread(main, ["health", "liveness"]) == 0

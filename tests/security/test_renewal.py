@@ -14,10 +14,10 @@ from orbit_lite._client.renewal import FileRenewal
 from orbit_lite.errors import ConnectError, IoError
 from orbit_lite.node import OrbitClient, OrbitNode
 from orbit_lite.rpc import ConnectionPool
+from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.enrolment import EnrolmentClient, join
-from orbit_lite.security.signing import can_sign
 from orbit_lite.security.tokens import JoinToken
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")

@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from orbit_lite.errors import ConnectError
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.rpc import ConnectionPool
+from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.credentials import _hosts_in
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import INVITED, Registrar
-from orbit_lite.security.signing import can_sign
 from orbit_lite.security.upkeep import Upkeep, renewal_time
 
 pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")

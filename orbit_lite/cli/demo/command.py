@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite import _compat
+from orbit_lite._demo.money import parse_cents
 from orbit_lite._text import path_of
-from orbit_lite.cli.demo.money import parse_cents
 from orbit_lite.cli.options import Duration, WholeNumber, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json
 from orbit_lite.cli.problems import FAILED, TERMINATED
@@ -30,7 +30,7 @@ _FEWEST_TO_KILL = 3  # the smallest cluster that keeps a majority without its le
 _MOST_BYTES = 64 << 20  # the input is kept in memory
 
 if TYPE_CHECKING:
-    from orbit_lite.cli.demo.cluster import NodeProcess
+    from orbit_lite._demo.cluster import NodeProcess
 
     _AmountType = click.ParamType[int]
 else:
@@ -104,7 +104,7 @@ def demo(
     if kill and nodes < _FEWEST_TO_KILL:
         raise click.UsageError(f"--kill needs --nodes {_FEWEST_TO_KILL} or more: with fewer, no majority is left")
 
-    from orbit_lite.cli.demo.rows import read_sheet
+    from orbit_lite._demo.rows import read_sheet
 
     name, data = _read(source)
     sheet = read_sheet(data)
@@ -112,7 +112,7 @@ def demo(
     is_staying = keep if keep is not None else is_terminal(sys.stdin) and is_terminal() and not as_json
 
     async def perform() -> int:
-        from orbit_lite.cli.demo.cluster import Cluster
+        from orbit_lite._demo.cluster import Cluster
         from orbit_lite.cli.demo.play import Limits, play
         from orbit_lite.cli.demo.progress import Progress
         from orbit_lite.cli.demo.report import Report, document, print_report
@@ -186,7 +186,7 @@ def _let_sigterm_cancel() -> None:
 def _read(source: str | None) -> tuple[str, bytes]:
     """Return a name for the input, and its bytes. Raises IoError."""
     if source is None:
-        from orbit_lite.cli.demo.sample import make_sample
+        from orbit_lite._demo.sample import make_sample
 
         return "sample", make_sample()
     name = "stdin" if source == "-" else source

@@ -11,6 +11,9 @@ from functools import partial
 from typing import Any
 
 from orbit_lite._admin.status.readiness import ConsensusFacts
+from orbit_lite._backup.feed import LogFeedService
+from orbit_lite._backup.machine import PAUSED, RESTORES, RESUME, RestoresMachine
+from orbit_lite._backup.online import backup
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite._two_phase.machine import DecisionMachine
@@ -20,7 +23,6 @@ from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, Par
 from orbit_lite.model import Identity, LiteKind, NodeId
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._erasure import Eraser
-from orbit_lite.node.cluster._restores import PAUSED, RESTORES, RESUME, RestoresMachine
 from orbit_lite.node.cluster.voters import Voters
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
@@ -33,11 +35,9 @@ from orbit_lite.security.registrar import INVITED
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.services import GrpcRaftTransport, raft_services
 from orbit_lite.services.raft._joining import Joining
-from orbit_lite.services.raft._log_feed import LogFeedService
 from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
-from orbit_lite.storage._online_backup import backup
 
 __all__ = ["NodeConsensus", "ReplicatedState"]
 

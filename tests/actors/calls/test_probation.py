@@ -1,4 +1,4 @@
-"""What an attempt does that finds the open mark of a lost one. tests/cli/test_blocked.py has real crashes."""
+"""What an attempt does that finds the open mark of a lost one. tests/cli/node/test_blocked.py has real crashes."""
 
 import asyncio
 from dataclasses import dataclass

@@ -24,7 +24,7 @@ from orbit_lite import (
     TransportConfig,
 )
 from orbit_lite._actors.subscriptions.feed import Inbox
-from orbit_lite.cli.demo.cluster import Cluster
+from orbit_lite._demo.cluster import Cluster
 from orbit_lite.fast import FAST
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.enrolment import join

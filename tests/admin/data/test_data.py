@@ -27,7 +27,7 @@ from orbit_lite._admin.data import fences as _fences
 from orbit_lite._admin.data import importing as _import
 from orbit_lite._admin.data.editor import Edit, Session
 from orbit_lite._store import dump as _dump
-from orbit_lite.cli._transfer import import_file
+from orbit_lite.cli._data.transfer import import_file
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, SerializationError, UniqueViolation
 from orbit_lite.rpc.wire.errors import Unimplemented
 from orbit_proto.orbit import lite

@@ -16,7 +16,7 @@ import pytest
 from orbit_lite import ActorContext, DurableDict, DurableList, InvocationFailed, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import current_call
-from orbit_lite.security.signing import can_sign
+from orbit_lite.security._signing.tools import can_sign
 
 _spec = importlib.util.spec_from_file_location(
     "orbit_test_browser", Path(__file__).parents[3] / "scripts/benchmarks/browser.py"

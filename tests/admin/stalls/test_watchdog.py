@@ -10,8 +10,8 @@ import time
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
-from orbit_lite.cli.doctor.checks import Verdict, examine
-from orbit_lite.cli.doctor.command import see
+from orbit_lite._admin.doctor.checks import Verdict, examine
+from orbit_lite.cli._cluster.doctor import see
 from orbit_lite.services import DiagnosisClient
 
 #: Is set when the log has a stall.

@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite._admin.doctor.checks import Verdict, examine
 from orbit_lite._store.postgres.address import Address
+from orbit_lite.cli._cluster.doctor import see
 from orbit_lite.cli.demo.bank import Account, transfer
-from orbit_lite.cli.doctor.checks import Verdict, examine
-from orbit_lite.cli.doctor.command import see
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.ports import Answer
 from orbit_lite.directory.etcd.service import DirectoryPeerClient

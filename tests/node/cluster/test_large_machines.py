@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
+from orbit_lite._backup.online import backup
 from orbit_lite.actors import actor
-from orbit_lite.cli.stores import backup as backup_store
+from orbit_lite.cli._backup.stores import backup as backup_store
 from orbit_lite.model import NodeId
 from orbit_lite.node import OrbitNode
 from orbit_lite.raft import Configuration, Member, RaftConfig, StoreCorrupt
 from orbit_lite.storage import import_snapshot
-from orbit_lite.storage._online_backup import backup
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
 

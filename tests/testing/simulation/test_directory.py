@@ -6,7 +6,7 @@ import json
 
 from click.testing import CliRunner
 
-from orbit_lite.cli.sim import sim
+from orbit_lite.cli._develop.sim import sim
 from orbit_lite.testing.simulation.directory import run_directory
 
 

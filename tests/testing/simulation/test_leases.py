@@ -7,7 +7,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from orbit_lite.cli.sim import sim
+from orbit_lite.cli._develop.sim import sim
 from orbit_lite.testing.simulation._leases import run_leases
 
 

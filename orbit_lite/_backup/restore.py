@@ -1,0 +1,263 @@
+"""Makes the data directory of a cluster's first node, from a backup or from the store of a survivor.
+
+The log gets entries that end the old cluster's leases, node certificates and invitations. `Origin` has the rest.
+
+A cluster with its own CA keeps its id: node certificates name the founding, so old nodes are refused. Any other one
+needs a new id for that, as does one with several founders, who cannot draw a founding.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from orbit_lite._backup.file import _Backup, _read_store
+from orbit_lite._backup.keys import AUTHORITY_FILE, Keys
+from orbit_lite._backup.machine import RESTORES, RestoresMachine, restored
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model import Identity, LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.node.settings.naming import FILE as NAME_FILE
+from orbit_lite.node.settings.naming import KeptName, keep_name
+from orbit_lite.node.settings.node_config import CLUSTER_FILE, NodeConfig, raft_directory
+from orbit_lite.raft import Configuration, Member, SnapshotMeta, StateMachine, founding_id
+from orbit_lite.raft.machines import _Bytes, _pieces
+from orbit_lite.security._origin import ORIGIN_FILE, Origin
+from orbit_lite.security.authority import Authority
+from orbit_lite.security.entries import _Bar, _BarName, _Refound, encode
+from orbit_lite.security.record import SecurityRecord
+from orbit_lite.security.registrar import MACHINE as CERTIFICATES
+from orbit_lite.storage import RecoveryReport, describe
+from orbit_lite.storage.database import exists
+from orbit_lite.storage.recovery import _recover
+
+__all__ = ["Beginning", "Past", "check_keys", "recover", "restore"]
+
+
+class Past:
+    """What a log says about its cluster, besides the actors. Memory does not grow with their number.
+
+    parts: the bytes of the snapshot. entries: those after it. Raises ParseError.
+    """
+
+    def __init__(self, snapshot: SnapshotMeta | None, parts: Iterable[bytes], entries: Sequence[LogEntry]) -> None:
+        self.certificates, self.restores = SecurityRecord(), RestoresMachine()
+        machines: dict[str, StateMachine] = {CERTIFICATES: self.certificates, RESTORES: self.restores}
+        used = set[str]()
+        for _, name, state in () if snapshot is None else _pieces(_Bytes(parts, snapshot.size)):
+            used.add(name)
+            if name in machines:
+                machines[name].restore(state)
+        for entry in entries:
+            if isinstance(command := entry.command, LiteCommand):
+                used.add(command.kind)
+                if command.kind in machines:
+                    machines[command.kind].apply(entry.index, command.data)
+        #: Whether the log is that of an `OrbitNode`. A program with only `RaftConsensus` has none of its machines.
+        self.is_of_nodes = LiteKind.DIRECTORY in used
+
+    @classmethod
+    def of_backup(cls, backup: _Backup) -> Past:
+        """Read a backup."""
+        return cls(backup.report.snapshot, backup.snapshot(), backup.entries)
+
+    @classmethod
+    def of_node(cls, data_dir: Path) -> Past:
+        """Read the store of a stopped node, with the entries that may be uncommitted. Raises as `describe` does."""
+        return _read_store(raft_directory(data_dir), cls)
+
+
+@dataclass(frozen=True, slots=True)
+class Beginning:
+    """How the new cluster begins.
+
+    commands: its first entries. has_authority: the old one had its own CA. has_keys: the new one begins with
+    keys. has_other_keys: of a CA that the log does not know. revoked: clients and operators with a revoked certificate.
+    """
+
+    configuration: Configuration
+    commands: tuple[LiteCommand, ...]
+    origin: Origin
+    has_authority: bool
+    has_keys: bool
+    has_other_keys: bool
+    is_paused: bool
+    revoked: tuple[str, ...]
+
+
+def restore(
+    backup: _Backup,
+    data_dir: Path,
+    node_id: NodeId,
+    *,
+    cluster_id: str | None = None,
+    others: Collection[NodeId] = (),
+    keys: Keys | None = None,
+    later: Sequence[SecurityRecord] = (),
+    is_paused: bool = False,
+) -> Beginning:
+    """Create a data directory from a backup, completely or not at all.
+
+    others: the other founders. later: what the old cluster knew of its certificates at other times.
+    Raises ConfigurationError, IoError, and the errors of `import_snapshot`.
+    """
+    beginning = _plan(
+        Past.of_backup(backup),
+        backup.report.configuration,
+        {node_id, *others},
+        cluster_id,
+        suffix=backup.digest[:6] if others else secrets.token_hex(3),
+        keys=keys,
+        later=later,
+        is_paused=is_paused,
+    )
+    store = raft_directory(data_dir)
+    if exists(store):
+        raise ConfigurationError(f"{store}: there is a store already, which nothing may replace: name another folder")
+    if keys is not None and (data_dir / AUTHORITY_FILE).exists() and not _was_killed(data_dir, keys):
+        raise ConfigurationError(f"{data_dir} has keys already, which nothing may replace: name another folder")
+    files = [data_dir / name for name in (ORIGIN_FILE, NAME_FILE, AUTHORITY_FILE) if not (data_dir / name).exists()]
+    folders = [folder for folder in (store, data_dir) if not folder.exists()]
+    try:  # the store comes last, since it makes the other files count
+        beginning.origin.write(data_dir)
+        keep_name(data_dir, KeptName(node_id, is_member=True))
+        if keys is not None:
+            keys.authority.write(data_dir / AUTHORITY_FILE)
+        backup.create_store(store, beginning.configuration, beginning.commands)
+    except BaseException:
+        if not exists(store):
+            _remove([*files, *(store.glob("*") if store in folders else ())], folders)
+        raise
+    return beginning
+
+
+def _was_killed(data_dir: Path, keys: Keys) -> bool:
+    """Return whether the folder's keys are only what a killed restore has left: the same ones, which no node used."""
+    return not (data_dir / CLUSTER_FILE).exists() and Authority.read(data_dir / AUTHORITY_FILE) == keys.authority
+
+
+def _remove(files: Iterable[Path], folders: Iterable[Path]) -> None:
+    for remove in (*(file.unlink for file in files), *(folder.rmdir for folder in folders)):
+        with suppress(OSError):  # the first error is the one to report
+            remove()
+
+
+def recover(
+    data_dir: Path,
+    node_id: NodeId,
+    *,
+    cluster_id: str | None,
+    is_paused: bool,
+    confirm: Callable[[RecoveryReport], bool],
+) -> tuple[RecoveryReport, Beginning]:
+    """Let a data directory's node go on alone, if `confirm` accepts the plan. Raises as `recover_unsafe` does."""
+    store = raft_directory(data_dir)
+    found = describe(store)
+    former = found.configuration
+    if former is not None and former.member(node_id) is None:
+        members = ", ".join(str(member.node_id) for member in former.members)
+        raise ConfigurationError(f"{node_id} is no member of the store's cluster: {members}")
+    beginning = _plan(
+        Past.of_node(data_dir),
+        former,
+        {node_id},
+        cluster_id,
+        suffix=found.store_id[:6],  # two nodes recovered from one cluster must not treat each other as peers
+        keys=Keys.of_node(data_dir / CLUSTER_FILE),
+        later=(),
+        is_paused=is_paused,
+    )
+    report = _recover(store, beginning.configuration, beginning.commands, dry_run=True)
+    if confirm(report):
+        report = _recover(store, beginning.configuration, beginning.commands, dry_run=False)
+        beginning.origin.write(data_dir)
+    return report, beginning
+
+
+def _plan(
+    past: Past,
+    former: Configuration | None,
+    founders: Collection[NodeId],
+    cluster_id: str | None,
+    *,
+    suffix: str,
+    keys: Keys | None,
+    later: Sequence[SecurityRecord],
+    is_paused: bool,
+) -> Beginning:
+    """Decide how the new cluster begins. suffix: makes a new id from the old one, if it needs one."""
+    record, former_id = past.certificates, "default" if former is None else former.cluster_id
+    may_keep_id = bool(record.newest) and len(founders) == 1
+    if cluster_id is None:
+        cluster_id = former_id if may_keep_id else f"{former_id}-{suffix}"
+    elif former is not None and cluster_id == former_id and not may_keep_id:
+        raise ConfigurationError(
+            f"cluster id {cluster_id!r}: it must be a new one, to keep out the nodes of the old cluster: choose a new "
+            "one"
+        )
+    NodeConfig(cluster_id=cluster_id)  # a node must be able to start with it
+    is_paused = past.is_of_nodes and (is_paused or past.restores.is_paused)
+    commands = [(RESTORES, restored(former_id, is_paused=is_paused))] if past.is_of_nodes else []
+    records = [one for one in (record, *later) if one.newest]
+    revoked = {
+        serial: issued
+        for one in records
+        for serial, issued in one.issued.items()
+        if issued.is_revoked and Identity.parse(issued.uri).node_id is None
+    }
+    if records:
+        commands.append((CERTIFICATES, encode(_Refound())))
+        commands += [
+            (CERTIFICATES, encode(_Bar(serial, issued.uri, issued.expires, issued.authority)))
+            for serial, issued in revoked.items()
+            if not record.is_revoked(serial)
+        ]
+        barred = {name for one in later for name in one._barred or ()} - set(record._barred or ())
+        commands += [(CERTIFICATES, encode(_BarName(name))) for name in sorted(barred)]
+    # Founders whose logs differ must not take each other for peers.
+    agreed = hashlib.sha256(repr(commands).encode()).hexdigest()
+    founding = founding_id(f"{cluster_id} {agreed}", founders, secrets.token_hex(16))
+    origin = Origin(
+        cluster_id=cluster_id,
+        founding=founding,
+        former_ids=(*past.restores.former_ids, former_id),
+    )
+    if records:
+        origin = _with_authorities(origin, records)
+    return Beginning(
+        Configuration(cluster_id, tuple(map(Member, founders)), founding),
+        tuple(LiteCommand(machine, "", 0, data) for machine, data in commands),
+        origin if keys is None else origin.with_keys(keys),
+        has_authority=bool(records),
+        has_keys=keys is not None,
+        has_other_keys=keys is not None and keys.authority.digest not in record.authorities,
+        is_paused=is_paused,
+        revoked=tuple(sorted({Identity.parse(issued.uri).name for issued in revoked.values()})),
+    )
+
+
+def check_keys(past: Past, keys: Keys) -> None:
+    """Raise ConfigurationError if a restore of this log would refuse the keys."""
+    if past.certificates.newest:
+        _with_authorities(Origin(cluster_id="", founding=""), [past.certificates]).with_keys(keys)
+
+
+def _with_authorities(origin: Origin, records: Sequence[SecurityRecord]) -> Origin:
+    """Return the origin with the CAs of the record that has seen most of the rotations."""
+    known = {digest for one in records for digest in (*one.authorities, *(it.authority for it in one.issued.values()))}
+
+    def age(record: SecurityRecord) -> tuple[int, int, int]:
+        seen = {*record.authorities, *(issued.authority for issued in record.issued.values())}
+        return record.authorities[record.newest].expires, len(seen), -len(record.authorities)
+
+    latest = max(records, key=age)
+    return replace(
+        origin,
+        realm=latest._realm,
+        roots=latest.roots,
+        expires=latest.authorities[latest.newest].expires,
+        withdrawn=tuple(sorted(known - latest.authorities.keys())),
+    )

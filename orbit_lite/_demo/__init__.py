@@ -1,0 +1,3 @@
+"""What `orbit-lite demo` runs on: a cluster of node processes, and transfers from a CSV file."""
+
+__all__: list[str] = []

@@ -1,0 +1,240 @@
+"""Read the demo's input: a CSV file becomes transfers and rejected rows, each with its line numbers.
+
+The format is RFC 4180, with commas, semicolons or tabs between the fields. The header is the first row that names the
+columns `from`, `to`, `amount` and optionally `note`, in any order and case. Other columns, empty rows and a title above
+the header are ignored. Names are compared in their composed form (NFC), so `Zoë` is one account however it was typed.
+
+For any bytes, the result is either ParseError, because there is no usable header, or a sheet in which each of the
+remaining rows occurs once. This module never guesses. If a quote stays open to the end of the file, everything after it
+is one rejected row: text inside a quoted note must not be read as a transfer.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice
+
+from orbit_lite._demo.money import parse_cents
+from orbit_lite._text import decode, trim
+from orbit_lite.errors import ParseError, quote
+
+__all__ = ["NAME_LIMIT", "NOTE_LIMIT", "Rejection", "Sheet", "Transfer", "read_sheet"]
+
+#: In characters, not bytes. Names become actor keys and appear in tables; notes are sent with every call.
+NAME_LIMIT = 200
+NOTE_LIMIT = 4_000
+
+_REQUIRED = ("from", "to", "amount")
+#: Each separator, with the pattern of a field without quotes.
+_SEPARATORS = {separator: re.compile(f"[^{separator}\n]*") for separator in ",;\t"}
+_BLANKS = re.compile(" *")
+#: Most rows above the header.
+_TITLES = 20
+_DECIMAL_COMMA = re.compile("[0-9]+,[0-9]{1,2}")
+_CONTROL = re.compile("[\x00-\x1f\x7f]")
+_UNDECODED = re.compile("[\udc80-\udcff]")
+
+
+@dataclass(frozen=True, slots=True)
+class Transfer:
+    """A valid row. line: its first line, from 1. amount: cents."""
+
+    line: int
+    sender: str
+    receiver: str
+    amount: int
+    note: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Rejection:
+    """A row that is not a transfer, on lines first..last. text: its beginning, printable on one line."""
+
+    first: int
+    last: int
+    reason: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Sheet:
+    """The rows of a file, in its order."""
+
+    transfers: tuple[Transfer, ...]
+    rejections: tuple[Rejection, ...]
+
+    @property
+    def accounts(self) -> list[str]:
+        """All accounts in the transfers, in order of first mention."""
+        return list(dict.fromkeys(name for row in self.transfers for name in (row.sender, row.receiver)))
+
+
+@dataclass(frozen=True, slots=True)
+class _Row:
+    """A row of the file. problem: why it could not be read; `fields` is empty then."""
+
+    first: int
+    last: int
+    text: str
+    fields: tuple[str, ...]
+    problem: str = ""
+
+
+def read_sheet(data: bytes) -> Sheet:
+    """Read a whole file. Raises ParseError if the header is missing, unreadable or lacks a column."""
+    try:
+        text = decode(data, "surrogateescape")  # `_transfer` rejects the rows with bytes that are not UTF-8
+    except ValueError as error:
+        raise ParseError(f"the input {error}") from error
+    separator, header = _header(text)
+    columns = _columns(header)
+    transfers, rejections = [], []
+    for row in _scan(text, separator):
+        try:
+            if row.first > header.first:
+                transfers.append(_transfer(row, columns, separator))
+            elif row.first < header.first and sum(bool(trim(field)) for field in row.fields) >= len(_REQUIRED):
+                raise ParseError(f"it stands above the header, line {header.first}")
+        except ParseError as error:
+            rejections.append(Rejection(row.first, row.last, error.message, _shown(row.text)))
+    return Sheet(tuple(transfers), tuple(rejections))
+
+
+def _header(text: str) -> tuple[str, _Row]:
+    """Return the separator and the first row that name most of the required columns."""
+    rows = [(separator, row) for separator in _SEPARATORS for row in islice(_scan(text, separator), _TITLES + 1)]
+    if not rows:
+        raise ParseError(f"the input is empty: its first row must name the columns {', '.join(_REQUIRED)} and note")
+    return max(rows, key=lambda found: (len({*_REQUIRED} & {*_names(found[1])}), -found[1].first))
+
+
+# ---------------------------------------------------------------- text → rows
+
+
+def _scan(text: str, separator: str) -> Iterator[_Row]:
+    """Yield the rows that are not empty. Counts lines as an editor does, also inside quotes."""
+    at, line = 0, 1
+    while at < len(text):
+        fields, end, problem = _scan_row(text, at, separator)
+        raw = text[at:end]
+        last = line + raw.count("\n")
+        if problem or any(map(trim, fields)):
+            yield _Row(line, last, raw, fields, problem)
+        at, line = end + 1, last + 1
+
+
+def _scan_row(text: str, at: int, separator: str) -> tuple[tuple[str, ...], int, str]:
+    """Read the row that begins at `at`. Return its fields, its end (before the newline), and any problem."""
+    fields: list[str] = []
+    while True:
+        if text.startswith('"', start := _end_of(_BLANKS, text, at)):
+            field, end = _scan_quoted(text, start + 1)
+            if field is None:
+                return (), len(text), "a quote is opened but never closed, so the rest of the file was not read"
+            at = _end_of(_BLANKS, text, end)
+        else:
+            end = _end_of(_SEPARATORS[separator], text, at)
+            field, at = text[at:end], end
+        fields.append(field)
+        if at == len(text) or text[at] == "\n":
+            return tuple(fields), at, ""
+        if text[at] != separator:
+            end = text.find("\n", at)
+            problem = "text behind a closing quote; a quote inside a quoted field is written twice"
+            return (), len(text) if end < 0 else end, problem
+        at += 1
+
+
+def _end_of(pattern: re.Pattern[str], text: str, at: int) -> int:
+    match = pattern.match(text, at)
+    return at if match is None else match.end()
+
+
+def _scan_quoted(text: str, start: int) -> tuple[str | None, int]:
+    """Read a quoted field from behind its opening quote. Return it, or None if it is never closed, and its end."""
+    at = start
+    while (at := text.find('"', at)) >= 0:
+        if not text.startswith('"', at + 1):
+            return text[start:at].replace('""', '"'), at + 1
+        at += 2
+    return None, len(text)
+
+
+# ---------------------------------------------------------------- rows → transfers
+
+
+@dataclass(frozen=True, slots=True)
+class _Columns:
+    """The index of each column; note is None if the file has none. width: number of columns."""
+
+    sender: int
+    receiver: int
+    amount: int
+    note: int | None
+    width: int
+
+
+def _names(row: _Row) -> list[str]:
+    return [trim(name).lower() for name in row.fields]
+
+
+def _columns(header: _Row) -> _Columns:
+    if header.problem:
+        raise ParseError(f"the header, line {header.first}: {header.problem}")
+    names = _names(header)
+    missing = [name for name in _REQUIRED if name not in names]
+    if missing:
+        raise ParseError(
+            f"the header, line {header.first}, lacks {_listed(missing)}: it reads {_shown(header.text)!r}; "
+            f"it must name the columns {', '.join(_REQUIRED)} and note, with commas, semicolons or tabs between them"
+        )
+    doubled = [name for name in (*_REQUIRED, "note") if names.count(name) > 1]
+    if doubled:
+        raise ParseError(f"the header, line {header.first}, names {_listed(doubled)} more than once")
+    note = names.index("note") if "note" in names else None
+    return _Columns(names.index("from"), names.index("to"), names.index("amount"), note, len(names))
+
+
+def _shown(text: str) -> str:
+    """Return the beginning of a row, printable on one line; invalid UTF-8 appears as \\xNN."""
+    return quote(text.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace"), 60)
+
+
+def _listed(names: Sequence[str]) -> str:
+    return " and ".join(f"the column {name!r}" for name in names)
+
+
+def _transfer(row: _Row, columns: _Columns, separator: str) -> Transfer:
+    if undecoded := _UNDECODED.search(row.text):
+        raise ParseError(f"byte 0x{ord(undecoded[0]) - 0xDC00:02x} is not UTF-8: save the file as UTF-8")
+    if row.problem:
+        raise ParseError(row.problem)
+    if len(row.fields) != columns.width:
+        raise ParseError(f"{len(row.fields)} columns where the header has {columns.width}")
+    sender = _name("from", row.fields[columns.sender])
+    receiver = _name("to", row.fields[columns.receiver])
+    written = trim(row.fields[columns.amount])
+    has_decimal_comma = separator != "," and _DECIMAL_COMMA.fullmatch(written)  # the reason for another separator
+    amount = parse_cents(written.replace(",", ".") if has_decimal_comma else written)
+    if sender == receiver:
+        raise ParseError(f"from and to are the same account, {quote(sender, 40)!r}")
+    note = "" if columns.note is None else row.fields[columns.note]
+    if len(note) > NOTE_LIMIT:
+        raise ParseError(f"the note has {len(note):,} characters, at most {NOTE_LIMIT:,} are taken")
+    if "\x00" in note:
+        raise ParseError("the note holds a NUL character")
+    return Transfer(row.first, sender, receiver, amount, note)
+
+
+def _name(column: str, field: str) -> str:
+    name = unicodedata.normalize("NFC", trim(field.strip()))
+    if not name:
+        raise ParseError(f"{column} is empty")
+    if len(name) > NAME_LIMIT:
+        raise ParseError(f"{column} has {len(name):,} characters, at most {NAME_LIMIT} are taken")
+    if control := _CONTROL.search(name):
+        raise ParseError(f"{column} holds the control character U+{ord(control[0]):04X}")
+    return name

@@ -1,0 +1,3 @@
+"""Generates Python modules from .proto files."""
+
+__all__: list[str] = []

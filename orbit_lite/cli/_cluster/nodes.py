@@ -1,0 +1,306 @@
+"""The verbs `status` and `nodes`, which ask a node about itself and its cluster, and `drain`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from orbit_lite import _lazy
+from orbit_lite.cli._cluster.majority import keep_majority
+from orbit_lite.cli.options import (
+    DEFAULT_TIMEOUT,
+    Duration,
+    connected,
+    endpoint_option,
+    json_option,
+    run,
+    timeout_option,
+)
+from orbit_lite.cli.output import duration, print_json, print_pairs, print_table
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from orbit_lite._admin.status.reports import DrainSummary, NodeReport, NodeView
+    from orbit_lite.model import Json
+    from orbit_lite.telemetry import Sample
+
+__all__ = ["drain", "nodes", "status"]
+
+
+# ---------------------------------------------------------------- status
+
+
+@click.command(short_help="Show the status of a node.")
+@endpoint_option
+@timeout_option
+@json_option
+def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
+    """Show the status of a node: its identity, its actors, the calls that it served."""
+    report = run(_status(endpoint, timeout))
+    if as_json:
+        print_json(_status_document(report))
+    else:
+        _print_status(report)
+
+
+async def _status(endpoint: str, timeout: float) -> NodeReport:
+    from orbit_lite._admin.status.service import AdminClient
+
+    async with connected(endpoint, timeout) as channel:
+        return await AdminClient(channel).status(timeout=timeout)
+
+
+def _status_document(report: NodeReport) -> Json:
+    endpoints = _endpoints(report)
+    latencies = [float(row["average_latency_ms"]) for row in endpoints if row["average_latency_ms"]]
+    return {
+        "node_id": str(report.node.id),
+        "url": report.node.url,
+        "zone": report.node.zone,
+        "status": report.node.status.name,
+        "problems": list(report.problems),
+        "warnings": list(report.warnings),
+        "types": list(report.node.capabilities.addressable_types),
+        "cluster_id": report.cluster_id,
+        "version": report.version,
+        "python": report.python,
+        "uptime_seconds": report.uptime,
+        "active_actors": report.active_actors,
+        "in_flight_calls": report.in_flight_calls,
+        "shards": [dict(row) for row in _shards(report)],
+        "shed_calls": _shed(report),
+        "breakers": dict(_breakers(report)),
+        "transport": {
+            **{name: sum(int(row[name]) for row in endpoints) for name in ("connections", "requests", "errors")},
+            "average_latency_ms": round(sum(latencies) / len(latencies), 3) if latencies else 0.0,
+            "endpoints": [dict(row) for row in endpoints],
+        },
+        "calls": [
+            {"method": method, "calls": calls, "errors": errors, "latency_ms": dict(latencies)}
+            for method, calls, errors, latencies in _calls(report)
+        ],
+        "metrics": dict(report.metrics),
+    }
+
+
+def _rows(samples: Iterable[Sample], family: str, label: str) -> dict[str, dict[str, float]]:
+    """Return the samples whose names begin with `family`, by the value of a label and the rest of their names.
+
+    Only successful calls count for latencies, unless all calls of a method failed.
+    """
+    rows: dict[str, dict[str, float]] = {}
+    for sample in samples:
+        if sample.name.startswith(family) and isinstance(sample.value, float):
+            row = rows.setdefault(sample.labels[label], {})
+            column = sample.name.removeprefix(family) + sample.labels.get("quantile", "")
+            if "error_type" not in sample.labels:
+                row[column] = sample.value
+            elif column.endswith("_count"):
+                row["errors"] = row.get("errors", 0.0) + sample.value
+            else:
+                row.setdefault(column, sample.value)
+    return rows
+
+
+def _endpoints(report: NodeReport) -> list[dict[str, str | float]]:
+    """Return the node's statistics of its connections, by endpoint."""
+    return [
+        {
+            "endpoint": endpoint,
+            "connections": int(row["connections"]),
+            "open_streams": int(row["open_streams"]),
+            "requests": int(row["requests_total"]),
+            "errors": int(row["errors_total"]),
+            "average_latency_ms": round(row["latency_ms"], 3),
+        }
+        for endpoint, row in _rows(report.samples, "orbit_transport_", "endpoint").items()
+    ]
+
+
+def _shed(report: NodeReport) -> int:
+    values = (sample.value for sample in report.samples if sample.name == "orbit_server_shed_total")
+    return sum(int(value) for value in values if isinstance(value, float))
+
+
+def _breakers(report: NodeReport) -> Iterator[tuple[str, str]]:
+    """Yield the endpoints whose breakers are not closed, with their states."""
+    names = {1.0: "open", 2.0: "half open", 3.0: "recovering"}
+    for endpoint, row in _rows(report.samples, "orbit_breaker_", "endpoint").items():
+        if state := names.get(row.get("state", 0.0)):
+            yield endpoint, state
+
+
+def _shards(report: NodeReport) -> list[dict[str, int | float]]:
+    """Return the figures of each shard; none for a node with one."""
+    return [
+        {
+            "shard": int(shard),
+            "up": bool(row["up"]),
+            "actors": int(row.get("actors", 0)),
+            **{name: int(row.get(f"{name}_total", 0)) for name in ("calls", "crossed_calls", "restarts")},
+            "cpu_seconds": round(row.get("cpu_seconds_total", 0.0), 1),
+        }
+        for shard, row in _rows(report.samples, "orbit_shard_", "shard").items()
+    ]
+
+
+def _calls(report: NodeReport) -> list[tuple[str, int, int, dict[str, float]]]:
+    """Return method, calls, errors and latencies in milliseconds: first gRPC's methods, then those of actors."""
+    rows = _rows(report.samples, "rpc_server_call_duration_seconds", "rpc_method")
+    rows |= _rows(report.samples, "orbit_actor_call_duration_seconds", "method")
+    quantiles = {"p50": "0.5", "p90": "0.9", "p99": "0.99", "max": "1"}
+    return [
+        (
+            method,
+            int(row.get("_count", 0) + row.get("errors", 0)),
+            int(row.get("errors", 0)),
+            {name: round(row[quantile] * 1000, 3) for name, quantile in quantiles.items()},
+        )
+        for method, row in rows.items()
+    ]
+
+
+def _print_status(report: NodeReport) -> None:
+    print_pairs(
+        [
+            ("node", report.node.id),
+            ("address", report.node.url),
+            *([("zone", report.node.zone)] if report.node.zone else []),
+            ("status", report.node.status.name),
+            ("ready", "; ".join(f"no: {problem}" for problem in report.problems) or "yes"),
+            ("types", ", ".join(report.node.capabilities.addressable_types) or "none"),
+            ("cluster", report.cluster_id),
+            ("version", f"orbit-lite {report.version}, {report.python}"),
+            ("uptime", duration(report.uptime)),
+            ("actors", report.active_actors),
+            ("in flight", f"{report.in_flight_calls} calls"),
+            *_directory(report.samples),
+            *([("shed", f"{shed} calls, under overload")] if (shed := _shed(report)) else []),
+            *(("breaker", f"{state}: {endpoint}") for endpoint, state in _breakers(report)),
+            *_certificate(report.samples),
+            *(("warning", text) for text in report.warnings),
+        ]
+    )
+    if shards := _shards(report):
+        print("\nShards; crossed calls went to another shard")
+        columns = ["shard", "state", ">actors", ">calls", ">crossed", ">restarts", ">CPU s"]
+        print_table(columns, [list((row | {"up": "up" if row["up"] else "DOWN"}).values()) for row in shards])
+    if calls := _calls(report):
+        print("\nServed; latencies in milliseconds")
+        columns = ["method", ">calls", ">errors", ">p50", ">p90", ">p99", ">max"]
+        rows = [(*counts, *(f"{latency:.1f}" for latency in latencies.values())) for *counts, latencies in calls]
+        print_table(columns, rows)
+    if endpoints := _endpoints(report):
+        print("\nConnections to others; latencies in milliseconds")
+        columns = ["endpoint", ">open", ">streams", ">requests", ">errors", ">average"]
+        print_table(columns, [(*list(row.values())[:-1], f"{row['average_latency_ms']:.1f}") for row in endpoints])
+
+
+def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
+    """Yield the row about the directory, if it is in etcd."""
+    family = "orbit_directory_"
+    counts = {
+        sample.labels.get("state", sample.name.removeprefix(family)): f"{sample.value:,.0f}"
+        for sample in samples
+        if sample.name.startswith(family) and isinstance(sample.value, float)
+    }
+    if counts.keys() >= {"members", "serving", "placements", "rebuilding"}:
+        text = "etcd, {members} members; serves {serving} partitions with {placements} actors, rebuilds {rebuilding}"
+        if counts.get("ownerless_partitions", "0") != "0":
+            text += "; {ownerless_partitions} partitions have no owner"
+        yield "directory", text.format_map(counts)
+
+
+def _certificate(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
+    """Yield the row about the node's certificate, if it has one."""
+    for sample in samples:
+        if sample.name == "orbit_tls_cert_expiry_seconds" and isinstance(sample.value, float):
+            yield "certificate", f"valid for {duration(sample.value)}" if sample.value > 0 else "EXPIRED"
+
+
+# ---------------------------------------------------------------- nodes
+
+
+@click.command(short_help="List the members of the cluster.")
+@endpoint_option
+@timeout_option
+@json_option
+def nodes(*, endpoint: str, timeout: float, as_json: bool) -> None:
+    """List the members of the cluster, as the queried node sees them."""
+    views = run(_nodes(endpoint, timeout))
+    if as_json:
+        print_json([_node_document(view) for view in views])
+        return
+    rows = [
+        (
+            f"{view.node.id}{' (asked)' if view.is_self else ''}",
+            view.node.url,
+            view.node.status.name if view.reachable or view.is_self else f"{view.node.status.name}, unreachable",
+            ", ".join(view.node.capabilities.addressable_types),
+            f"{duration(view.last_seen)} ago" if view.last_seen else "",
+            view.last_error,
+        )
+        for view in views
+    ]
+    print_table(["node", "address", "status", "types", "seen", "last error"], rows)
+
+
+async def _nodes(endpoint: str, timeout: float) -> tuple[NodeView, ...]:
+    from orbit_lite._admin.status.service import AdminClient
+
+    async with connected(endpoint, timeout) as channel:
+        return await AdminClient(channel).nodes(timeout=timeout)
+
+
+def _node_document(view: NodeView) -> Json:
+    return {
+        "node_id": str(view.node.id),
+        "url": view.node.url,
+        "zone": view.node.zone,
+        "status": view.node.status.name,
+        "types": list(view.node.capabilities.addressable_types),
+        "is_self": view.is_self,
+        "reachable": view.reachable,
+        "last_seen_seconds": view.last_seen,
+        "last_error": view.last_error,
+    }
+
+
+# ---------------------------------------------------------------- drain
+
+
+@click.command()
+@click.option("--stop", is_flag=True, help="Stop the node's process once it is drained.")
+@click.option(
+    "--timeout", type=Duration(), metavar="DURATION", help="Time for running calls. Default: as the node is configured."
+)
+@click.option("--force", is_flag=True, help="Do it even if the cluster loses its majority.")
+@endpoint_option
+@json_option
+def drain(*, stop: bool, force: bool, timeout: float | None, endpoint: str, as_json: bool) -> None:
+    """Let a node finish its running calls and accept no new ones.
+
+    The node first tells its peers, so that they place no actors on it. It cancels calls that do not finish in time.
+    Unless configured otherwise, a node accepts this only from its own machine.
+
+    Refuses if a cluster of three or more voters lacks one already, and would lose its majority without this node.
+    """
+    summary = run(_drain(stop=stop, force=force, limit=timeout, endpoint=endpoint))
+    if as_json:
+        print_json({"finished_calls": summary.finished_calls, "cancelled_calls": summary.cancelled_calls})
+    else:
+        print(f"drained: {summary.finished_calls} calls finished, {summary.cancelled_calls} were cancelled")
+
+
+async def _drain(*, stop: bool, force: bool, limit: float | None, endpoint: str) -> DrainSummary:
+    from orbit_lite._admin.status.service import AdminClient
+
+    if not force:
+        await keep_majority(endpoint, DEFAULT_TIMEOUT)
+    async with connected(endpoint, DEFAULT_TIMEOUT) as channel:
+        return await AdminClient(channel).drain(limit, stop=stop)
+
+
+_lazy.offer(__name__)

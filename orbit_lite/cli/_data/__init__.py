@@ -1,0 +1,1 @@
+"""The verbs for actors, their saved data, their transactions and their workflows."""

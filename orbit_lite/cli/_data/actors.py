@@ -1,0 +1,457 @@
+"""The verbs `actors …`: find actors, see what one does and keeps, and change the calls that it has scheduled."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import TYPE_CHECKING
+
+import click
+
+from orbit_lite.cli._data import repair as _repair
+from orbit_lite.cli._data import transfer as _transfer
+from orbit_lite.cli._listings import shown_of, tell_cut, tell_more
+from orbit_lite.cli.options import (
+    WholeNumber,
+    actor_of,
+    connected,
+    endpoint_option,
+    json_option,
+    key_kind_option,
+    run,
+    timeout_option,
+)
+from orbit_lite.cli.output import duration, json_text, moment, print_json, print_pairs, print_table
+from orbit_lite.cli.problems import KEY_HINT, Problem
+from orbit_lite.errors import ClusterError, quote
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from orbit_lite._actors.queries.query import Condition, Found, IndexStatus, Search
+    from orbit_lite._admin.status.reports import ActorListing, ActorReport
+    from orbit_lite.actors import ActorView
+    from orbit_lite.model import AddressableReference, Json, RecordedCall
+
+__all__ = ["actors"]
+
+_SHOWN = 100
+#: Saved actors in one answer. With the longest keys, they still fit into a message.
+_PAGE = 500
+_SIGNS = {"=": "eq", "<": "lt", "<=": "lte", ">": "gt", ">=": "gte", "^=": "startswith"}
+
+
+class _Actors(click.Group):
+    """Its verb `list` may be left out."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not args or (args[0].startswith("-") and args[0] not in ctx.help_option_names):
+            args = ["list", *args]
+        return super().parse_args(ctx, args)
+
+
+@click.group(cls=_Actors, short_help="Inspect and repair actors.")
+def actors() -> None:
+    """Inspect and repair actors, and the calls scheduled with `context.later`. The default command is `list`."""
+
+
+# ---------------------------------------------------------------- list
+
+
+@actors.command("list", short_help="List active or saved actors.")
+@click.option("--type", "actor_type", metavar="TYPE", help="Show only actors of this type.")
+@click.option("--saved", is_flag=True, help="List all actors of TYPE that have a state, active or not.")
+@click.option("--prefix", default="", metavar="TEXT", help="With --saved: only keys that begin with TEXT.")
+@click.option("--parked", is_flag=True, help="List actors whose scheduled calls have failed too often.")
+@click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: 100; --saved: all.")
+@endpoint_option
+@timeout_option
+@json_option
+def list_(
+    *,
+    actor_type: str | None,
+    saved: bool,
+    prefix: str,
+    parked: bool,
+    limit: int | None,
+    endpoint: str,
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """List the actors that are active on a node, or those whose state the cluster keeps."""
+    if saved and actor_type is None:
+        raise click.UsageError("--saved needs --type, too", click.get_current_context())
+    if prefix and not saved:
+        raise click.UsageError("--prefix needs --saved, too", click.get_current_context())
+    if parked:
+        found, shown = run(_parked(shown_of(limit) + 1, endpoint, timeout)), shown_of(limit)
+        _print_actors(found[:shown], as_json=as_json)
+        if len(found) > shown:
+            tell_more(shown, as_json=as_json)
+        return
+    if saved:
+        found, note = run(_saved(actor_type or "", prefix, limit, endpoint, timeout))
+        _print_actors(found, as_json=as_json)
+        if note:
+            tell_cut(note, as_json=as_json)
+        return
+    listing = run(_list(actor_type, limit, endpoint, timeout))
+    if as_json:
+        print_json({"total": listing.total, "actors": [_document(view) for view in listing.actors]})
+        return
+    rows = [
+        (view.reference, view.state, view.mailbox_depth, view.calls, duration(view.idle), _busy(view))
+        for view in listing.actors
+    ]
+    print_table(["actor", "state", ">waiting", ">calls", ">idle", "busy with"], rows, empty="no active actor")
+    if listing.total > len(rows):
+        print(f"… {listing.total - len(rows)} more; --limit shows up to 10,000, and --type only one type")
+
+
+async def _list(actor_type: str | None, limit: int | None, endpoint: str, timeout: float) -> ActorListing:
+    from orbit_lite._admin.status.service import AdminClient
+
+    async with connected(endpoint, timeout) as channel:
+        return await AdminClient(channel).actors(actor_type, limit=limit, timeout=timeout)
+
+
+async def _parked(limit: int, endpoint: str, timeout: float) -> Sequence[AddressableReference]:
+    from orbit_lite._admin.status.service import AdminClient
+
+    async with connected(endpoint, timeout) as channel:
+        return await AdminClient(channel).find(limit=limit, parked=True, timeout=timeout)
+
+
+async def _saved(
+    actor_type: str, prefix: str, limit: int | None, endpoint: str, timeout: float
+) -> tuple[Sequence[AddressableReference], str]:
+    """Return saved actors, and a note if there are more."""
+    from orbit_lite._admin.status.service import AdminClient
+
+    found: list[AddressableReference] = []
+    async with connected(endpoint, timeout) as channel:
+        while True:
+            after = found[-1] if found else None
+            page = await AdminClient(channel).find(actor_type, prefix, limit=_PAGE, after=after, timeout=timeout)
+            if after is not None and not {*page}.isdisjoint(found[-_PAGE:]):  # it has begun again
+                return found, "more may follow, but this node is of an older release: upgrade it, or add --prefix"
+            found += page
+            if limit is not None and len(found) > limit:
+                return found[:limit], "more follow: raise --limit, or leave it out"
+            if len(page) < _PAGE:
+                return found, ""
+
+
+def _print_actors(found: Sequence[AddressableReference], *, as_json: bool) -> None:
+    if as_json:
+        print_json([_name(actor) for actor in found])
+    else:
+        print("\n".join(quote(str(actor), 2000) for actor in found) or "no actor")
+
+
+def _name(actor: AddressableReference) -> dict[str, Json]:
+    return {"type": actor.addressable_type, "key": actor.key.value, "key_kind": actor.key.kind.name.lower()}
+
+
+def _document(view: ActorView) -> Json:
+    return {
+        **_name(view.reference),
+        "state": view.state,
+        "waiting": view.mailbox_depth,
+        "waited_seconds": view.waited,
+        "calls": view.calls,
+        "idle_seconds": view.idle,
+        "method": view.method or None,
+        "transaction": view.transaction or None,
+    }
+
+
+def _busy(view: ActorView) -> str:
+    parts = [view.method, f"transaction {view.transaction}" if view.transaction else ""]
+    return ", ".join(part for part in parts if part)
+
+
+# ---------------------------------------------------------------- find
+
+
+@actors.command(short_help="Find saved actors by the fields of their state.")
+@click.argument("actor_type", metavar="TYPE")
+@click.argument("conditions", metavar="[CONDITION]...", nargs=-1)
+@click.option("--order-by", default="", metavar="FIELD", help="Sort by this field.")
+@click.option("--descending", is_flag=True, help="With --order-by: the largest value first.")
+@click.option("--limit", type=WholeNumber(1, 1 << 62), help=f"Show at most this many. Default: {_SHOWN}.")
+@click.option("--after", default="", metavar="CURSOR", help="Continue where the same query has stopped.")
+@click.option("--count", is_flag=True, help="Print only how many match.")
+@click.option("--scan", is_flag=True, help="Allow fields without an index; the node may read all actors of TYPE.")
+@endpoint_option
+@timeout_option
+@json_option
+def find(
+    *,
+    actor_type: str,
+    conditions: tuple[str, ...],
+    order_by: str,
+    descending: bool,
+    limit: int | None,
+    after: str,
+    count: bool,
+    scan: bool,
+    endpoint: str,
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """Show the saved actors of TYPE that meet all CONDITIONs, with their states. It activates none.
+
+    A CONDITION is a field, one of = < <= > >= ^= (begins with), and a value, such as owner=ann or 'total>=100'. The
+    value is text if the field takes text, and else JSON. After := it is always JSON, as in slug:=null.
+    """
+    from orbit_lite._actors.queries.query import Search
+
+    if descending and not order_by:
+        raise click.UsageError("--descending needs --order-by, too", click.get_current_context())
+    limit = limit or (None if count else _SHOWN)
+    search = Search(actor_type, [*map(_condition, conditions)], order_by, descending, limit, after, scan, count)
+    pages = run(_search(search, endpoint, timeout))
+    matches, cursor = [match for page in pages for match in page.matches], pages[-1].cursor
+    if count:
+        total = sum(page.count for page in pages)
+        print(json_text({"count": total}) if as_json else total)
+    elif as_json:
+        found = [
+            {**_name(actor), "state": json.loads(state or b"null"), "problem": problem or None}
+            for actor, state, problem in matches
+        ]
+        print_json({"actors": found, "cursor": cursor or None})
+    else:
+        for actor, state, problem in matches:
+            shown = f"{quote(str(actor), 2000)}  {json_text(json.loads(state or b'null'), indent=None)}"
+            print(f"{shown}  does not load: {quote(problem, 2000)}" if problem else shown)
+        if cursor:
+            print(f"… more may follow: raise --limit, or add --after {cursor}")
+        elif not matches:
+            print("no actor")
+
+
+def _condition(text: str) -> Condition:
+    from orbit_lite._actors.queries.query import Condition
+
+    if (parts := re.fullmatch(r"\s*(\w+)\s*(:=|\^=|<=|>=|<|>|=)(.*)", text, re.DOTALL)) is None:
+        problem = f"{quote(text)!r} is no condition: write a field, one of = < <= > >= ^= :=, and a value"
+        raise click.UsageError(problem, click.get_current_context())
+    field, sign, value = parts.groups()
+    if sign == "=" and value.startswith("="):
+        problem = f'write {field}=VALUE; for a text that begins with "=", write it as JSON after :='
+        raise click.UsageError(problem, click.get_current_context())
+    return Condition(field, json=value) if sign == ":=" else Condition(field, _SIGNS[sign], text=value)
+
+
+async def _search(search: Search, endpoint: str, timeout: float) -> list[Found]:
+    from orbit_lite._actors.queries.query import pages_of
+    from orbit_lite.services._queries import ask_node
+
+    async with connected(endpoint, timeout) as channel:
+        return [page async for page in pages_of(search, lambda asked: ask_node(channel, asked, timeout))]
+
+
+@actors.command(short_help="Show whether the indexes of a type are ready.")
+@click.argument("actor_type", metavar="TYPE")
+@click.option("--duplicates", is_flag=True, help="Also list up to 100 pairs of actors that share a unique value.")
+@endpoint_option
+@timeout_option
+@json_option
+def indexes(*, actor_type: str, duplicates: bool, endpoint: str, timeout: float, as_json: bool) -> None:
+    """Show the indexed fields of TYPE. An index is ready when it has all saved actors."""
+    found = run(_indexes(actor_type, endpoint, timeout, duplicates=duplicates))
+    if as_json:
+        print_json([_index_document(index, with_duplicates=duplicates) for index in found])
+    else:
+        _print_indexes(found)
+    for index in found:
+        if len(index.duplicates) >= _SHOWN:
+            tell_cut(f"more actors may share a {quote(index.field)}: repair these, and ask again", as_json=as_json)
+
+
+def _print_indexes(found: Sequence[IndexStatus]) -> None:
+    rows = [(index.field, "yes" if index.is_unique else "no", "yes" if index.is_ready else "no") for index in found]
+    print_table(["field", "unique", "ready"], rows, empty="no index")
+    for index in found:
+        if index.problem:
+            print(f"{quote(index.field)} cannot be filled: {quote(index.problem, 2000)}")
+        for one, other in index.duplicates:
+            print(f"{quote(str(one), 2000)} and {quote(str(other), 2000)} have the same {quote(index.field)}")
+
+
+async def _indexes(actor_type: str, endpoint: str, timeout: float, *, duplicates: bool) -> list[IndexStatus]:
+    from orbit_lite._actors.queries.query import ListIndexes
+    from orbit_lite.services._queries import ask_node
+
+    async with connected(endpoint, timeout) as channel:
+        return list(await ask_node(channel, ListIndexes(actor_type, duplicates), timeout))
+
+
+def _index_document(index: IndexStatus, *, with_duplicates: bool) -> dict[str, object]:
+    pairs = [[_name(one), _name(other)] for one, other in index.duplicates]
+    return {
+        "field": index.field,
+        "unique": index.is_unique,
+        "ready": index.is_ready,
+        "problem": index.problem or None,
+        "duplicates": pairs if with_duplicates else None,
+    }
+
+
+# ---------------------------------------------------------------- show
+
+
+@actors.command(short_help="Show an actor's state and calls.")
+@click.argument("actor_type", metavar="TYPE")
+@click.argument("key")
+@key_kind_option
+@endpoint_option
+@timeout_option
+@json_option
+def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: float, as_json: bool) -> int:
+    """Show an actor's state, its node, and its running, waiting and scheduled calls."""
+    actor = actor_of(actor_type, key, key_kind)
+    report = run(_report(actor, endpoint, timeout))
+    if report.view is None and not (report.version or report.calls or report.in_doubt or report.silent):
+        error = ClusterError(f"{actor} is not active, and has no state")
+        hint = f"`orbit-lite actors list --saved --type {actor_type}` lists those that have one; {KEY_HINT}"
+        return Problem.of(error, hint=hint).show(as_json=as_json)
+    if as_json:
+        print_json(_report_document(actor, report))
+        return 0
+    print_pairs(_pairs(actor, report))
+    if report.calls:
+        from orbit_lite._admin.status.purposes import purpose_of
+
+        print("\nScheduled calls")
+        rows = [
+            (
+                recorded.call.name,
+                f"{recorded.call.target} {purpose}"
+                if (purpose := purpose_of(recorded.call))
+                else f"{recorded.call.target}.{recorded.call.method}",
+                moment(recorded.at) if recorded.at else "parked",
+                recorded.call.every,
+                recorded.attempts,
+                recorded.problem,
+            )
+            for recorded in report.calls
+        ]
+        print_table(["name", "calls", "next attempt", "every", ">failed", "last problem"], rows)
+    return 0
+
+
+async def _report(actor: AddressableReference, endpoint: str, timeout: float) -> ActorReport:
+    from orbit_lite._admin.status.service import AdminClient
+
+    async with connected(endpoint, timeout) as channel:
+        return await AdminClient(channel).actor(actor, timeout=timeout)
+
+
+def _pairs(actor: AddressableReference, report: ActorReport) -> Iterator[tuple[str, object]]:
+    yield "actor", actor
+    if report.version:
+        yield (
+            "state",
+            report.state or "unreadable here: ask a node that hosts the type",
+        )
+        yield "version", f"{report.version}, epoch {report.epoch}, {report.state_bytes} bytes"
+    else:
+        yield "state", "none"
+    view = report.view
+    yield "home", report.home or "not active"
+    if report.silent:
+        yield "silent", f"{', '.join(report.silent)}: the actor may be active there"
+    if view is not None:
+        yield "now", f"{view.state}{f' with {_busy(view)}' if _busy(view) else ''}"
+        if view.mailbox_depth:
+            yield "waiting", f"{view.mailbox_depth} calls, the first for {duration(view.waited)}"
+        if view.transaction:
+            yield "see", f"`orbit-lite tx show {view.transaction}`"
+    if report.in_doubt:
+        yield "in doubt", f"it waits for a transaction from outside: `orbit-lite tx show {report.in_doubt}`"
+
+
+def _report_document(actor: AddressableReference, report: ActorReport) -> Json:
+    return {
+        **_name(actor),
+        "state": json.loads(report.state) if report.state else None,
+        "state_bytes": report.state_bytes,
+        "version": report.version,
+        "epoch": report.epoch,
+        "home": report.home or None,
+        "silent": list(report.silent),
+        "now": None if report.view is None else _document(report.view),
+        "in_doubt": report.in_doubt or None,
+        "recorded_calls": [_call_document(recorded) for recorded in report.calls],
+    }
+
+
+def _call_document(recorded: RecordedCall) -> Json:
+    call = recorded.call
+    return {
+        "name": call.name,
+        "target": _name(call.target),
+        "method": call.method,
+        "arguments": json.loads(call.arguments),
+        "due_ms": call.due,
+        "next_ms": recorded.at or None,
+        "every": call.every or None,
+        "failed": recorded.attempts,
+        "problem": recorded.problem or None,
+    }
+
+
+# ---------------------------------------------------------------- scheduled calls
+
+
+@actors.command(short_help="Retry a scheduled call now.")
+@click.argument("actor_type", metavar="TYPE")
+@click.argument("key")
+@click.argument("name")
+@key_kind_option
+@endpoint_option
+@timeout_option
+@json_option
+def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str, timeout: float, as_json: bool) -> None:
+    """Retry the scheduled call NAME of the actor TYPE:KEY now. If it fails, automatic retries start over."""
+    run(_change(actor_of(actor_type, key, key_kind), name, endpoint, timeout, cancel=False))
+    if as_json:
+        print_json({"retried": name})
+    else:
+        print(f"{quote(name)} is tried now")
+
+
+@actors.command(short_help="Cancel a scheduled call.")
+@click.argument("actor_type", metavar="TYPE")
+@click.argument("key")
+@click.argument("name")
+@key_kind_option
+@endpoint_option
+@timeout_option
+@json_option
+def cancel(
+    *, actor_type: str, key: str, name: str, key_kind: str, endpoint: str, timeout: float, as_json: bool
+) -> None:
+    """Cancel the scheduled call NAME of the actor TYPE:KEY, including all repetitions."""
+    run(_change(actor_of(actor_type, key, key_kind), name, endpoint, timeout, cancel=True))
+    if as_json:
+        print_json({"cancelled": name})
+    else:
+        print(f"{quote(name)} is cancelled")
+
+
+async def _change(actor: AddressableReference, name: str, endpoint: str, timeout: float, *, cancel: bool) -> None:
+    from orbit_lite._admin.status.service import AdminClient
+
+    async with connected(endpoint, timeout) as channel:
+        await AdminClient(channel).change_call(actor, name, cancel=cancel, timeout=timeout)
+
+
+actors.add_command(_transfer.export)
+actors.add_command(_transfer.import_)
+actors.add_command(_transfer.audit)
+for _command in _repair.COMMANDS:
+    actors.add_command(_command)

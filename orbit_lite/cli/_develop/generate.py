@@ -1,0 +1,99 @@
+"""The verb `generate`: turn .proto files into dataclasses and service stubs that use this library's base classes."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import click
+
+from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli.options import json_option
+from orbit_lite.cli.output import print_json
+from orbit_lite.cli.problems import FAILED
+from orbit_lite.errors import IoError, quote
+
+__all__ = ["generate"]
+
+#: The first line of every module that betterproto's plugin writes.
+_MARK = b"# This file has been @generated"
+
+
+@click.command(short_help="Generate Python modules from .proto files.")
+@click.argument("sources", metavar="FILE...", nargs=-1, required=True)
+@click.option(
+    "-I",
+    "--proto-path",
+    "include",
+    multiple=True,
+    default=["."],
+    show_default=True,
+    type=UserPath(exists=True, file_okay=False),
+    metavar="PROTO_DIR",
+    help="Folder in which to look up FILEs and imports; repeat for more.",
+)
+@click.option(
+    "-o",
+    "--out",
+    required=True,
+    type=UserPath(file_okay=False),
+    metavar="OUT_DIR",
+    help="Folder of the generated package; created if missing.",
+)
+@click.option("--check", is_flag=True, help="Write nothing; exit 1 if a file would change.")
+@json_option
+def generate(*, sources: tuple[str, ...], include: tuple[Path, ...], out: Path, check: bool, as_json: bool) -> None:
+    """Generate Python modules from .proto files: dataclasses for messages, and stubs and bases for services.
+
+    \b
+    orbit-lite generate -I protos -o shop_proto protos/shop/v1/orders.proto
+
+    OUT_DIR becomes a package with one module for each protobuf package, here shop_proto.shop.v1. It also contains
+    descriptors.binpb, for server reflection. Pass all files of a protobuf package at once. Files that were not
+    generated are never overwritten. This command needs an extra: pip install 'orbit-lite[generate]'.
+    """
+    from orbit_lite._generator import protoc
+
+    try:
+        generated = protoc.generate(sources, include=include)
+    except protoc.ToolsMissing as error:
+        raise click.ClickException(f"{error}: python -m pip install 'orbit-lite[generate]'") from error
+    for warning in generated.warnings:
+        print(f"warning: {warning}", file=sys.stderr)
+    changes = {path: state for path in sorted(generated.files) if (state := _state(out / path, generated.files[path]))}
+    if not check:
+        for path in changes:
+            _write(out / path, generated.files[path])
+    if as_json:
+        print_json([{"file": str(out / path), "state": state} for path, state in changes.items()])
+    else:
+        for path, state in changes.items():
+            print(f"{out / path}: {state}" if check else out / path)
+    if check and changes:
+        if not as_json:
+            print("run the same command without --check and commit the result", file=sys.stderr)
+        click.get_current_context().exit(FAILED)
+
+
+def _state(target: Path, content: bytes) -> str:
+    """Return `missing`, `differs`, or "" if the file is up to date. Raises IoError if it must not be overwritten."""
+    try:
+        found = target.read_bytes()
+    except FileNotFoundError:
+        return "missing"
+    except OSError as error:
+        raise IoError(f"cannot read {quote(str(target))!r}: {error.strerror}") from error
+    # An empty __init__.py only makes its folder a package; an existing one does that as well.
+    if found == content or (target.suffix == ".py" and not content):
+        return ""
+    if target.suffix == ".py" and found.strip() and _MARK not in found:
+        raise IoError(f"{quote(str(target))!r} was not generated, and is not overwritten; name another folder by --out")
+    return "differs"
+
+
+def _write(target: Path, content: bytes) -> None:
+    try:
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.write_bytes(content)
+    except OSError as error:
+        raise IoError(f"cannot write {quote(str(target))!r}: {error.strerror}") from error

@@ -1,0 +1,1 @@
+"""The verbs that configure, run and probe one node."""

@@ -1,0 +1,206 @@
+"""The verb `serve`: run one node in this process."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import shlex
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from orbit_lite._runtime.pauses import compile_early, limit_pauses
+from orbit_lite.background import Tasks
+from orbit_lite.cli._cluster.certificates import join_command
+from orbit_lite.cli._node.settings import load, node_options
+from orbit_lite.cli.options import json_option, run
+from orbit_lite.cli.output import print_json
+from orbit_lite.errors import OrbitError
+
+if TYPE_CHECKING:
+    from orbit_lite.node import NodeConfig
+    from orbit_lite.node._reload import Reloader
+    from orbit_lite.node.node import OrbitNode
+    from orbit_lite.security import JoinToken
+
+__all__ = ["serve", "serve_node"]
+
+_INVITED = 600.0  # lifetime in seconds of the token for a node that joins a cluster on its own machine
+_RELOAD_DRAIN = 1.0  # seconds for running calls after the program has changed
+_ORPHAN_GRACE = 5.0  # seconds for the node to stop after its parent has ended
+
+
+@click.command()
+@node_options
+@click.option("--die-with-parent", is_flag=True, help="Stop when stdin closes, as it does when the parent ends.")
+@click.option("--reload", is_flag=True, help="For development: restart when a file of the program changes.")
+@json_option
+def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any) -> None:
+    """Run a node until it is stopped.
+
+    When the node is ready, it prints a line on stdout; with --json, an object with node_id, url, port, http_url and
+    pid. SIGTERM or Ctrl-C drains and stops it, a second one stops it at once. SIGHUP reloads the log level and the seed
+    nodes.
+    """
+    limit_pauses()
+    from orbit_lite.node.node import OrbitNode
+
+    run_node = partial(serve_node, OrbitNode, options, die_with_parent=die_with_parent, as_json=as_json)
+    if not reload:
+        run_node()
+        return
+    from orbit_lite.node._reload import Reloader
+
+    reloader = Reloader()
+    reloader.run(partial(run_node, reloader=reloader), as_json=as_json)
+
+
+def serve_node(
+    make: Callable[[NodeConfig], OrbitNode],
+    options: Mapping[str, Any],
+    *,
+    die_with_parent: bool,
+    as_json: bool,
+    reloader: Reloader | None = None,
+) -> None:
+    """Run the node that `make` creates from the configuration. options: the values of `node_options`."""
+    from orbit_lite.node.certificates import Standing
+    from orbit_lite.security.clusters import remember
+    from orbit_lite.telemetry.logs import configure_logging
+
+    def reload() -> NodeConfig:
+        return load(options).config
+
+    given = _invited(reload())
+    config = given if reloader is None else _with_disk(given)
+    configure_logging(config.log_level, config.log_format)
+    sys.path.insert(0, str(Path.cwd()))  # users keep their actors there; `python -m` does the same
+    if die_with_parent:
+        threading.Thread(target=_end_with_stdin, name="parent watch", daemon=True).start()
+    node = make(config)
+    node._is_remembered = config is given  # without --reload, that command keeps the state in memory
+    node._containment.exit = _exit_blocked
+    tasks = Tasks()
+
+    async def make_way() -> None:
+        await node.drain(_RELOAD_DRAIN)
+        node.request_stop()
+
+    def ready() -> None:
+        _tell_ready(node, as_json=as_json)
+        compile_early()
+        if reloader is not None:
+            loop = asyncio.get_running_loop()
+            reloader.on_change(partial(loop.call_soon_threadsafe, lambda: tasks.spawn(make_way(), "reload")))
+        if node.certificates.has_authority and not die_with_parent:
+            remember(node.certificates.file, node.url)  # for the verbs that ask a node
+        if node.certificates.standing is Standing.FOUNDER and not as_json:
+            tasks.spawn(_tell_how_to_join(node), "invitation")
+
+    run(node.serve_forever(reload, on_ready=ready))
+
+
+def _with_disk(config: NodeConfig) -> NodeConfig:
+    """Return the configuration with a folder, if the node is alone and a restart would lose its state."""
+    if config.raft or config.data_dir or config.state or config.seed_nodes or config.directory:
+        return config
+    folder = Path(f"reload-{config.port}.orbit")
+    print(f"the state of actors is kept in {folder}: delete it to start afresh", file=sys.stderr)
+    return replace(config, data_dir=folder)
+
+
+def _invited(config: NodeConfig) -> NodeConfig:
+    """Return the configuration with a token, if the cluster to join is one of this machine that wants one."""
+    from orbit_lite.node.settings.naming import identified
+    from orbit_lite.node.settings.values import Contact
+    from orbit_lite.security.clusters import find
+
+    if config.token is not None or config.cluster_file is not None or config.secure is False:
+        return config
+    found = next(((url, file) for url in config.join if (file := find(url)) is not None), None)
+    if found is None or (config := identified(config)).has_cluster_file:
+        return config
+    contact = Contact.invited(config.join[0], run(_ask_for_token(*found)))
+    return replace(config, join=(contact, *config.join[1:]))
+
+
+async def _ask_for_token(url: str, file: Path) -> JoinToken:
+    """Ask the node at `url` to invite one node. file: the cluster's, on this machine."""
+    from orbit_lite.rpc import ConnectionPool
+    from orbit_lite.security.clusters import credentials_of
+    from orbit_lite.security.enrolment import EnrolmentClient
+    from orbit_lite.security.registrar import INVITED
+
+    async with ConnectionPool(ssl=credentials_of(file)[1]) as pool:
+        client = EnrolmentClient(pool.channel(url))
+        return await client.invite(INVITED["voter"], _INVITED, once=True)
+
+
+def _tell_ready(node: OrbitNode, *, as_json: bool) -> None:
+    if as_json:
+        ready = {
+            "event": "ready",
+            "node_id": str(node.node_id),
+            "url": node.url,
+            "port": node.port,
+            "http_url": node.http_url or None,
+            "pid": os.getpid(),
+        }
+        print_json(ready, indent=None)
+    else:
+        print(f"node {node.node_id} serves at {node.url}")
+        if node.http_url:
+            print(f"admin page: {node.http_url}")
+
+
+async def _tell_how_to_join(node: OrbitNode) -> None:
+    """Print the command by which another node joins the new cluster."""
+    from orbit_lite.config import SecretUrl
+    from orbit_lite.node import NodeConfig
+
+    config = node.config
+    modules = "".join(f" --actors {module}" for module in config.actor_modules)
+    directory = f" --directory {shlex.quote(SecretUrl(config.directory).shown)}" if config.directory else ""
+    if config.bind == NodeConfig().bind:  # no other machine can reach it
+        command = join_command(f"localhost:{node.port}", cluster_id=config.cluster_id, bind=None)
+        print(f"Add a node in another terminal:\n\n  {command} --grpc-port {node.port + 1}{modules}{directory}\n")
+        return
+    try:
+        place = await node.invite()
+    except OrbitError as error:
+        print(f"no other node can join yet: {error}. `orbit-lite invite` tries again", file=sys.stderr)
+        return
+    command = join_command(place, cluster_id=config.cluster_id)
+    print(f"Run this on other machines, within a day, to let them join:\n\n  {command}{modules}{directory}\n")
+
+
+def _exit_blocked() -> None:
+    """End the process, whose event loop cannot stop it. The log may be what blocks, so do not wait long for it."""
+    message = "the node exits: an event loop has been blocked for `stall_timeout`. See `exit_on_stall`"
+    telling = threading.Thread(target=logging.getLogger("orbit_lite.node").error, args=(message,), daemon=True)
+    try:
+        telling.start()
+        telling.join(1.0)
+    finally:
+        os._exit(1)
+
+
+def _end_with_stdin() -> None:
+    """Wait until stdin closes, then stop the node as SIGTERM does. If that takes too long, end the process."""
+    try:
+        while os.read(0, 1024):  # not sys.stdin, whose lock would still be held when the interpreter ends
+            pass
+    except OSError:
+        pass  # a missing stdin counts as closed
+    signal.raise_signal(signal.SIGTERM)
+    time.sleep(_ORPHAN_GRACE)
+    os._exit(1)

@@ -1,1 +1,0 @@
-"""The verb `doctor`: finds what is wrong with a cluster, and says how to fix it."""

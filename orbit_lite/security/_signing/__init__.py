@@ -1,0 +1,1 @@
+"""Makes keys and signs certificates, with the tool that the machine has."""

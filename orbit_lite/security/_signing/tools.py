@@ -1,0 +1,187 @@
+"""Generates keys and signs certificates with the `openssl` program or the `cryptography` package.
+
+Pure Python would leak the key through timing. All functions block for some milliseconds. Certificates are backdated by
+an hour to allow for clock skew.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+import shutil
+import subprocess
+import tempfile
+from datetime import UTC, datetime
+from functools import cache
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+from orbit_lite.errors import ConfigurationError, IoError, quote
+from orbit_lite.security.certificates import Pair, Subject
+from orbit_lite.security.cluster_file import blocks
+
+__all__ = ["BACKDATED", "can_sign", "sign"]
+
+BACKDATED: Final = 3600  # seconds
+_LIMIT: Final = 30.0  # seconds for the program
+
+
+def can_sign() -> bool:
+    """Return whether this machine has a signing program or package."""
+    return _openssl() is not None or find_spec("cryptography") is not None
+
+
+@cache
+def _openssl() -> str | None:
+    return shutil.which("openssl")
+
+
+def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "") -> Pair:
+    """Return a certificate, with a new key if none is given.
+
+    issuer: the signing CA; None: self-signed. now: seconds since 1970. key: PEM; certifies that existing key. Raises
+    ConfigurationError if this machine cannot sign, IoError if the program fails.
+    """
+    if (program := _openssl()) is not None:
+        return _by_program(program, subject, now - BACKDATED, issuer, key)
+    if find_spec("cryptography") is not None:
+        from orbit_lite.security._signing.pyca import by_package  # noqa: PLC0415  # optional
+
+        return by_package(subject, now - BACKDATED, issuer, key)
+    raise ConfigurationError(
+        "this machine cannot sign certificates: install the `openssl` program or the `cryptography` package"
+    )
+
+
+def _encrypt(key: str, password: str) -> str:
+    """Return a key encrypted as PKCS #8. password: must be strong by itself. Raises as `sign` does."""
+    return _convert(key, "", password)
+
+
+def _decrypt(key: str, password: str) -> str:
+    """Return the key that `_encrypt` was given. Raises as `sign` does."""
+    return _convert(key, password, "")
+
+
+def _convert(key: str, before: str, after: str) -> str:
+    """Return a key with another password. One of the two is empty, which means none."""
+    if not can_sign():
+        raise ConfigurationError("a passphrase needs the `openssl` program or the `cryptography` package")
+    if (program := _openssl()) is None:
+        from orbit_lite.security._signing.pyca import _with_password  # noqa: PLC0415  # optional
+
+        return _with_password(key, before, after)
+    with tempfile.TemporaryDirectory(prefix="orbit-") as name:
+        folder = Path(name)
+        _write(folder / "key", key + "\n")
+        _write(folder / "password", before + after + "\n")
+        how = ("-v2", "aes-256-cbc", "-passout") if after else ("-nocrypt", "-passin")
+        _run(program, folder, "pkcs8", "-topk8", *how, "file:password", "-in", "key", "-out", "converted")
+        return blocks((folder / "converted").read_text(), "ENCRYPTED PRIVATE KEY" if after else "PRIVATE KEY")[0]
+
+
+# ---------------------------------------------------------------- the program
+
+#: Without the second option, LibreSSL 3.3 (macOS) spells out the curve's parameters, and TLS refuses such a key.
+_CURVE: Final = ("-pkeyopt", "ec_paramgen_curve:prime256v1", "-pkeyopt", "ec_param_enc:named_curve")
+
+#: `openssl ca` is the only command that takes exact times in all versions, and LibreSSL has it, too.
+_CONFIG = """
+[req]
+distinguished_name = subject
+prompt = no
+[subject]
+CN = {name}
+[ca]
+default_ca = authority
+[authority]
+database = index.txt
+serial = serial
+new_certs_dir = .
+default_md = sha256
+policy = policy
+unique_subject = no
+email_in_dn = no
+[policy]
+commonName = supplied
+[extensions]
+subjectKeyIdentifier = hash
+{extensions}
+"""
+
+_OF_AUTHORITY = """
+basicConstraints = critical, CA:TRUE
+keyUsage = critical, keyCertSign, cRLSign
+"""
+
+_OF_IDENTITY = """
+basicConstraints = critical, CA:FALSE
+keyUsage = critical, digitalSignature
+authorityKeyIdentifier = keyid
+extendedKeyUsage = {purposes}
+subjectAltName = @names
+[names]
+URI.0 = {uri}
+{hosts}
+"""
+
+
+def _by_program(program: str, subject: Subject, begins: int, issuer: Pair | None, key: str) -> Pair:
+    with tempfile.TemporaryDirectory(prefix="orbit-") as name:  # only its owner may enter it
+        folder = Path(name)
+        _write(folder / "config", _CONFIG.format(name=subject.name, extensions=_extensions(subject)))
+        _write(folder / "index.txt", "")
+        _write(folder / "serial", f"{subject.serial:040x}\n")
+        made = ["-newkey", "ec", *_CURVE, "-nodes", "-keyout", "key"]
+        if key:
+            _write(folder / "key", key)
+            made = ["-key", "key"]
+        _run(program, folder, "req", "-new", "-config", "config", *made, "-out", "request")
+        signer = ["-selfsign", "-keyfile", "key"]
+        if issuer is not None:
+            _write(folder / "issuer", issuer.key + "\n" + issuer.certificate)
+            signer = ["-cert", "issuer", "-keyfile", "issuer"]
+        times = ("-startdate", _moment(begins), "-enddate", _moment(subject.expires))
+        options = ("-config", "config", "-extensions", "extensions", "-batch", "-notext", "-in", "request")
+        _run(program, folder, "ca", *options, *times, *signer, "-out", "certificate")
+        certificate = blocks((folder / "certificate").read_text(), "CERTIFICATE")[0]
+        return Pair(key or blocks((folder / "key").read_text(), "PRIVATE KEY")[0], certificate)
+
+
+def _extensions(subject: Subject) -> str:
+    if not subject.uri:
+        return _OF_AUTHORITY
+    purposes = "serverAuth, clientAuth" if subject.serves else "clientAuth"
+    hosts = (f"{'IP' if _is_address(host) else 'DNS'}.{number} = {host}" for number, host in enumerate(subject.hosts))
+    return _OF_IDENTITY.format(purposes=purposes, uri=subject.uri, hosts="\n".join(hosts))
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _moment(seconds: int) -> str:
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%d%H%M%SZ")
+
+
+def _write(path: Path, text: str) -> None:
+    with open(path, "w", encoding="ascii", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        file.write(text)
+
+
+def _run(program: str, folder: Path, *arguments: str) -> None:
+    environ = {name: value for name, value in os.environ.items() if name != "OPENSSL_CONF"}
+    try:
+        done = subprocess.run(  # noqa: S603  # the arguments are our own; what comes from peers is in the files
+            (program, *arguments), cwd=folder, env=environ, capture_output=True, timeout=_LIMIT, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise IoError(f"{program} {arguments[0]}: {error}") from error
+    if done.returncode:
+        words = " / ".join(done.stderr.decode(errors="replace").split("\n"))
+        raise IoError(f"{program} {arguments[0]} failed: {quote(words, 500)}")

@@ -1,0 +1,43 @@
+"""The keys that a backup keeps."""
+
+import json
+
+import pytest
+
+from orbit_lite._backup import keys as _keys
+from orbit_lite._backup.keys import Keys
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.security._signing import tools as signing
+from orbit_lite.security.authority import Authority
+
+pytestmark = pytest.mark.skipif(not signing.can_sign(), reason="needs openssl or cryptography")
+
+
+@pytest.fixture
+def keys(monkeypatch):
+    monkeypatch.setattr(_keys, "_ROUNDS", 10)
+    authority = Authority.found(1_800_000_000, Authority.found(1_800_000_000))
+    return Keys(authority, (authority.pair.certificate,), "bank")
+
+
+@pytest.mark.parametrize("by_package", ["dump", "parse"])
+def test_either_tool_reads_what_the_other_has_encrypted(keys, monkeypatch, by_package):
+    pytest.importorskip("cryptography")
+    program = signing._openssl()
+    monkeypatch.setattr(signing, "_openssl", lambda: None if by_package == "dump" else program)
+    text = keys.dump("caf\u00e9")
+    assert keys.authority.pair.key.splitlines()[1] not in text
+    monkeypatch.setattr(signing, "_openssl", lambda: None if by_package == "parse" else program)
+    assert Keys.parse(text, lambda: "cafe\u0301") == keys
+
+
+def test_nobody_adds_a_trusted_authority_without_the_passphrase(keys):
+    document = json.loads(keys.dump("secret"))
+    document["roots"].append(Authority.found(1_800_000_000).pair.certificate)
+    with pytest.raises(ConfigurationError, match="passphrase"):
+        Keys.parse(json.dumps(document), lambda: "secret")
+
+
+def test_keys_of_a_newer_release_are_named_as_such():
+    with pytest.raises(ConfigurationError, match="use a newer one"):
+        Keys.parse('{"format": 2}', str)

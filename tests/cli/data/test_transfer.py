@@ -1,0 +1,207 @@
+"""`actors export`, `import` and `audit` as people run them."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import io
+import json
+import os
+import signal
+import sys
+import threading
+from contextlib import contextmanager
+
+import pytest
+
+from orbit_lite import OrbitNode
+from orbit_lite.cli._data import transfer as _transfer
+
+LINES = (
+    '{"type":"Note","key":"é 🦊","version":3,"state":{"text":"a\u2028b"}}\n'
+    '{"type":"Note","key":7,"version":1,"state":{}}\n'
+)
+
+
+@contextmanager
+def running(**options):
+    """Run a node in a thread, and yield the option that names it."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+
+    async def start():
+        await (node := OrbitNode(port=0, **options)).start()
+        return node
+
+    try:
+        node = asyncio.run_coroutine_threadsafe(start(), loop).result()
+        try:
+            yield f"--endpoint={node.url}"
+        finally:
+            asyncio.run_coroutine_threadsafe(node.stop(), loop).result()
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.run_until_complete(loop.shutdown_default_executor())
+        loop.close()
+
+
+@pytest.fixture
+def file(tmp_path):
+    (path := tmp_path / "in.jsonl").write_text(LINES, encoding="utf-8")
+    return path
+
+
+def actors_in(text):
+    return sorted((json.loads(line) for line in text.split("\n") if '"type"' in line), key=str)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        codecs.BOM_UTF8 + LINES.replace("\n", "\r\n").encode() + b"\r\n",
+        LINES.replace("\n", "\r\n").encode("utf-16"),
+        codecs.BOM_UTF16_BE + LINES.encode("utf-16-be"),
+        LINES.replace("\n", "\r").encode(),
+        LINES.rstrip().encode(),
+    ],
+    ids=["BOM, CRLF, blank line", "PowerShell", "UTF-16 BE", "CR", "no last line end"],
+)
+def test_a_file_as_people_save_it_reads_like_a_clean_one(orbit, file, data, monkeypatch):
+    monkeypatch.setattr("orbit_lite.cli._data.transfer._PIECE", 7)
+    file.write_bytes(data)
+    with running() as endpoint:
+        told = orbit("actors", "import", file, endpoint)
+        assert (told.status, told.out) == (0, "imported 2 actors\n")
+        assert "no durable type Note" in told.err
+        out = orbit("actors", "export", endpoint).out
+    assert out.isascii()
+    assert actors_in(out) == actors_in(LINES)
+
+
+def test_a_mistake_early_in_a_long_file_is_named(orbit, file, monkeypatch):
+    with running() as endpoint:
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\r\n{oops\r\n" + LINES.encode() * 50_000)))
+        told = orbit("actors", "import", "-", endpoint)
+        assert (told.status, told.err.count("\n")) == (1, 1)
+        assert "stdin, line 2: is not one whole JSON value" in told.err
+        file.write_bytes(LINES.encode("utf-16")[:-1])
+        assert "is not UTF-16 throughout, or is cut off" in orbit("actors", "import", file, endpoint).err
+        assert orbit("actors", "audit", endpoint).out == "no operator has changed anything\n"
+
+
+def test_an_import_ends_on_ctrl_c_while_its_pipe_is_silent(start):
+    with running() as endpoint:
+        process = start("actors", "import", "-", endpoint)
+        process.stdin.write(" " * 200_000)  # more than a pipe holds, and less than a piece: the command waits for more
+        process.stdin.flush()
+        process.send_signal(signal.SIGINT)
+        assert process.wait(30) == 130
+        assert "Traceback" not in process.stderr.read()
+
+
+async def test_the_late_read_of_an_import_that_has_ended_takes_nothing_from_another_file(file, monkeypatch):
+    is_reading, may_read, is_closed = threading.Event(), threading.Event(), threading.Event()
+
+    class Paused(io.FileIO):
+        def read(self, size):
+            descriptor = self.fileno()
+            is_reading.set()
+            may_read.wait(30)  # as when the system pauses the thread just before its call
+            return os.read(descriptor, size)
+
+        def close(self):
+            super().close()
+            is_closed.set()
+
+    monkeypatch.setattr(_transfer, "_opened", Paused)
+    async with OrbitNode(port=0) as node:
+        importing = asyncio.ensure_future(_transfer.import_file(file, node.url, is_quiet=True))
+        await asyncio.to_thread(is_reading.wait, 30)
+        importing.cancel()
+        await asyncio.wait([importing])
+        was_closed = is_closed.is_set()  # then the next file or socket gets its descriptor
+        may_read.set()
+        assert not was_closed
+        assert await asyncio.to_thread(is_closed.wait, 30)
+
+
+def test_an_actor_that_is_named_wrongly_does_not_count_as_restored_or_exported(orbit, file, tmp_path):
+    with running(data_dir=tmp_path / "node") as endpoint:
+        orbit("actors", "import", file, endpoint)
+        orbit("backup", backup := tmp_path / "backup", endpoint)
+        file.write_text('{"type":"Note","key":"new","state":{}}')
+        orbit("actors", "import", file, endpoint)
+        for name in ("Note:7", "Noet:new"):
+            told = orbit("restore", backup, "--actor", name, "--actor", "Note:new", "--yes", endpoint)
+            assert told.status == 1
+            assert f"neither the backup nor the cluster has {name}" in told.err
+            assert "--key-kind" in told.err
+            assert f"warning: nothing is saved of {name}" in orbit("actors", "export", "--actor", name, endpoint).err
+        for words in ("actors show Note 7", "actors delete Note 7", "workflows show Note 7 run"):
+            assert "--key-kind" in orbit(*words.split(), endpoint).err
+        assert "hint" not in orbit("actors", "cancel", "Note", "7", "call", endpoint).err
+        both = ("--type", "Note", "--actor", "Note:é 🦊")
+        told = orbit("restore", backup, *both, "--actor", "Note:new", "--yes", endpoint)
+        assert "deletes   Note:new, which did not exist then\n\nrestored 3 of 3" in told.out
+        assert "no durable type Note" in told.err
+        assert actors_in(orbit("actors", "export", "--actor", "Note:new", endpoint).out)[0]["state"] is None
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "backup out --data-dir node",
+        "actors export out --data-dir node",
+        "restore backup --data-dir out",
+        "restore backup --type Note",
+    ],
+)
+def test_sigterm_leaves_no_half_file_behind(orbit, file, tmp_path, monkeypatch, command):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with running(data_dir=tmp_path / "node") as endpoint:
+        orbit("actors", "import", file, endpoint)
+        orbit("raft", "snapshot", endpoint)  # so that a restore has records to copy
+    orbit("backup", "backup", "--data-dir", "node")
+    before = {*tmp_path.iterdir()}
+
+    def terminate(*_):
+        if {*tmp_path.iterdir()} != before:
+            assert callable(signal.getsignal(signal.SIGTERM)), "it would end the process at once"
+            signal.raise_signal(signal.SIGTERM)
+
+    monkeypatch.setattr("orbit_lite.cli._meter.Meter.__call__", terminate)
+    with pytest.raises(SystemExit, match="143"):
+        orbit(*command.split())
+    assert {*tmp_path.iterdir()} == before
+
+
+def test_a_stopped_node_exports_what_it_did_while_it_ran(orbit, file, tmp_path):
+    folder, out = tmp_path / "node", tmp_path / "out.jsonl"
+    with running(data_dir=folder) as endpoint:
+        orbit("actors", "import", file, endpoint)
+        assert "replace 2 of them (that needs --replace)" in orbit("actors", "import", file, "--dry-run", endpoint).out
+        refusal = orbit("actors", "import", file, endpoint).err
+        assert "--replace replaces them" in refusal
+        assert "hint" not in refusal
+        [record] = orbit("actors", "audit", "--json", endpoint).document["records"]
+        assert (record["action"], record["count"], record["is_complete"]) == (f"import {file}", 2, True)
+        assert orbit("actors", "export", out, "--data-dir", folder).status == 1
+        assert not list(tmp_path.glob("out*"))
+    for path in (folder / "actors").iterdir():  # so the log must give all records
+        path.unlink()
+    assert orbit("actors", "export", out, "--data-dir", folder, "--json").document["actors"] == 2
+    assert actors_in(out.read_text(encoding="utf-8")) == actors_in(LINES)
+    assert os.name == "nt" or out.stat().st_mode & 0o777 == 0o600
+    chosen = orbit("actors", "export", "--data-dir", folder, "--actor", "Note:7", "--key-kind", "int64").out
+    assert [actor["key"] for actor in actors_in(chosen)] == [7]
+
+
+@pytest.mark.slow
+def test_a_database_exports_without_a_node(orbit, file, database_url):
+    assert "has no records of actors" in orbit("actors", "export", "--state", database_url).err
+    with running(state=database_url) as endpoint:
+        orbit("actors", "import", file, endpoint)
+    assert actors_in(orbit("actors", "export", "--state", database_url).out) == actors_in(LINES)
