@@ -44,6 +44,8 @@ PYPY = (
     "http2",
     "rpc",
     "storage",
+    "backup/test_archive.py",
+    "backup/test_file.py",
     "services/actors/test_service.py",
     "actors/workflows/test_waiting.py",
     "node/test_node.py",

@@ -1,14 +1,15 @@
-"""Read text and paths as people save and type them. Every file that a person may have edited goes through `decode`."""
+"""Text, paths and times as people write them. Every file that a person may have edited goes through `decode`."""
 
 from __future__ import annotations
 
 import codecs
 import re
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
 
-__all__ = ["as_utf8", "decode", "path_of", "trim", "wide_encoding"]
+__all__ = ["as_utf8", "decode", "duration", "moment", "path_of", "trim", "wide_encoding"]
 
 #: PowerShell's `>` and Excel's "Unicode text" write UTF-16. UTF-32 comes first, since one of its marks begins alike.
 _MARKS = {
@@ -93,3 +94,19 @@ def _exists(path: Path) -> bool:
         return path.exists()
     except OSError:
         return False
+
+
+def duration(seconds: float) -> str:
+    """Return a duration as text, in its two largest units."""
+    whole = int(seconds)
+    days, hours, minutes = whole // 86400, whole // 3600 % 24, whole // 60 % 60
+    if days:
+        return f"{days} d {hours} h"
+    if hours:
+        return f"{hours} h {minutes} min"
+    return f"{minutes} min {whole % 60} s" if minutes else f"{seconds:.1f} s"
+
+
+def moment(unix_ms: int) -> str:
+    """Return a time as text."""
+    return datetime.fromtimestamp(unix_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")

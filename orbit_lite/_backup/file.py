@@ -1,4 +1,4 @@
-"""Backups of a store's content, and inspection of a store that nobody has open.
+"""The file of a backup: how a store's content is written to it, checked, and made a store again.
 
 A backup is one file: a line with its type, a header (JSON), the snapshot's bytes, the entries after it, the states of
 the large machines, perhaps keys, and a blake2b hash over all that. It holds the replicated state, not a node: no vote,
@@ -16,17 +16,15 @@ import os
 import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
 from types import MappingProxyType
-from typing import IO, BinaryIO, Final, TypeAlias, TypeVar
+from typing import IO, BinaryIO, Final, TypeAlias
 
-from orbit_lite import _lazy
 from orbit_lite.errors import ConfigurationError, OrbitError
-from orbit_lite.model import LiteCommand, LogEntry, NodeId
+from orbit_lite.model import LiteCommand, LogEntry
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 from orbit_lite.raft import (
@@ -43,18 +41,15 @@ from orbit_lite.raft import (
 from orbit_lite.raft.machines import large_machines_in
 from orbit_lite.raft.pieces import END, close, head_of, pieces_in
 from orbit_lite.raft.replica import parts_of
-from orbit_lite.storage import contents, snapshots
-from orbit_lite.storage.database import STATES, exists, lock_folder, read_only
-from orbit_lite.storage.files import Lock, replacing, sync_directory
+from orbit_lite.storage.database import STATES
+from orbit_lite.storage.files import replacing, sync_directory
 from orbit_lite.storage.raft_log import create_store
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 from orbit_lite.storage.rows import _dump_entries, _load_entries, dump_snapshot, load_snapshot
 
 __all__ = [
     "BackupReport",
-    "StoreReport",
     "begin_backup",
-    "describe",
     "export_snapshot",
     "import_snapshot",
     "read_backup",
@@ -71,9 +66,8 @@ _PIECE: Final = 1 << 20
 #: Follows the keys and their length. Earlier releases do not read that far.
 _KEYS: Final = b"\norbit-lite keys\n"
 
-_Read = TypeVar("_Read")
 #: Called with what is being done, the bytes so far, and the bytes in all.
-_Progress: TypeAlias = Callable[[str, int, int], None]
+Progress: TypeAlias = Callable[[str, int, int], None]
 
 #: By name, what `LargeStateMachine.snapshot` returns.
 States: TypeAlias = Mapping[str, tuple[int, Iterator[bytes]]]
@@ -99,84 +93,6 @@ class BackupReport:
     is_in_database: bool | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class StoreReport:
-    """The content of a store. last_index: 0 when it is empty. configuration: the latest in the log, committed or not.
-
-    first_index: the log's first index; last_index + 1 when it is empty. writes: the number of writes since the store's
-    creation. file_bytes: each file's size, by name.
-    """
-
-    store_id: str
-    writes: int
-    hard_state: HardState
-    first_index: int
-    last_index: int
-    last_term: int
-    snapshot: SnapshotMeta | None
-    incoming: tuple[SnapshotMeta, int] | None
-    configuration: Configuration | None
-    peers: Mapping[NodeId, str]
-    file_bytes: Mapping[str, int]
-
-    @property
-    def undecided(self) -> range:
-        """Indices of entries that the store does not know to be committed."""
-        covered = 0 if self.snapshot is None else self.snapshot.index
-        return range(max(covered, min(self.hard_state.commit, self.last_index)) + 1, self.last_index + 1)
-
-
-def describe(directory: str | os.PathLike[str]) -> StoreReport:
-    """Check the store in a directory and describe it, without changing it.
-
-    Raises StoreLocked while a node has it open, StoreCorrupt, StoreFailed; ConfigurationError when there is none.
-    """
-    folder = Path(directory)
-    with _locked(folder):
-        with read_only(folder) as (connection, state):
-            stored = contents.load(folder, connection, state)
-        sizes = {path.name: path.stat().st_size for path in sorted(folder.iterdir()) if path.is_file()}
-    return StoreReport(
-        store_id=state.store_id.hex(),
-        writes=state.number,
-        hard_state=stored.hard_state,
-        first_index=state.base + 1,
-        last_index=state.last,
-        last_term=last_term(stored.snapshot, stored.entries),
-        snapshot=stored.snapshot,
-        incoming=stored.incoming,
-        configuration=latest_configuration(stored.snapshot, stored.entries),
-        peers=state.peers,
-        file_bytes=sizes,
-    )
-
-
-@contextmanager
-def _locked(folder: Path) -> Iterator[Lock]:
-    """Hold the lock of an existing store."""
-    lock = lock_folder(folder, make=False)
-    try:
-        if not exists(folder):
-            raise ConfigurationError(f"{folder}: there is no store")
-        yield lock
-    except OrbitError:
-        raise
-    except OSError as error:
-        raise StoreFailed(f"{folder}: {error}") from error
-    finally:
-        lock.release()
-
-
-def _read_store(folder: Path, read: Callable[[SnapshotMeta | None, Iterator[bytes], list[LogEntry]], _Read]) -> _Read:
-    """Give a store's snapshot, its bytes and the entries after it to `read`. Raises as `describe` does."""
-    with _locked(folder), read_only(folder) as (connection, state):
-        stored, held = contents.load(folder, connection, state), state.snapshot
-        if held is None:
-            return read(None, iter(()), list(stored.entries))
-        parts = (snapshots.read(connection, held, at, _PIECE) for at in range(0, held.meta.size, _PIECE))
-        return read(held.meta, parts, [entry for entry in stored.entries if entry.index > held.meta.index])
-
-
 def export_snapshot(
     store: LogStore,
     file: str | os.PathLike[str],
@@ -196,7 +112,7 @@ def export_snapshot(
     try:
         with replacing(path) as out:
             states = states_for_backup(store, store.load().snapshot, machines)
-            return _begin(store, out, through=through, states=states, machines=machines)()
+            return begin_writing(store, out, through=through, states=states, machines=machines)()
     except OSError as error:
         raise StoreFailed(f"{path}: {error}") from error
 
@@ -209,10 +125,10 @@ def begin_backup(
     states: from `states_for_backup`; the store has taken no snapshot since. The bytes are those of `export_snapshot`,
     but nothing is made durable. Both functions also raise OSError.
     """
-    return _begin(store, out, through=through, states=states, machines={})
+    return begin_writing(store, out, through=through, states=states, machines={})
 
 
-def _begin(
+def begin_writing(
     store: LogStore, out: IO[bytes], *, through: int | None, states: States, machines: StateMachines, now_ms: int = 0
 ) -> Callable[[], BackupReport]:
     """See `begin_backup`. machines: the node's, which know whether their state is elsewhere.
@@ -220,7 +136,7 @@ def _begin(
     now_ms: the backup's time, if the node runs. Else that is the time of the last entry.
     """
     stored = store.load()
-    for name, needed in _needed(store, stored.snapshot).items():
+    for name, needed in needed_states(store, stored.snapshot).items():
         there = states[name][0] if name in states else 0
         if there < needed:
             raise StoreFailed(f"state machine {name!r} lacks entries {there + 1} to {needed}: back up another node")
@@ -266,7 +182,7 @@ def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: 
     snapshot: the store's. Any thread may call this. Raises StoreCorrupt; ConfigurationError when a machine is missing.
     """
     states = {}
-    for name in _needed(store, snapshot):
+    for name in needed_states(store, snapshot):
         machine = machines.get(name)
         if not isinstance(machine, LargeStateMachine):
             raise ConfigurationError(
@@ -277,7 +193,7 @@ def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: 
     return states
 
 
-def _needed(store: LogStore, snapshot: SnapshotMeta | None) -> Mapping[str, int]:
+def needed_states(store: LogStore, snapshot: SnapshotMeta | None) -> Mapping[str, int]:
     """Return the last entry of each large machine whose first entries are no longer in the log."""
     return {} if snapshot is None else large_machines_in(parts_of(store, snapshot), snapshot.size)
 
@@ -287,7 +203,7 @@ def read_backup(file: str | os.PathLike[str]) -> BackupReport:
 
     Raises StoreCorrupt, StoreFailed; ConfigurationError for a newer format.
     """
-    with _Backup(Path(file)) as backup:
+    with Backup(Path(file)) as backup:
         return backup.report
 
 
@@ -305,7 +221,7 @@ def import_snapshot(
     Raises StoreCorrupt for a damaged backup; ConfigurationError for a newer format, when there is a store already or
     `configuration` has no voter; StoreLocked, StoreFailed. Nothing is created then.
     """
-    with _Backup(Path(file)) as backup:
+    with Backup(Path(file)) as backup:
         backup.create_store(Path(directory), configuration)
         return backup.report
 
@@ -318,7 +234,7 @@ def restore_machines(directory: str | os.PathLike[str], machines: StateMachines)
     path = Path(directory) / STATES
     if not path.exists():
         return
-    with _Backup(path) as backup:
+    with Backup(path) as backup:
         for name, index in backup.report.machines.items():
             machine = machines.get(name)
             if not isinstance(machine, LargeStateMachine):
@@ -355,14 +271,14 @@ def _parts(report: BackupReport, store: LogStore, entries: Iterable[LogEntry]) -
         yield _dump_entries((entry,))
 
 
-class _Backup:
+class Backup:
     """An open backup, of which every byte was checked. Raises as `read_backup` does.
 
     source: the file, at first at the state of the first large machine. entries: those after the snapshot. digest: the
-    file's hash. keys: what `_add_keys` was given, or "".
+    file's hash. keys: what `add_keys` was given, or "".
     """
 
-    def __init__(self, path: Path, progress: _Progress = lambda *_: None) -> None:
+    def __init__(self, path: Path, progress: Progress = lambda *_: None) -> None:
         self._progress = progress
         self.source = _opened(path)
         try:
@@ -376,7 +292,7 @@ class _Backup:
             self.source.close()
             raise
 
-    def __enter__(self) -> _Backup:
+    def __enter__(self) -> Backup:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -413,13 +329,13 @@ class _Backup:
         create_store(folder, stored, self.snapshot(), prepare=copy if report.machines else None)
 
 
-def _is_backup(path: Path) -> bool:
+def is_backup(path: Path) -> bool:
     """Return whether a file begins like a backup. Raises StoreFailed."""
     with _opened(path) as source:
         return _ANY_MAGIC.fullmatch(source.readline(2 * len(_MAGIC))) is not None
 
 
-def _add_keys(path: Path, keys: str) -> None:
+def add_keys(path: Path, keys: str) -> None:
     """Put keys into a backup that was just checked and has none, and that nobody else uses yet. Raises OSError."""
     with path.open("r+b") as file:
         size, data = file.seek(-_DIGEST_BYTES, os.SEEK_END), keys.encode()
@@ -439,7 +355,7 @@ def _keys_in(source: BinaryIO, begin: int, end: int) -> str:
     return source.read(size).decode(errors="replace")
 
 
-def _digest_of(source: BinaryIO, size: int, progress: _Progress) -> bytes:
+def _digest_of(source: BinaryIO, size: int, progress: Progress) -> bytes:
     """Return the hash of a file's first bytes. Afterwards the file is behind them."""
     source.seek(0)
     digest = blake2b(digest_size=_DIGEST_BYTES)
@@ -456,7 +372,7 @@ def _opened(path: Path) -> BinaryIO:
         raise StoreFailed(f"{path}: {error}") from error
 
 
-def _read(path: Path, source: BinaryIO, progress: _Progress) -> tuple[BackupReport, list[LogEntry], int]:
+def _read(path: Path, source: BinaryIO, progress: Progress) -> tuple[BackupReport, list[LogEntry], int]:
     """Check a backup. Return its description, its entries, and the position of the snapshot's bytes.
 
     Afterwards the file is at the first state of a large machine.
@@ -499,6 +415,3 @@ def _report(term: int, meta: SnapshotMeta | None, entries: list[LogEntry], machi
     return BackupReport(
         term, through, last_term(meta, entries), meta, len(entries), latest_configuration(meta, entries), machines
     )
-
-
-_lazy.offer(__name__)

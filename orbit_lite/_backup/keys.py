@@ -12,19 +12,21 @@ import json
 import secrets
 import unicodedata
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
 from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
+from orbit_lite.security._origin import Origin
 from orbit_lite.security._signing.tools import _decrypt, _encrypt
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.certificates import Pair
 from orbit_lite.security.cluster_file import ClusterFile
+from orbit_lite.security.tokens import fingerprint
 
-__all__ = ["AUTHORITY_FILE", "Keys"]
+__all__ = ["AUTHORITY_FILE", "Keys", "with_keys"]
 
 #: The file in a voter's `data_dir` with the CA.
 AUTHORITY_FILE: Final = "authority.pem"
@@ -99,3 +101,28 @@ def _derive(passphrase: str, salt: str, rounds: int) -> tuple[str, bytes]:
 
 def _authenticate(document: dict[str, object], secret: bytes) -> str:
     return hmac.new(secret, json.dumps(document, sort_keys=True).encode(), "sha256").hexdigest()
+
+
+def with_keys(origin: Origin, keys: Keys) -> Origin:
+    """Return the origin with the CAs that both sides trust, or with those of keys from a later rotation.
+
+    Raises ConfigurationError if the cluster has stopped trusting the keys: they may have been stolen.
+    """
+    authority, digests = keys.authority, [fingerprint(root) for root in origin.roots]
+    if authority.digest in digests:
+        at = digests.index(authority.digest)
+        trusted = set(map(fingerprint, keys.roots or origin.roots))
+        roots = (*(root for root in origin.roots[:at] if fingerprint(root) in trusted), *origin.roots[at:])
+    elif authority.digest in origin.withdrawn or authority.expires < origin.expires:
+        raise ConfigurationError(
+            f"the keys are of authority {authority.digest[:8]}, which the cluster has replaced or never had: take "
+            "newer ones, or none (--without-keys, or no authority.pem in the data directory)"
+        )
+    else:
+        roots = (
+            *(root for root in keys.roots if fingerprint(root) != authority.digest),
+            authority.pair.certificate,
+        )
+    return replace(
+        origin, roots=roots, expires=max(origin.expires, authority.expires), realm=keys.realm or origin.realm
+    )

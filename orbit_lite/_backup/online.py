@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from orbit_lite._backup.file import _begin, states_for_backup
+from orbit_lite._backup.file import begin_writing, states_for_backup
 from orbit_lite.errors import OrbitError
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
 from orbit_lite.raft.driver import unix_ms
@@ -37,7 +37,9 @@ async def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGene
                 states = await asyncio.to_thread(states_for_backup, consensus.store, snapshot, machines)
                 # Everything applied is durable and committed, but the store may not know that yet.
                 through = consensus.applied_index or None
-                begin = partial(_begin, out=file, through=through, states=states, machines=machines, now_ms=unix_ms())
+                begin = partial(
+                    begin_writing, out=file, through=through, states=states, machines=machines, now_ms=unix_ms()
+                )
                 finish = await consensus.with_store(begin)
             await asyncio.to_thread(finish)
             file.seek(0)

@@ -15,14 +15,12 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from orbit_lite._backup.file import _Backup, _read_store
-from orbit_lite._backup.keys import AUTHORITY_FILE, Keys
+from orbit_lite._backup.file import Backup
+from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, with_keys
 from orbit_lite._backup.machine import RESTORES, RestoresMachine, restored
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Identity, LiteCommand, LiteKind, LogEntry, NodeId
-from orbit_lite.node.settings.naming import FILE as NAME_FILE
-from orbit_lite.node.settings.naming import KeptName, keep_name
-from orbit_lite.node.settings.node_config import CLUSTER_FILE, NodeConfig, raft_directory
+from orbit_lite.model._limits import check_cluster_id
 from orbit_lite.raft import Configuration, Member, SnapshotMeta, StateMachine, founding_id
 from orbit_lite.raft.machines import _Bytes, _pieces
 from orbit_lite.security._origin import ORIGIN_FILE, Origin
@@ -31,6 +29,8 @@ from orbit_lite.security.entries import _Bar, _BarName, _Refound, encode
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.storage import RecoveryReport, describe
+from orbit_lite.storage._data_dir import CLUSTER_FILE, NAME_FILE, KeptName, keep_name, raft_directory
+from orbit_lite.storage._inspection import read_store
 from orbit_lite.storage.database import exists
 from orbit_lite.storage.recovery import _recover
 
@@ -60,14 +60,14 @@ class Past:
         self.is_of_nodes = LiteKind.DIRECTORY in used
 
     @classmethod
-    def of_backup(cls, backup: _Backup) -> Past:
+    def of_backup(cls, backup: Backup) -> Past:
         """Read a backup."""
         return cls(backup.report.snapshot, backup.snapshot(), backup.entries)
 
     @classmethod
     def of_node(cls, data_dir: Path) -> Past:
         """Read the store of a stopped node, with the entries that may be uncommitted. Raises as `describe` does."""
-        return _read_store(raft_directory(data_dir), cls)
+        return read_store(raft_directory(data_dir), cls)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ class Beginning:
 
 
 def restore(
-    backup: _Backup,
+    backup: Backup,
     data_dir: Path,
     node_id: NodeId,
     *,
@@ -198,7 +198,7 @@ def _plan(
             f"cluster id {cluster_id!r}: it must be a new one, to keep out the nodes of the old cluster: choose a new "
             "one"
         )
-    NodeConfig(cluster_id=cluster_id)  # a node must be able to start with it
+    check_cluster_id(cluster_id)
     is_paused = past.is_of_nodes and (is_paused or past.restores.is_paused)
     commands = [(RESTORES, restored(former_id, is_paused=is_paused))] if past.is_of_nodes else []
     records = [one for one in (record, *later) if one.newest]
@@ -230,7 +230,7 @@ def _plan(
     return Beginning(
         Configuration(cluster_id, tuple(map(Member, founders)), founding),
         tuple(LiteCommand(machine, "", 0, data) for machine, data in commands),
-        origin if keys is None else origin.with_keys(keys),
+        origin if keys is None else with_keys(origin, keys),
         has_authority=bool(records),
         has_keys=keys is not None,
         has_other_keys=keys is not None and keys.authority.digest not in record.authorities,
@@ -242,7 +242,7 @@ def _plan(
 def check_keys(past: Past, keys: Keys) -> None:
     """Raise ConfigurationError if a restore of this log would refuse the keys."""
     if past.certificates.newest:
-        _with_authorities(Origin(cluster_id="", founding=""), [past.certificates]).with_keys(keys)
+        with_keys(_with_authorities(Origin(cluster_id="", founding=""), [past.certificates]), keys)
 
 
 def _with_authorities(origin: Origin, records: Sequence[SecurityRecord]) -> Origin:

@@ -329,5 +329,5 @@ MOVED_NAMES = {
     "services.transactions": {"orbit_lite.services": "OrbitTransactionService"},
     "services.transactions.attendance": {"orbit_lite._client.transactions": "Attendance=Coordinators"},
     "storage": {"orbit_lite._compat.storage": "write_backup"},
-    "storage.backup": {"orbit_lite.storage": "write_backup"},
+    "storage.backup": {"orbit_lite.storage": "StoreReport describe write_backup"},
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model._rows import size_of
 from orbit_lite.model.records import Change, ChangeSet
 
@@ -141,3 +142,9 @@ def _bytes(texts: Iterable[str]) -> int:
 
 def _past(amount: int, limit: int, what: str) -> str:
     return f"{amount:,} {what} are past the limit of {limit:,}" if amount > limit else ""
+
+
+def check_cluster_id(cluster_id: str) -> None:
+    """Raise ConfigurationError unless a node can start with this cluster id."""
+    if not cluster_id.isascii() or not cluster_id.isprintable():
+        raise ConfigurationError(f"cluster_id={quote(cluster_id)!r}: must be printable ASCII")

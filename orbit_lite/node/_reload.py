@@ -18,7 +18,6 @@ from importlib.util import cache_from_source
 from pathlib import Path
 
 from orbit_lite.background import start_thread
-from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import ConfigurationError
 
 __all__ = ["ProgramFiles", "Reloader"]
@@ -83,21 +82,22 @@ def _stamp(file: str) -> tuple[int, int] | None:
 class Reloader:
     """Watches the files from a thread, stops the node after a change, and then replaces the process."""
 
-    def __init__(self) -> None:
+    def __init__(self, tell: Callable[[str], None]) -> None:
+        self._tell = tell
         self.files = ProgramFiles()
         self._has_changed = threading.Event()
         self._has_ended = threading.Event()
         self._stop: Callable[[], object] = lambda: None
 
-    def run(self, serve: Callable[[], None], *, as_json: bool) -> None:
-        """Run a node. If its program cannot start, say why and wait for a change. Returns when a signal stops it."""
+    def run(self, serve: Callable[[], None], show: Callable[[ConfigurationError], object]) -> None:
+        """Run a node. If its program cannot start, `show` why and wait for a change. Returns when a signal stops it."""
         watcher = start_thread(self._watch, "reload")
         try:
             serve()
         except ConfigurationError as error:
             self.files.add_failure(error)
-            Problem.of(error).show(as_json=as_json)
-            print("the node starts again when a Python file changes", file=sys.stderr)
+            show(error)
+            self._tell("the node starts again when a Python file changes")
         else:
             if not self._has_changed.is_set():
                 return
@@ -114,7 +114,7 @@ class Reloader:
         while not (changed := self.files.changed()):
             time.sleep(_POLL)
         self._has_changed.set()
-        print(f"{changed[0]} has changed: the node restarts", file=sys.stderr)
+        self._tell(f"{changed[0]} has changed: the node restarts")
         with suppress(RuntimeError):  # its event loop is closed
             self._stop()
         time.sleep(_POLL)  # an editor may still be writing

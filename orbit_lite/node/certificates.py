@@ -15,7 +15,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from orbit_lite._backup.keys import AUTHORITY_FILE, Keys
+from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, with_keys
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.node.settings.naming import kept_name
@@ -278,7 +278,7 @@ class Certificates:
                 "`orbit-lite cert export` (--ca with bearer tokens), and each node a token from `orbit-lite invite`"
             )
         else:
-            origin = origin.with_keys(keys)
+            origin = with_keys(origin, keys)
             authority, roots = keys.authority, origin.roots
             if fingerprint(roots[-1]) != authority.digest:  # the key of its successor is lost
                 if not self._is_alone:

@@ -7,15 +7,13 @@ from __future__ import annotations
 
 import json
 import os
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
 
-from orbit_lite._backup.keys import Keys
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model._formats import check_format
 from orbit_lite.security.cluster_file import write_private
-from orbit_lite.security.tokens import fingerprint
 
 __all__ = ["ORIGIN_FILE", "Origin"]
 
@@ -40,28 +38,6 @@ class Origin:
     expires: int = 0
     withdrawn: tuple[str, ...] = ()
     is_settled: bool = False
-
-    def with_keys(self, keys: Keys) -> Origin:
-        """Return the origin with the CAs that both sides trust, or with those of keys from a later rotation.
-
-        Raises ConfigurationError if the cluster has stopped trusting the keys: they may have been stolen.
-        """
-        authority, digests = keys.authority, [fingerprint(root) for root in self.roots]
-        if authority.digest in digests:
-            at = digests.index(authority.digest)
-            trusted = set(map(fingerprint, keys.roots or self.roots))
-            roots = (*(root for root in self.roots[:at] if fingerprint(root) in trusted), *self.roots[at:])
-        elif authority.digest in self.withdrawn or authority.expires < self.expires:
-            raise ConfigurationError(
-                f"the keys are of authority {authority.digest[:8]}, which the cluster has replaced or never had: take "
-                "newer ones, or none (--without-keys, or no authority.pem in the data directory)"
-            )
-        else:
-            roots = (
-                *(root for root in keys.roots if fingerprint(root) != authority.digest),
-                authority.pair.certificate,
-            )
-        return replace(self, roots=roots, expires=max(self.expires, authority.expires), realm=keys.realm or self.realm)
 
     @classmethod
     def read(cls, folder: Path) -> Origin | None:

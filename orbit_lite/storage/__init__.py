@@ -1,39 +1,40 @@
 """Durable storage behind the ports of consensus, on the standard library's SQLite."""
 
+from typing import TYPE_CHECKING
+
 from orbit_lite import _lazy
-from orbit_lite._backup.file import (
-    BackupReport,
-    StoreReport,
-    begin_backup,
-    describe,
-    export_snapshot,
-    import_snapshot,
-    read_backup,
-    restore_machines,
-    states_for_backup,
-)
+from orbit_lite.storage._inspection import StoreReport, describe
 from orbit_lite.storage.memory import MemoryLogStore
 from orbit_lite.storage.raft_log import SqliteLogStore
 from orbit_lite.storage.recovery import RecoveryReport, recover_unsafe
 from orbit_lite.storage.terms import TermReport, lower_term
 
+if TYPE_CHECKING:
+    from orbit_lite._backup.file import BackupReport as BackupReport
+    from orbit_lite._backup.file import begin_backup as begin_backup
+    from orbit_lite._backup.file import export_snapshot as export_snapshot
+    from orbit_lite._backup.file import import_snapshot as import_snapshot
+    from orbit_lite._backup.file import read_backup as read_backup
+    from orbit_lite._backup.file import restore_machines as restore_machines
+    from orbit_lite._backup.file import states_for_backup as states_for_backup
+
 __all__ = [
-    "BackupReport",
     "MemoryLogStore",
     "RecoveryReport",
     "SqliteLogStore",
     "StoreReport",
     "TermReport",
-    "begin_backup",
     "describe",
-    "export_snapshot",
-    "import_snapshot",
     "lower_term",
-    "read_backup",
     "recover_unsafe",
-    "restore_machines",
-    "states_for_backup",
 ]
 
 
-_lazy.offer(__name__)
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite._backup.file": (
+            "BackupReport begin_backup export_snapshot import_snapshot read_backup restore_machines states_for_backup"
+        )
+    },
+)

@@ -1,7 +1,7 @@
 """The Raft log in SQLite. Acknowledged data survives any crash, or opening the store says what is wrong.
 
 database.py has the files and the cost of a write, mark.py notices a lost end, contents.py notices changed rows,
-changes.py has the kinds of writes, rows.py the format of values; backup.py and recovery.py are for operators.
+changes.py has the kinds of writes, rows.py the format of values; recovery.py is for operators.
 
 The database reuses the pages of dropped entries and snapshot pieces. So its size is limited by its largest content at
 one time, which is the log and at most three snapshots (old, new and incoming), and does not grow with history.

@@ -15,11 +15,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from orbit_lite._backup.file import _locked
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.raft import Configuration, HardState, Member, Stored
 from orbit_lite.storage import changes, contents, snapshots
+from orbit_lite.storage._inspection import locked
 from orbit_lite.storage.database import Database, Transaction, read_only
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 
@@ -91,7 +91,7 @@ def _recover(
     """See `recover_unsafe`. commands: the new cluster's first entries, from a caller that has checked the id."""
     if len(configuration.voters) != 1:
         raise ConfigurationError(f"configuration of {configuration.cluster_id!r}: it must have one voter, this node")
-    with _locked(folder) as lock:
+    with locked(folder) as lock:
         if dry_run:
             with read_only(folder) as (connection, state):
                 report, _ = _plan(contents.load(folder, connection, state), configuration, commands)

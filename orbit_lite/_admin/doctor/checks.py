@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from orbit_lite._admin.status.diagnosis import Contact, Examination, Stall
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
-from orbit_lite.cli.output import duration
+from orbit_lite._text import duration
 from orbit_lite.services import RaftReport
 
 __all__ = ["Finding", "Patient", "Verdict", "examine"]

@@ -91,7 +91,7 @@ def _export(
 ) -> tuple[str, list[AddressableReference]]:
     """Write the actors as JSON Lines. Return the time of the source, and the named actors that it does not have."""
     from orbit_lite._admin.data.exporting import chunks_of
-    from orbit_lite._backup.file import _Backup
+    from orbit_lite._backup.file import Backup
     from orbit_lite._store.dump import parts_of
     from orbit_lite._store.machine import ACTORS, RecordsMachine
     from orbit_lite.model import LiteCommand
@@ -99,7 +99,7 @@ def _export(
     from orbit_lite.storage.files import replacing
 
     with (
-        _Backup(source.base if isinstance(source, Moment) else source, meter) as backup,
+        Backup(source.base if isinstance(source, Moment) else source, meter) as backup,
         closing(RecordsMachine(out.parent / ACTORS)) as machine,
     ):
         time = source.text if isinstance(source, Moment) else time_of(backup.report)

@@ -85,7 +85,7 @@ class Moment:
 
     def newest(self) -> tuple[Path, list[SecurityRecord]]:
         """Return the newest intact base, and the last that the archive knows of the cluster's certificates."""
-        from orbit_lite._backup.file import _Backup
+        from orbit_lite._backup.file import Backup
         from orbit_lite._backup.restore import Past
         from orbit_lite.model import LiteCommand
         from orbit_lite.raft import StoreCorrupt
@@ -93,7 +93,7 @@ class Moment:
 
         with _reading(self.archive.folder):
             for base in reversed(self.archive.bases()):
-                with suppress(StoreCorrupt), _Backup(base.path) as backup:
+                with suppress(StoreCorrupt), Backup(base.path) as backup:
                     record = Past.of_backup(backup).certificates
                     for entry in self.archive.leftovers(base.through):
                         if isinstance(entry.command, LiteCommand) and entry.command.kind == MACHINE:
@@ -153,10 +153,10 @@ def find_moment(folder: Path, until: Until, *, as_json: bool) -> Moment:
 
 def _problem_with(base: Base, meter: Meter) -> str:
     """Check every byte of a base. Return what is wrong with it, or ""."""
-    from orbit_lite._backup.file import _Backup
+    from orbit_lite._backup.file import Backup
     from orbit_lite.raft import StoreCorrupt
 
-    with suppress(StoreCorrupt), _Backup(base.path, meter) as backup:
+    with suppress(StoreCorrupt), Backup(base.path, meter) as backup:
         if backup.report.through == base.through:
             return ""
     return f"{base.path} is damaged"

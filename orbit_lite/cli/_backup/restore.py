@@ -21,7 +21,7 @@ from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Identity, Json, NodeId
 
 if TYPE_CHECKING:
-    from orbit_lite._backup.file import _Backup
+    from orbit_lite._backup.file import Backup
     from orbit_lite._backup.keys import Keys
     from orbit_lite._backup.restore import Beginning
     from orbit_lite.cli._backup.moments import Moment
@@ -74,7 +74,7 @@ def restore_file(file: Path, wishes: Wishes, *, at: Moment | None = None, as_jso
 
     at: the moment to restore, whose base is `file`. The newest keys and revocations of its archive count.
     """
-    from orbit_lite._backup.file import _Backup
+    from orbit_lite._backup.file import Backup
     from orbit_lite._backup.restore import restore
     from orbit_lite.node import NodeConfig, load_config
     from orbit_lite.node.settings.naming import identified
@@ -88,7 +88,7 @@ def restore_file(file: Path, wishes: Wishes, *, at: Moment | None = None, as_jso
             raise ConfigurationError(
                 f"option: cluster.seed_nodes = {url!r}: expected ID@URL, since the founders are known by their ids"
             )
-    with Meter(as_json=as_json) as meter, _Backup(file, meter) as backup:
+    with Meter(as_json=as_json) as meter, Backup(file, meter) as backup:
         if at is not None:
             backup.extend(at.entries, at.unix_ms)
         report, former = backup.report, backup.report.configuration
@@ -228,7 +228,7 @@ def members_document(configuration: Configuration | None) -> Json:
 
 
 def find_keys(
-    file: Path, backup: _Backup, wishes: Wishes, newer: Path | None = None, *, may_ask: bool = True
+    file: Path, backup: Backup, wishes: Wishes, newer: Path | None = None, *, may_ask: bool = True
 ) -> tuple[Keys | None, list[SecurityRecord]]:
     """Return the keys for a backup, and what other sources know of its cluster's certificates.
 
@@ -237,7 +237,7 @@ def find_keys(
     may_ask: for the passphrase, at a terminal.
     """
     from orbit_lite._backup.archive import is_archive
-    from orbit_lite._backup.file import _Backup, _is_backup
+    from orbit_lite._backup.file import Backup, is_backup
     from orbit_lite._backup.keys import Keys
     from orbit_lite._backup.restore import Past
     from orbit_lite.node.settings.node_config import CLUSTER_FILE
@@ -270,8 +270,8 @@ def find_keys(
                 later.append(Past.of_node(path).certificates)
             except (StoreCorrupt, StoreFailed, StoreLocked, ConfigurationError) as error:
                 warn([f"the revocations in {path} are not restored: {error.message}"])
-        elif _is_backup(path):
-            with _Backup(path) as other:
+        elif is_backup(path):
+            with Backup(path) as other:
                 sources.append(partial(of_backup, path, other.keys))
                 later.append(Past.of_backup(other).certificates)
         else:

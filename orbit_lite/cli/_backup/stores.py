@@ -249,10 +249,10 @@ def _check_backup(file: Path, wishes: Wishes, meter: Meter) -> tuple[BackupRepor
 
     Keys under a passphrase are checked only if that is given.
     """
-    from orbit_lite._backup.file import _Backup
+    from orbit_lite._backup.file import Backup
     from orbit_lite._backup.restore import Past, check_keys
 
-    with _Backup(file, meter) as backup:
+    with Backup(file, meter) as backup:
         past, keys = Past.of_backup(backup), ""
         try:
             found, _ = find_keys(file, backup, wishes, may_ask=False)

@@ -107,7 +107,7 @@ async def _fetch_keys(channel: Channel, report: BackupReport, record: SecurityRe
 
 def copy_store(data_dir: Path, out: Path, place: KeyPlace, *, everything: bool, meter: Meter) -> Taken:
     """Write a checked backup of a stopped node, or nothing. everything: include entries that may be uncommitted."""
-    from orbit_lite._backup.file import _begin, states_for_backup
+    from orbit_lite._backup.file import begin_writing, states_for_backup
     from orbit_lite._backup.keys import Keys
     from orbit_lite.node.settings.node_config import CLUSTER_FILE, raft_directory
     from orbit_lite.storage import SqliteLogStore, describe
@@ -124,7 +124,9 @@ def copy_store(data_dir: Path, out: Path, place: KeyPlace, *, everything: bool, 
             name: (index, _metered(pieces, lambda: meter("writing", file.tell())))
             for name, (index, pieces) in states_for_backup(store, before.snapshot, machines).items()
         }
-        _begin(store, file, through=before.last_index if everything else None, states=states, machines=machines)()
+        begin_writing(
+            store, file, through=before.last_index if everything else None, states=states, machines=machines
+        )()
         taken, _ = _check(file, meter)
         if place.is_wanted and taken.has_authority:
             if (keys := Keys.of_node(data_dir / CLUSTER_FILE)) is None:
@@ -168,20 +170,20 @@ def _writing(out: Path) -> Iterator[IO[bytes]]:
 
 
 def _check(file: IO[bytes], meter: Meter) -> tuple[Taken, SecurityRecord]:
-    from orbit_lite._backup.file import _Backup
+    from orbit_lite._backup.file import Backup
     from orbit_lite._backup.restore import Past
 
     file.flush()
-    with _Backup(Path(file.name), meter) as backup:
+    with Backup(Path(file.name), meter) as backup:
         record = Past.of_backup(backup).certificates
         return Taken(backup.report, has_authority=bool(record.newest)), record
 
 
 def _keep(keys: Keys, backup: IO[bytes], place: KeyPlace) -> None:
-    from orbit_lite._backup.file import _add_keys
+    from orbit_lite._backup.file import add_keys
     from orbit_lite.security.cluster_file import write_private
 
     if place.file is None:
-        _add_keys(Path(backup.name), keys.dump(place.passphrase))
+        add_keys(Path(backup.name), keys.dump(place.passphrase))
     else:
         write_private(place.file, keys.dump(place.passphrase))

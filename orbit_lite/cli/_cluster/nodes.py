@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite import _lazy
 from orbit_lite.cli._cluster.majority import keep_majority
 from orbit_lite.cli.options import (
     DEFAULT_TIMEOUT,
@@ -301,6 +300,3 @@ async def _drain(*, stop: bool, force: bool, limit: float | None, endpoint: str)
         await keep_majority(endpoint, DEFAULT_TIMEOUT)
     async with connected(endpoint, DEFAULT_TIMEOUT) as channel:
         return await AdminClient(channel).drain(limit, stop=stop)
-
-
-_lazy.offer(__name__)

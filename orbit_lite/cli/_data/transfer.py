@@ -178,7 +178,7 @@ async def _download(
 @contextmanager
 def _stopped(data_dir: Path) -> Iterator[Snapshot]:
     """Yield the records of a node that is not running, after applying the committed entries as its start would."""
-    from orbit_lite._backup.file import _needed
+    from orbit_lite._backup.file import needed_states
     from orbit_lite._store.machine import ACTORS, RecordsMachine
     from orbit_lite.model import LiteCommand
     from orbit_lite.node.settings.node_config import raft_directory
@@ -195,7 +195,7 @@ def _stopped(data_dir: Path) -> Iterator[Snapshot]:
     ):
         restore_machines(folder, {ACTORS: machine})
         stored, left_out = store.load(), 0
-        if machine.applied_index < _needed(store, stored.snapshot).get(ACTORS, 0):
+        if machine.applied_index < needed_states(store, stored.snapshot).get(ACTORS, 0):
             raise StoreFailed(f"{data_dir} lacks some records of actors: export from another node")
         for entry in stored.entries:
             command = entry.command

@@ -24,6 +24,7 @@ from orbit_lite.cli._cluster.certificates import join_command
 from orbit_lite.cli._node.settings import load, node_options
 from orbit_lite.cli.options import json_option, run
 from orbit_lite.cli.output import print_json
+from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import OrbitError
 
 if TYPE_CHECKING:
@@ -60,8 +61,8 @@ def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any)
         return
     from orbit_lite.node._reload import Reloader
 
-    reloader = Reloader()
-    reloader.run(partial(run_node, reloader=reloader), as_json=as_json)
+    reloader = Reloader(partial(print, file=sys.stderr))
+    reloader.run(partial(run_node, reloader=reloader), lambda error: Problem.of(error).show(as_json=as_json))
 
 
 def serve_node(

@@ -19,10 +19,10 @@ from orbit_lite._store.rules import SPAN_MS
 from orbit_lite.background import Tasks
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import OrbitError
-from orbit_lite.node.settings.naming import FILE
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.raft.transfer import in_thread
 from orbit_lite.storage import SqliteLogStore
+from orbit_lite.storage._data_dir import NAME_FILE
 from orbit_proto.orbit import lite
 
 __all__ = ["Eraser"]
@@ -99,7 +99,7 @@ class Eraser:
 
     def _age(self) -> float:
         """Return the seconds since the last daily erasure, or since the node joined its cluster."""
-        for name in (_MARK, FILE):
+        for name in (_MARK, NAME_FILE):
             with suppress(OSError):
                 return abs(time.time() - (self._folder / name).stat().st_mtime)
         return _PERIOD[1]

@@ -6,38 +6,25 @@ name. So a node without a configured name has the same one at each start, and a 
 
 from __future__ import annotations
 
-import json
 import secrets
 import string
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Final, cast
+from typing import cast
 from urllib.parse import quote as percent_encoded
 
 from orbit_lite import _compat
-from orbit_lite._text import decode, trim
-from orbit_lite.errors import ConfigurationError, IoError, ParseError
+from orbit_lite._text import trim
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId
-from orbit_lite.model._formats import check_format
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
-from orbit_lite.storage.files import replacing
+from orbit_lite.storage._data_dir import KeptName, keep_name, kept_name
 
 __all__ = ["KeptName", "check_name", "identified", "keep_name", "kept_name", "with_raft"]
 
-FILE: Final = "identity.json"
-#: The version of the file. Later ones say theirs in the field `format`.
-_FORMAT: Final = 1
 
 _ALPHABET = string.ascii_lowercase + string.digits
 _DRAWN_LENGTH = 8
-
-
-@dataclass(frozen=True, slots=True)
-class KeptName:
-    """The content of the file. is_member: the node is a member of a cluster."""
-
-    node_id: NodeId
-    is_member: bool = False
 
 
 def with_raft(config: NodeConfig) -> NodeConfig:
@@ -85,21 +72,6 @@ def _folder_name(config: NodeConfig, drawn: NodeId) -> str:
     return "-".join(percent_encoded(name, safe="") for name in names if name != "default") + ".orbit"
 
 
-def kept_name(folder: Path) -> KeptName | None:
-    """Return the node whose state the folder holds; None if it has no name. Raises ConfigurationError, IoError."""
-    file = folder / FILE
-    try:
-        document = json.loads(decode(file.read_bytes()))
-        check_format(str(file), document.get("format", 1), _FORMAT)
-        return KeptName(NodeId.parse(document["node_id"]), document["is_member"] is True)
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except OSError as error:
-        raise IoError(f"{file}: {error.strerror or error}") from error
-    except (ValueError, LookupError, TypeError, AttributeError, ParseError) as error:
-        raise ConfigurationError(f"{file} is damaged: remove it, and name the node with --node-id") from error
-
-
 def check_name(folder: Path, node_id: NodeId) -> None:
     """Check that the state in the folder is this node's. Raises ConfigurationError."""
     kept = kept_name(folder)
@@ -108,16 +80,3 @@ def check_name(folder: Path, node_id: NodeId) -> None:
             f"{folder} holds the state of {kept.node_id}, and this node is {node_id}: start it with "
             f"--node-id {kept.node_id.namespace}:{kept.node_id.key}, or name another --data-dir"
         )
-
-
-def keep_name(folder: Path, kept: KeptName) -> None:
-    """Write the node's name into its folder. Only for the process that has its store open. Raises IoError."""
-    if kept_name(folder) == kept:
-        return
-    name = f"{kept.node_id.namespace}:{kept.node_id.key}"
-    document = {"node_id": name, "is_member": kept.is_member}
-    try:
-        with replacing(folder / FILE) as file:
-            file.write(json.dumps(document, indent=2).encode() + b"\n")
-    except OSError as error:
-        raise IoError(f"{folder / FILE}: {error.strerror or error}") from error

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
@@ -13,6 +13,7 @@ from orbit_lite.actors import ActorConfig
 from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, number, seconds, section, setting, whole
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import NodeId
+from orbit_lite.model._limits import check_cluster_id
 from orbit_lite.model.shards import MAX_SHARDS, node_of
 from orbit_lite.node.settings.values import (
     CONTACTS,
@@ -30,6 +31,7 @@ from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
 from orbit_lite.security import JoinToken
 from orbit_lite.security.security_config import SecurityConfig
+from orbit_lite.storage._data_dir import CLUSTER_FILE, raft_directory
 
 __all__ = ["CLUSTER_FILE", "NodeConfig", "failover_of", "raft_directory"]
 
@@ -228,8 +230,7 @@ class NodeConfig(Config):
     """Let other machines ask this node to drain and stop."""
 
     def _check_together(self) -> None:
-        if not self.cluster_id.isascii() or not self.cluster_id.isprintable():
-            raise ConfigurationError(f"cluster_id={quote(self.cluster_id)!r}: must be printable ASCII")
+        check_cluster_id(self.cluster_id)
         if self.node_id is not None and node_of(self.node_id) != self.node_id:
             raise ConfigurationError(f"node_id={quote(self.node_id.key)!r}: only the ids of shards end in /shard-N")
         least = 2 * self.announce_interval
@@ -290,15 +291,6 @@ class NodeConfig(Config):
     @_compat.deprecated("use .consensus")
     def raft_config(self) -> RaftConfig:
         return self.consensus
-
-
-#: The file in `data_dir` with the certificates of a node.
-CLUSTER_FILE: Final = "cluster.pem"
-
-
-def raft_directory(data_dir: Path) -> Path:
-    """Return the folder in `data_dir` that holds the Raft log."""
-    return data_dir / "raft"
 
 
 def failover_of(config: NodeConfig) -> float:

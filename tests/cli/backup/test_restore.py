@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ActorContext, DurableList, NodeId, OrbitClient, OrbitNode, actor, workflow
-from orbit_lite._backup import file as backups
 from orbit_lite._backup import keys as _keys
 from orbit_lite.cli._meter import Meter
 from orbit_lite.errors import ConfigurationError, OrbitError
@@ -289,7 +288,7 @@ async def test_wrong_keys_and_damage_are_found_and_leave_nothing(command, monkey
         raise StoreFailed("no space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr(backups.snapshots, "add", fill_disk)
+        patch.setattr("orbit_lite.storage.snapshots.add", fill_disk)
         patch.setattr("orbit_lite.storage.changes.append", fill_disk)
         await command("restore", "backup", "--passphrase-file", "passphrase", status=1)
     assert not Path("one.orbit").exists()

@@ -1,0 +1,61 @@
+"""What a node's `data_dir` holds, for the node and for the commands that work on its files."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from orbit_lite._text import decode
+from orbit_lite.errors import ConfigurationError, IoError, ParseError
+from orbit_lite.model import NodeId
+from orbit_lite.model._formats import check_format
+from orbit_lite.storage.files import replacing
+
+#: The file in `data_dir` with the certificates of a node.
+CLUSTER_FILE: Final = "cluster.pem"
+NAME_FILE: Final = "identity.json"
+#: The version of the file. Later ones say theirs in the field `format`.
+_FORMAT: Final = 1
+
+
+def raft_directory(data_dir: Path) -> Path:
+    """Return the folder in `data_dir` that holds the Raft log."""
+    return data_dir / "raft"
+
+
+@dataclass(frozen=True, slots=True)
+class KeptName:
+    """The content of NAME_FILE. is_member: the node is a member of a cluster."""
+
+    node_id: NodeId
+    is_member: bool = False
+
+
+def kept_name(folder: Path) -> KeptName | None:
+    """Return the node whose state the folder holds; None if it has no name. Raises ConfigurationError, IoError."""
+    file = folder / NAME_FILE
+    try:
+        document = json.loads(decode(file.read_bytes()))
+        check_format(str(file), document.get("format", 1), _FORMAT)
+        return KeptName(NodeId.parse(document["node_id"]), document["is_member"] is True)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise IoError(f"{file}: {error.strerror or error}") from error
+    except (ValueError, LookupError, TypeError, AttributeError, ParseError) as error:
+        raise ConfigurationError(f"{file} is damaged: remove it, and name the node with --node-id") from error
+
+
+def keep_name(folder: Path, kept: KeptName) -> None:
+    """Write the node's name into its folder. Only for the process that has its store open. Raises IoError."""
+    if kept_name(folder) == kept:
+        return
+    name = f"{kept.node_id.namespace}:{kept.node_id.key}"
+    document = {"node_id": name, "is_member": kept.is_member}
+    try:
+        with replacing(folder / NAME_FILE) as file:
+            file.write(json.dumps(document, indent=2).encode() + b"\n")
+    except OSError as error:
+        raise IoError(f"{folder / NAME_FILE}: {error.strerror or error}") from error
