@@ -5,6 +5,7 @@ The default is the last of `RELEASES`. Its own code runs, from git's history. Th
 
 files.tar.xz   data directories, backups, certificates and a cluster file: see releases/writing.py
 postgres.sql   a dump of the schema with the state of actors
+shop.tar.xz    collections, indexes, events and runs: in data directories, backups, an export and a schema's dump
 etcd.json      the keys of the directory in etcd
 messages.json  an example of every message
 """
@@ -33,8 +34,10 @@ def run(code: Path | None, folder: Path, module: str, *arguments: str) -> str:
         return subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
-def record_postgres(code: Path | None, folder: Path, server: LocalPostgres, schema: str = SCHEMA) -> None:
-    run(code, folder, "writing", "postgres", f"{server.url}?schema={schema}")
+def record_postgres(
+    code: Path | None, folder: Path, server: LocalPostgres, schema: str = SCHEMA, what: str = "postgres"
+) -> None:
+    run(code, folder, "writing", what, f"{server.url}?schema={schema}")
     options = ("--inserts", "--no-owner", f"--schema={schema}", server.url)
     dump = subprocess.run([f"{find_postgres()}/pg_dump", *options], capture_output=True, text=True, check=True).stdout
     noise = ("--", "SET ", "SELECT pg_catalog.set_config", "\\")  # it differs between versions of PostgreSQL
@@ -52,6 +55,20 @@ def anonymous(file: tarfile.TarInfo) -> tarfile.TarInfo:
     return file.replace(uid=0, gid=0, uname="", gname="", mtime=0, deep=False)
 
 
+def pack(folder: Path, file: Path) -> None:
+    with tarfile.open(file, "w:xz") as archive:
+        for path in sorted(folder.iterdir()):
+            archive.add(path, path.name, filter=anonymous)
+
+
+def record_shop(code: Path, file: Path) -> None:
+    with tempfile.TemporaryDirectory() as files, LocalPostgres() as server:
+        for what in ("lone", "shop"):
+            run(code, Path(files), "writing", what)
+        record_postgres(code, Path(files), server, what="postgres_shop")
+        pack(Path(files), file)
+
+
 def main(commit: str = RELEASES[-1]) -> None:
     folder = EARLIER / commit
     folder.mkdir(parents=True)  # a recording is never replaced
@@ -61,13 +78,13 @@ def main(commit: str = RELEASES[-1]) -> None:
         (folder / "messages.json").write_text(run(code, folder, "messages"), encoding="utf-8")
         for what in ("ledger", "bank") if has_durable_actors else ("ledger",):
             run(code, Path(files), "writing", what)
-        with tarfile.open(folder / "files.tar.xz", "w:xz") as archive:
-            for path in sorted(Path(files).iterdir()):
-                archive.add(path, path.name, filter=anonymous)
+        pack(Path(files), folder / "files.tar.xz")
         if has_durable_actors:
             with LocalPostgres() as server:
                 record_postgres(code, folder, server)
             asyncio.run(record_etcd(code, folder))
+        if commit in RELEASES[2:]:
+            record_shop(code, folder / "shop.tar.xz")
 
 
 if __name__ == "__main__":

@@ -449,7 +449,7 @@ def check(folder: Path, pages: list[str]) -> list[str]:
 
 
 def keep_programs(root: Path, folder: Path) -> None:
-    """Copy the blocks of each page that has a program, for tests/docs, except those that need the source."""
+    """Copy the examples and the pages' programs, for tests/docs, except blocks that need the source."""
     for page in page_files(root):
         parts = re.findall(
             r"^```.*?^```$|^<!-- [^\n]* -->$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL
@@ -459,6 +459,9 @@ def keep_programs(root: Path, folder: Path) -> None:
             folder.mkdir(parents=True, exist_ok=True)
             name = "-".join(page.relative_to(root).parts).removeprefix("docs-")
             (folder / name).write_text("\n\n".join(kept) + "\n", encoding="utf-8")
+    for example in (root / "docs/examples").glob("*.py"):
+        (folder / "examples").mkdir(parents=True, exist_ok=True)
+        (folder / "examples" / example.name).write_bytes(example.read_bytes())
 
 
 def main(arguments: list[str]) -> int:

@@ -11,7 +11,7 @@ from itertools import count
 PATIENCE = 120.0
 
 
-async def repeat(*steps: Callable[[int], Awaitable[None]]) -> None:
+async def repeat(*steps: Callable[[int], Awaitable[None]], pause: float = 0.1) -> None:
     """Call each function with 1, 2, 3 … until stdin closes, and print its name after each call. An error ends all."""
     closed = asyncio.create_task(asyncio.to_thread(sys.stdin.read))
 
@@ -19,7 +19,7 @@ async def repeat(*steps: Callable[[int], Awaitable[None]]) -> None:
         for number in count(1):
             await step(number)
             print(step.__name__, flush=True)
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(pause)
             if closed.done():
                 return
 

@@ -14,6 +14,7 @@ import sys
 import time
 from decimal import Decimal
 from pathlib import Path
+from subprocess import PIPE, STDOUT
 from typing import Any
 
 from orbit_lite import AddressableReference, NodeId, OrbitNode
@@ -73,8 +74,8 @@ async def keep_books(node: Any) -> None:
     await node.actor(Account, "bob").promise("carol", "1000", CENTURIES)
 
 
-async def write_bank() -> None:
-    """Leave `bank` with its certificates, `bank.backup`, and the cluster file `client.pem`."""
+def secure_node(folder: str) -> OrbitNode:
+    """Return the founder of a cluster whose certificates last for centuries."""
     from orbit_lite.security.authority import Authority  # noqa: PLC0415  # as above
 
     def check_and_prolong(config: NodeConfig, check: Any = NodeConfig.__post_init__) -> None:
@@ -83,8 +84,13 @@ async def write_bank() -> None:
         object.__setattr__(config, "certificate_life", CENTURIES)
 
     NodeConfig.__post_init__ = check_and_prolong
-    Authority.found(int(time.time()), life=3 * CENTURIES).write(Path("bank/authority.pem"))
-    node = OrbitNode(node_id="one", port=0, data_dir="bank", new_cluster=True, secure=True)
+    Authority.found(int(time.time()), life=3 * CENTURIES).write(Path(folder, "authority.pem"))
+    return OrbitNode(node_id="one", port=0, data_dir=folder, new_cluster=True, secure=True)
+
+
+async def write_bank() -> None:
+    """Leave `bank` with its certificates, `bank.backup`, and the cluster file `client.pem`."""
+    node = secure_node("bank")
     node.two_phase.add("database", Database())
     await keep_books(node)
 
@@ -102,6 +108,59 @@ async def write_bank() -> None:
 async def write_postgres(url: str) -> None:
     """Leave the same accounts in a database."""
     await keep_books(OrbitNode(node_id="one", port=0, state=url))
+
+
+async def open_shop(node: Any) -> None:
+    from releases import runs, shop  # noqa: PLC0415  # releases before 0.2.0 cannot import them
+
+    for cls in (shop.Order, shop.Till, runs.Flow):
+        node.register(cls)
+    await keep_books(node)
+    await shop.stock(node)
+
+
+async def begin_runs(node: Any) -> None:
+    from releases import runs, shop  # noqa: PLC0415  # as above
+
+    await runs.begin(node)
+    for name, key in runs.outside.keys.items():
+        await node.actor(shop.Till, "notes").label(name, key)
+
+
+async def write_shop() -> None:
+    """Leave `shop`, its export, its backup with keys, and a following backup. Their runs are in the log's entries."""
+    node = secure_node("shop")
+    await open_shop(node)
+    await node.consensus.take_snapshot()
+    await asyncio.to_thread(Path("passphrase").write_text, "correct horse battery staple\n")
+    cluster = ("--endpoint", node.url, "--cluster-file", "shop/cluster.pem")
+    backup = ("backup", "--passphrase-file", "passphrase", *cluster)
+    follow = python("orbit_lite", *backup, "--follow", "shop.backups")
+    follower: Any = await asyncio.create_subprocess_exec(*follow, stdout=PIPE, stderr=STDOUT)
+    try:
+        await follower.stdout.readuntil(b"up to date")
+        await begin_runs(node)
+        await command("cert", "export", "client.pem", *cluster)
+        await command("actors", "export", "shop.jsonl", *cluster)
+        await command(*backup, "shop.backup")
+    finally:
+        follower.terminate()
+        await follower.wait()
+
+
+async def write_lone() -> None:
+    """Leave `lone`: the same of a node that has only a `data_dir`. Its runs are in the file of the records."""
+    node = OrbitNode(node_id="one", port=0, data_dir="lone")
+    await open_shop(node)
+    await begin_runs(node)
+    await node.consensus.take_snapshot()
+
+
+async def write_postgres_shop(url: str) -> None:
+    """Leave the same in a database."""
+    node = OrbitNode(node_id="one", port=0, state=url)
+    await open_shop(node)
+    await begin_runs(node)
 
 
 async def write_etcd(url: str) -> None:

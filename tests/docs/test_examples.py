@@ -17,6 +17,7 @@ httpx = pytest.importorskip("httpx2")
 pytest.importorskip("gunicorn")
 
 EXAMPLES = Path(__file__).parents[2] / "docs" / "examples"
+RELEASED = sorted((Path(__file__).parents[1] / "release" / "programs").glob("*/examples"))
 SERVERS = {
     "uvicorn": "uvicorn --workers 2 --port {} --timeout-graceful-shutdown 1 --timeout-worker-healthcheck 120",
     "gunicorn": "gunicorn --workers 2 --threads 8 --preload --bind 127.0.0.1:{} --graceful-timeout 1",
@@ -25,12 +26,13 @@ SERVERS = {
 
 
 class Example:
-    def __init__(self, stack, folder, name, server, ports):
+    def __init__(self, stack, program, folder, server, ports):
+        name = program.name
         self._stack, self._folder = stack, folder
         grpc_port, port = self._ports = ports
         self._environment = {
             **os.environ,
-            "PYTHONPATH": str(EXAMPLES),
+            "PYTHONPATH": str(program.parent),
             "ORBIT_ENDPOINT": f"http://127.0.0.1:{grpc_port}",
             "HOME": str(folder),  # gunicorn keeps a socket there
         }
@@ -57,10 +59,18 @@ class Example:
         self.node = self._start(self._serve, self._ports[0])
 
 
-@pytest.fixture
-def start(tmp_path, reserve_port):
+def sources():
+    """Return today's folder of examples, and those of releases that have other ones."""
+    by_content = {frozenset(map(Path.read_bytes, folder.glob("*.py"))): folder for folder in (*RELEASED, EXAMPLES)}
+    return list(by_content.values())
+
+
+@pytest.fixture(params=sources(), ids=lambda folder: folder.parent.name)
+def start(request, tmp_path, reserve_port):
     with ExitStack() as stack:
-        yield lambda name, server: Example(stack, tmp_path, name, server, (reserve_port(), reserve_port()))
+        yield lambda name, server: Example(
+            stack, request.param / name, tmp_path, server, (reserve_port(), reserve_port())
+        )
 
 
 @pytest.mark.parametrize("name", ["shop", "auction", "agent"])

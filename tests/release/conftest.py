@@ -24,8 +24,8 @@ def code_of(tmp_path_factory):
 def files_of(tmp_path):
     """Return a function that gives a folder with a copy of the files that a released commit wrote."""
 
-    def files_of(commit):
-        with tarfile.open(EARLIER / commit / "files.tar.xz") as archive:
+    def files_of(commit, name="files"):
+        with tarfile.open(EARLIER / commit / f"{name}.tar.xz") as archive:
             archive.extractall(tmp_path / commit, filter="data")
         return tmp_path / commit
 

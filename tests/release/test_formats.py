@@ -97,12 +97,6 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     run(None, today, "writing", "bank")
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
-    wanted["backup"][1].update(taken_ms="int", is_in_database="bool")  # which that release passes over
-    for name in (
-        "client.pem",
-        "bank/cluster.pem",
-    ):  # the root once more, which that release takes for part of the chain
-        wanted[name].insert(-1, "-----BEGIN CERTIFICATE-----")
     assert found == wanted, ADVICE
 
 

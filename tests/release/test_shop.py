@@ -1,0 +1,139 @@
+"""This version goes on with the collections, indexes, events and runs of each release, wherever it saved them."""
+
+import uuid
+from decimal import Decimal
+
+import pytest
+
+from orbit_lite import IdempotencyKeyReused, OrbitClient, OrbitNode, UniqueViolation, WorkflowCancelled
+from record_version import SCHEMA
+from releases import RELEASES, runs
+from releases.bank import DAY, Account, Entry
+from releases.kinds import Collector
+from releases.runs import STATUSES, Declined, Flow, run_of
+from releases.shop import Order, Sale, Till, entry, events
+from releases.writing import command
+from tests.release.test_earlier import check_accounts
+
+#: ":old" marks what the release did and saved, and ":new" what is left to do.
+RESULTS = {
+    "sleeps": ["dusk:old", "dawn:new"],
+    "signals": [1, "go", 2, 3],
+    "signals_with_timeouts": [None, "go"],
+    "overdue_signal": [None, "remind:new"],
+    "gathers": [["book car:old", "pay car:old", "tip car:new"], ["book room:old", "pay room:old", "tip room:new"]],
+    "task_group": [
+        ["book bus:old", "pay bus:old", "tip bus:new"],
+        ["book tent:old", "pay tent:old", "tip tent:new"],
+        "go",
+    ],
+    "time_limits": ["quick:old", "late:old", "go"],
+    "overdue_limit": ["give up:new"],
+    "races": ["sprint:old", "go"],
+    "loops": [
+        *("round 0:old", "same:old", "round 1:old", "same:old"),
+        *("round 2:new", "same:new", "round 3:new", "same:new"),
+    ],
+    "starts_over": ["lap:old", "go", "lap:new"],
+    "children": [["a begins:old", "a ends:old"], ["b begins:old", "b ends:new"], ["c begins:old", "c ends:new"]],
+    "retries": ["flaky:new"],
+    "interrupted": ["before:old", "stuck:new"],
+    "catches": ["card:old", "Decimal('9.50')", "no money", "Misuse", "timeout", "go"],
+    "typed": Entry(DAY, Decimal("3.30")),
+    "changes_actors": [["10", "3", ["note:old"]], "go", ["17", "6", ["note:old", "note:new"]]],
+    "paused": ["first:old", "go", "second:new"],
+    "completed": ["all:old"],
+}
+EFFECTS = [
+    *("dawn", "remind", "tip car", "tip room", "tip bus", "tip tent", "give up", "round 2", "same", "round 3", "same"),
+    *("lap", "b ends", "c ends", "flaky", "stuck", "note", "second", "apologize"),
+]
+#: Their time has come, so they need no signal.
+DUE = ("sleeps", "overdue_signal", "gathers", "overdue_limit", "children", "retries", "interrupted")
+
+
+@pytest.fixture(params=RELEASES[2:])
+def files(request, files_of, monkeypatch):
+    monkeypatch.setattr(runs, "outside", runs.Outside())
+    return files_of(request.param, "shop")
+
+
+def shop_node(**settings):
+    return OrbitNode(node_id="one", port=0, actors=[Account, Collector, Order, Till, Flow], **settings)
+
+
+async def check_runs(caller):
+    assert {name: await run_of(caller, name).result(30) for name in DUE} == {name: RESULTS[name] for name in DUE}
+    for name in ("paused", "completed", "failed", "cancelled"):
+        assert await run_of(caller, name).status() == name
+    await run_of(caller, "paused").resume()
+    for name in STATUSES:
+        await caller.actor(Flow, name).send("go", "go")
+    assert {name: await run_of(caller, name).result(30) for name in RESULTS} == RESULTS
+    for name in ("cleans_up", "cancelled"):
+        with pytest.raises(WorkflowCancelled):
+            await run_of(caller, name).result(30)
+    with pytest.raises(Declined) as failed:
+        await run_of(caller, "failed").result(30)
+    assert (failed.value.effect, failed.value.amount) == ("cheque:old", Decimal("9.50"))
+    again = await caller.launch(caller.actor(Flow, "completed").completed, id="run")
+    assert await again.result(30) == ["all:old"]
+
+    assert sorted(runs.outside.effects) == sorted(EFFECTS)
+    assert [(await caller.actor(Account, name).show()).balance for name in ("erin", "fred")] == [14, 6]
+    _, notes = await caller.actor(Till, "notes").show()
+    assert runs.outside.keys == {name: notes[name] for name in ("flaky", "stuck")}
+
+
+async def check_rows(caller):
+    assert await caller.actor(Till, "main").ring(4) == 3
+    entries = [*map(entry, (1, 2, 3, 4))]
+    assert await caller.actor(Till, "main").show() == (entries, {"é": "kept"})
+    assert [event for _, event in await events(caller, "main", 4)] == entries
+    _, notes = await caller.actor(Till, "notes").show()
+    assert [event for _, event in await events(caller, "main", 3, after=notes["cursor"])] == entries[1:]
+
+    assert dict(await caller.find(Order, buyer="ann")) == {"a": Sale("ann", 120, "2020-1"), "b": Sale("ann", 80)}
+    assert [key for key, _ in await caller.find(Order).order_by("total")] == ["b", 7, "a"]
+    with pytest.raises(UniqueViolation):
+        await caller.actor(Order, "c").place("cy", 1, "2020-2")
+
+
+async def check_all(caller):
+    assert await caller.actor(Till, "main", idempotency_key="ring-2").ring(2) == 1
+    with pytest.raises(IdempotencyKeyReused):
+        await caller.actor(Till, "main", idempotency_key="ring-2").ring(9)
+    await check_accounts(caller)
+    await check_rows(caller)
+    await check_runs(caller)
+
+
+async def test_a_lone_node_goes_on(files):
+    async with shop_node(data_dir=files / "lone") as node:
+        await check_all(node)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["shop", "shop.backup", "shop.backups"])
+async def test_a_cluster_goes_on_from_its_folder_or_a_backup_and_clients_keep_their_files(source, files):
+    folder = files / source
+    if source != "shop":
+        folder = files / "restored"
+        await command("restore", str(files / source), f"--passphrase-file={files}/passphrase", f"--data-dir={folder}")
+    async with shop_node(data_dir=folder) as node, OrbitClient(node.url, cluster_file=files / "client.pem") as client:
+        await check_all(client)
+
+
+@pytest.mark.slow
+async def test_an_export_goes_on_in_a_new_cluster(files):
+    async with shop_node(data_dir=files / "new") as node:
+        await command("actors", "import", str(files / "shop.jsonl"), "--endpoint", node.url)
+        await check_rows(node)
+        await check_runs(node)
+
+
+async def test_a_postgresql_schema_goes_on(files, postgres):
+    schema = f"test_{uuid.uuid4().hex}"
+    postgres.sql((files / "postgres.sql").read_text(encoding="utf-8").replace(SCHEMA, schema))
+    async with shop_node(state=f"{postgres.url}?schema={schema}") as node:
+        await check_all(node)
