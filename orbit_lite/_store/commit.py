@@ -75,7 +75,7 @@ class Commit:
     def novelty(self) -> str:
         """What the commit has that version 1 of entries cannot express."""
         if self.version == 3:
-            return "a change of a collection or an index"
+            return "an event, a run, or a change of a collection or an index"
         if self.set.nested:
             return "a nested transaction with an id"
         return f"a commit of {len(self.data):,} bytes, more than max_entry_bytes,"

@@ -46,6 +46,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
+from orbit_lite.model._formats import allowed_version
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model._rows import Page, Question
 from orbit_lite.model.records import delivery_of
@@ -158,6 +159,7 @@ class Journal:
         self._room = max_bytes - len(bytes(lite.RecordsEntry(name, 1 << 63, 1 << 63, version=ENTRY_VERSION)))
         self._read = read
         self._version = 1  # all members read entries up to this version
+        self._compatible_with: str | None = None  # the node's setting
         self._upgrading: asyncio.Task[None] | None = None
         self._partial: Commit | None = None  # the commit whose parts are being sent
         self._number = 0
@@ -378,7 +380,7 @@ class Journal:
         return entry
 
     def _piece(self, commit: Commit, entry: _Entry) -> bytes | None:
-        """Return what commits the changes in this entry, or None if they must wait. Raises SerializationError.
+        """Return what commits the changes in this entry, or None if they must wait. Raises OrbitError.
 
         Of a commit that is too large, the next part goes into the entry. It leaves half of the room to others.
         """
@@ -387,6 +389,11 @@ class Journal:
         if not is_whole:
             commit.version = max(commit.version, 2)
         if commit.version > self._version:
+            if commit.version > allowed_version("entries", ENTRY_VERSION, release := self._compatible_with):
+                raise ConfigurationError(
+                    f"{commit.novelty} needs a format that compatible_with={release} holds back. Remove that setting "
+                    f"from all nodes once you need no way back to {release}"
+                )
             self._upgrading = self._upgrading or spawn(self._upgrade(commit.version), "version of the records")
             return None
         if is_whole:
@@ -450,6 +457,8 @@ class Journal:
                 is_old = isinstance(error, MachineMissing)
                 needs = "a newer release on all members" if is_old else "to know the members' releases"
                 problem = f"{commit.novelty} needs {needs}: {error.message}"
+                if is_old:
+                    problem += ". A member with the setting compatible_with counts as the release that it names"
                 if isinstance(error, ConfigurationError | StateUnavailable):  # a database says what it lacks
                     self._refuse(commit, _refusal(error.message, retryable=error.retryable))
                 else:

@@ -62,6 +62,8 @@ class RecordsMachine:
 
     command_version = ENTRY_VERSION
     reports_commits = _needs_parts = _is_batched = True
+    #: The names of the versions of entries that `compatible_with` holds back.
+    _withheld: frozenset[str] = frozenset()
 
     def __init__(self, folder: Path | None = None, *, owner: str = "") -> None:
         """Raises StoreFailed; ConfigurationError for a file of a newer format."""

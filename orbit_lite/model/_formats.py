@@ -2,12 +2,34 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from orbit_lite.errors import ConfigurationError, OrbitError
 
-__all__ = ["NEWER", "check_format"]
+__all__ = ["NEWER", "RELEASED", "allowed_version", "check_format", "past_release"]
 
 #: The end of every message about a format that this program does not know yet.
 NEWER = "this release is too old for it: use a newer one"
+
+#: The newest version of each format that a release reads, where that is not 1; 0: it reads none. These are the values
+#: of the setting `compatible_with`. 0.1.0 is c440b405.
+RELEASED: Mapping[str, Mapping[str, int]] = {
+    "0.1.0": {"restores": 0},
+    "0.2.0": {"entries": 3, "log": 2, "records": 2, "schema": 2},
+}
+
+
+def allowed_version(name: str, newest: int, release: str | None) -> int:
+    """Return the newest version of a format that a node may write. release: its `compatible_with`."""
+    return newest if release is None else RELEASED[release].get(name, 1)
+
+
+def past_release(what: str, release: str | None) -> ConfigurationError:
+    """Return the error for data that the release in `compatible_with` cannot read any more."""
+    return ConfigurationError(
+        f"compatible_with={release}: {what} already has a format that release {release} cannot read, so there is no "
+        "way back to it. Name a later release, or remove the setting"
+    )
 
 
 def check_format(what: str, found: object, known: int, error: type[OrbitError] = ConfigurationError) -> None:

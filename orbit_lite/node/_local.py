@@ -14,6 +14,7 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.model._formats import allowed_version
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.node.state import STATUS, NodeState
@@ -65,8 +66,9 @@ class LocalNode:
     def info(self) -> NodeInfo:
         """The node's current description of itself."""
         tags = {**shard_tags(self._shard_ports), **({"zone": self.config.zone} if self.config.zone else {})}
-        if self.config.state is not None:
-            tags[ROWS_TAG] = "2"
+        schema = allowed_version("schema", 2, self.config.compatible_with)
+        if self.config.state is not None and schema > 1:  # release 0.2.0 takes any value for 2
+            tags[ROWS_TAG] = str(schema)
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 

@@ -63,6 +63,7 @@ class Wiring(Generic[_Hosting]):
         self.homes: Directory = fallback or directory
         storage = self.storage = _storage(node, raft, membership, fallback, memory)
         records = self.records = storage.records
+        records._compatible_with = node.config.compatible_with
         self.kept = RecordsAdministration(records, storage.store)
         self.hosting = host(
             node.node_id, node.config, registry=node.registry, directory=self.homes, records=records, pool=node.pool

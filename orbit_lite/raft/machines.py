@@ -167,6 +167,8 @@ class Machines:
     def __init__(self, machines: StateMachines, *, max_sessions: int) -> None:
         """machines: name → machine; a command for an unknown machine stops the node. Raises ConfigurationError."""
         machines = _with_versions(machines)
+        #: Versions that this node applies, but does not offer. So no member begins to use them.
+        self._withheld = {kind for machine in machines.values() for kind in getattr(machine, "_withheld", ())}
         for name, machine in machines.items():
             if not is_kind(name) or name in _OWN:
                 raise ConfigurationError(
@@ -191,8 +193,8 @@ class Machines:
 
     @property
     def kinds(self) -> frozenset[str]:
-        """Kinds of entries that this node can apply."""
-        return _OWN | self._machines.keys()
+        """Kinds of entries that this node tells others it can apply."""
+        return _OWN | (self._machines.keys() - self._withheld)
 
     def check_end(self, last_index: int) -> None:
         """Raise ClusterMismatch when a machine's own state has more entries than the log: it belongs to another log."""
@@ -352,6 +354,11 @@ def _head(name: str, size: int) -> bytes:
 
 def _named_head(number: int, name: str, size: int) -> bytes:
     return _HEAD.pack(number, 1 + len(name) + size) + bytes((len(name),)) + name.encode()
+
+
+def machines_in(parts: Iterable[bytes], size: int) -> set[str]:
+    """Return the names of the machines in a snapshot of this size. Raises ParseError."""
+    return {name for _, name, _ in _pieces(_Bytes(parts, size))} - {_SESSIONS}
 
 
 def large_machines_in(parts: Iterable[bytes], size: int) -> dict[str, int]:

@@ -19,9 +19,10 @@ from orbit_lite import OrbitClient, OrbitError
 from orbit_lite.errors import CommitRefused, UniqueViolation
 from orbit_lite.rpc import Channel
 from orbit_lite.services import HealthClient, ServingStatus
-from releases import RELEASES, environment, python
+from releases import RELEASES, VERSIONS, environment, python
 from releases.bank import Archive
 from releases.diary import Diary
+from releases.shop import Order, Till
 
 pytestmark = [pytest.mark.upgrade, pytest.mark.timeout(1200)]
 
@@ -149,12 +150,12 @@ def cluster(tmp_path, reserve_port):
         print(f"===== {log.name}", *log.read_text().splitlines()[-60:], sep="\n")  # shown if the test has failed
 
 
-def serve(cluster, name, code, *options):
+def serve(cluster, name, code, *options, **variables):
     options += ("--node-id", name, "--grpc-port", str(cluster.ports[name]), "--http-port", "off")
     common = ("--no-config", "--die-with-parent", "--actors", "releases.bank", "--log-format", "text")
     if code is NEW:
         options += ("--actors", "releases.diary")
-    cluster.nodes[name] = cluster.spawn(name, code, "orbit_lite", "serve", *common, *options, **SHORT_LOG)
+    cluster.nodes[name] = cluster.spawn(name, code, "orbit_lite", "serve", *common, *options, **SHORT_LOG, **variables)
 
 
 async def roll(cluster, old, options, has_raft):
@@ -175,7 +176,7 @@ async def roll(cluster, old, options, has_raft):
     await cluster.finish()
 
 
-@pytest.mark.parametrize("commit", RELEASES[1:])
+@pytest.mark.parametrize("commit", ["c440b405"])
 async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
     old, cluster.scheme = code_of(commit), "https"
     cluster.credentials = ("--cluster-file", "n1.orbit/cluster.pem")
@@ -288,7 +289,7 @@ async def test_an_index_that_comes_with_the_upgrade_waits_for_all_members_and_lo
         assert [index.is_ready for index in await client.indexes("Chat")] == [True]
 
 
-@pytest.mark.parametrize("commit", RELEASES[1:])
+@pytest.mark.parametrize("commit", ["c440b405"])
 async def test_a_cluster_on_etcd_and_postgresql(commit, code_of, etcd_url, database_url, cluster):
     old = code_of(commit)
     options = dict.fromkeys(cluster.ports, ("--directory", etcd_url, "--state", database_url))
@@ -309,6 +310,58 @@ async def test_a_cluster_on_etcd_and_postgresql(commit, code_of, etcd_url, datab
         serve(cluster, "n1", old, *options["n1"])
         assert await asyncio.to_thread(cluster.nodes.pop("n1").wait, PATIENCE) != 0
         assert "has version 2, and this program knows up to 1" in cluster.log("n1")
+
+
+@pytest.fixture(params=["raft", "postgresql"])
+def places(request, cluster, etcd_url):
+    """Return the options of each node that say where its cluster and its records are."""
+    if request.param == "postgresql":
+        return dict.fromkeys(
+            cluster.ports, ("--directory", etcd_url, "--state", request.getfixturevalue("database_url"))
+        )
+    join = ("--insecure", "--join", f"127.0.0.1:{cluster.ports['n1']}")
+    return {"n1": ("--insecure", "--new-cluster"), "n2": join, "n3": join}
+
+
+@pytest.mark.parametrize("commit", RELEASES[2:])
+async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit, places, code_of, cluster):
+    async def start(name, code):
+        serve(cluster, name, code, "--actors", "releases.shop", *places[name], ORBIT_COMPATIBLE_WITH=VERSIONS[commit])
+        await cluster.ready(name)
+
+    async def all_vote():
+        return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
+
+    old = code_of(commit)
+    await asyncio.gather(*(start(name, old) for name in cluster.ports))
+    if "--new-cluster" in places["n1"]:
+        await cluster.until("all nodes vote", all_vote)
+    cluster.start_clients(old, "releases.shop")
+    await cluster.progress(kinds=4, calls=6)
+    for code in (NEW, old):
+        for name in cluster.ports:
+            await cluster.stop(name)
+            await start(name, code)
+            await cluster.progress(kinds=4, calls=2)
+    await cluster.finish()
+
+
+@pytest.mark.parametrize("store", ["--data-dir", "--state"])
+async def test_c440b405_starts_again_after_a_node_with_shards_was_held_at_it(store, database_url, code_of, cluster):
+    place = (store, database_url if store == "--state" else "data")
+    for number, code in enumerate((NEW, code_of("c440b405")), 1):
+        options = ("--shards", "2", "--actors", "releases.shop") if code is NEW else ()
+        serve(cluster, "n1", code, *place, *options, ORBIT_COMPATIBLE_WITH="0.1.0")
+        await cluster.ready("n1")
+        async with OrbitClient(cluster.url("n1"), request_timeout=PATIENCE) as client:
+            for key in range(8):  # some are on each shard
+                assert await client.actor(Archive, key).add(2) == 2 * number
+                if code is NEW:
+                    order = client.actor(Order, key)
+                    for call in (client.actor(Till, key).ring(1), order.add(1), order.fulfil()):
+                        with pytest.raises(CommitRefused, match="compatible_with"):
+                            await call
+        await cluster.stop("n1")
 
 
 async def start_ledger(cluster, name, code, **settings):

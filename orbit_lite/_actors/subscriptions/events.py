@@ -30,6 +30,8 @@ NOW: Final = "now"
 _CURSOR = re.compile(r"0|[1-9][0-9]{0,17}-[0-9a-zA-Z_-]{1,32}")
 #: Old events are dropped in batches of this share of the retention.
 _BATCHES = 16
+#: Begins each stored event, and the header of their space.
+_VERSION = 1
 
 
 class Event(NamedTuple):
@@ -65,14 +67,14 @@ class Head(NamedTuple):
             raise InvocationFailed.because(f"{size:,} bytes in an event are past the limit of {LARGEST_EVENT:,}")
         number, batch = number_of(self.cursor) + 1, max(1, keep // _BATCHES)
         cursor, dropped = f"{number}-{tag}", max(self.dropped, (number - keep) // batch * batch)
-        row = f"1 {self.cursor} {cursor} ".encode() + data
+        row = f"{_VERSION} {self.cursor} {cursor} ".encode() + data
         floor = key_after(dropped) if dropped > self.dropped or number == 1 else b""  # with one, nobody counts rows
-        return SpaceChange({key_after(number - 1): row}, floor=floor, header=f"1 {dropped} {cursor}".encode())
+        return SpaceChange({key_after(number - 1): row}, floor=floor, header=f"{_VERSION} {dropped} {cursor}".encode())
 
 
 def _fields(data: bytes, count: int) -> list[str]:
     version, *fields = data.decode().split(" ", count)
-    if version != "1":
+    if version != str(_VERSION):
         raise ClusterError("a newer release has saved the actor's events: update the node", retryable=True)
     return fields
 

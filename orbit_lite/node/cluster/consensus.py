@@ -15,12 +15,14 @@ from orbit_lite._backup.feed import LogFeedService
 from orbit_lite._backup.machine import PAUSED, RESTORES, RESUME, RestoresMachine
 from orbit_lite._backup.online import backup
 from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._store.rules import ENTRY_VERSION
 from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite._two_phase.machine import DecisionMachine
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
-from orbit_lite.model import Identity, LiteKind, NodeId
+from orbit_lite.model import Identity, LiteCommand, LiteKind, NodeId
+from orbit_lite.model._formats import allowed_version, past_release
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._erasure import Eraser
 from orbit_lite.node.cluster.voters import Voters
@@ -29,6 +31,8 @@ from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kep
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
 from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines, StoreFailed
+from orbit_lite.raft.machines import machines_in, version_name
+from orbit_lite.raft.replica import parts_of
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.entries import Revoke, encode
 from orbit_lite.security.registrar import INVITED
@@ -124,6 +128,8 @@ class NodeConsensus(ReplicatedState):
             self.records.close()
             raise ConfigurationError(f"machines: the node itself uses the name '{min(taken)}'. Choose another one")
         self.machines = {**machines, **own}
+        too_new = range(allowed_version("entries", ENTRY_VERSION, config.compatible_with) + 1, ENTRY_VERSION + 1)
+        self.records._withheld = frozenset(version_name(ACTORS, version) for version in too_new)
         founders = _founders(node_id, config)
         self.consensus = RaftConsensus(
             node_id,
@@ -240,6 +246,8 @@ class NodeConsensus(ReplicatedState):
         Raises StoreCorrupt; ClusterMismatch for another node's store; ConfigurationError for a node that has no cluster
         and is not configured to found or join one.
         """
+        if self._config.compatible_with is not None:
+            await asyncio.to_thread(self._check_formats, self._config.compatible_with)
         await asyncio.to_thread(restore_machines, self.store.directory, self.machines)
         await self.consensus.start(self.transport)
         self._opened_at = self.consensus.core.commit
@@ -247,6 +255,15 @@ class NodeConsensus(ReplicatedState):
         self._eraser.start()
         kept = kept_name(self._folder)
         self._joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
+
+    def _check_formats(self, release: str) -> None:
+        """Raise ConfigurationError if the snapshot or the log has entries that a release cannot apply."""
+        stored = self.store.load()
+        used = {entry.command.kind for entry in stored.entries if isinstance(entry.command, LiteCommand)}
+        if stored.snapshot is not None:
+            used |= machines_in(parts_of(self.store, stored.snapshot), stored.snapshot.size)
+        if used & self.records._withheld or (RESTORES in used and not allowed_version("restores", 1, release)):
+            raise past_release(f"the data in {self._folder}", release)
 
     async def _close(self) -> None:
         """Transfer leadership if this node leads, and stop consensus.

@@ -9,12 +9,14 @@ import os
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.database import Database
 from orbit_lite._store.postgres.moving import move_records, open_store
+from orbit_lite._store.postgres.schema import VERSION
 from orbit_lite._store.postgres.store import PostgresStore
 from orbit_lite._store.postgres.upkeep import Upkeep
 from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
+from orbit_lite.model._formats import allowed_version, past_release
 from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node._local import ROWS_TAG, LocalNode
 from orbit_lite.node.cluster.consensus import ReplicatedState
@@ -99,12 +101,19 @@ class PostgresStorage(Storage):
         if self._raft is not None:
             self._database.identity = self._raft.records.state.head.moved_to
         try:
-            await self._database.read_clock()
+            await self._check_schema()
             if self._raft is None:  # else it may need a leader
                 await self._open()
         except StateUnavailable as error:
             _log.warning("durable actors wait: %s", error.message)
         self._tasks.spawn(self._run(), "database")
+
+    async def _check_schema(self) -> None:
+        """Raise ConfigurationError if the schema is past `compatible_with`; StateUnavailable."""
+        await self._database.read_clock()
+        release = self._node.config.compatible_with
+        if self._database.version > allowed_version("schema", VERSION, release):
+            raise past_release(str(self._database), release)
 
     async def _open(self) -> None:
         raft = self._raft
@@ -121,6 +130,7 @@ class PostgresStorage(Storage):
     async def _run(self) -> None:
         while self._store.waits:
             try:
+                await self._check_schema()
                 await self._open()
             except OrbitError as error:
                 self._store.waits = error.message

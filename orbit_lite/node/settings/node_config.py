@@ -13,6 +13,7 @@ from orbit_lite.actors import ActorConfig
 from orbit_lite.config import FLAG, NAMES, PATH, TEXT, Config, choice, flag, number, seconds, section, setting, whole
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import NodeId
+from orbit_lite.model._formats import RELEASED
 from orbit_lite.model._limits import check_cluster_id
 from orbit_lite.model.shards import MAX_SHARDS, node_of
 from orbit_lite.node.settings.values import (
@@ -46,6 +47,7 @@ LOG_LEVELS = {
 }
 CARRIERS = {name: name for name in ("process", "thread", "interpreter")}
 RAFT_PROFILES = {name: name for name in ("default", "orbit-rs")}
+_RELEASES = {number: number for number in RELEASED}
 LOG_FORMATS = {name: name for name in ("auto", "text", "json")}
 
 
@@ -144,6 +146,10 @@ class NodeConfig(Config):
     state: str | None = setting(None, DATABASE, key="cluster.state")
     """Database for the state of durable actors, as `postgresql://USER@HOST/DATABASE`; the same on all nodes. Records in
     the Raft log move there permanently. None = the Raft log, or memory without one."""
+
+    compatible_with: str | None = setting(None, choice(_RELEASES), key="cluster.compatible_with")
+    """The earlier release that must still be able to read the cluster's data. A change that needs a later format is
+    refused. None = use a new format once every member reads it."""
 
     announce_interval: float = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")
     """Time between two announcements to one node."""

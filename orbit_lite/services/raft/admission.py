@@ -236,7 +236,10 @@ class JoinHandler:
                 "which address other nodes reach this one"
             )
         if missing := self._consensus.machines_in_use - found.kinds:
-            raise ChangeRefused(f"{claim.node_id} has no state machine {min(missing)!r}: run the program that has it")
+            raise ChangeRefused(
+                f"{claim.node_id} has no state machine {min(missing)!r}: run the program that has it, "
+                "without a compatible_with that holds it back"
+            )
         if not former:
             return
         try:

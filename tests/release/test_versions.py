@@ -1,0 +1,73 @@
+"""Each release has its own number, and at most one new version of each format."""
+
+import re
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+import orbit_lite
+from orbit_lite._actors.subscriptions.events import _VERSION as EVENTS
+from orbit_lite._actors.workflows.runs import _VERSION as RUNS
+from orbit_lite._admin.data.lines import _VERSION as EXPORT
+from orbit_lite._backup.archive import _VERSION as ARCHIVE
+from orbit_lite._backup.file import _VERSION as BACKUP
+from orbit_lite._backup.keys import _FORMAT as KEYS
+from orbit_lite._backup.machine import _FORMAT as RESTORES
+from orbit_lite._store.postgres.schema import VERSION as SCHEMA
+from orbit_lite._store.rules import ENTRY_VERSION
+from orbit_lite._store.sqlite.tables import _VERSION as RECORDS
+from orbit_lite._two_phase.machine import _FORMAT as DECISIONS
+from orbit_lite.directory.etcd.keys import _FORMAT as ETCD
+from orbit_lite.directory.replicated.machine import _FORMAT as DIRECTORY
+from orbit_lite.model._formats import RELEASED
+from orbit_lite.raft.machines import _FORMAT as SNAPSHOT
+from orbit_lite.security._origin import _FORMAT as ORIGIN
+from orbit_lite.security.cluster_file import _FORMAT as CLUSTER_FILE
+from orbit_lite.security.record import _FORMAT as CERTIFICATES
+from orbit_lite.storage._data_dir import _FORMAT as IDENTITY
+from orbit_lite.storage.database import VERSION as LOG
+from releases import VERSIONS
+
+TODAY = {
+    "archive": ARCHIVE,
+    "backup": BACKUP,
+    "certificates": CERTIFICATES,
+    "cluster file": CLUSTER_FILE,
+    "decisions": DECISIONS,
+    "directory": DIRECTORY,
+    "entries": ENTRY_VERSION,
+    "etcd": ETCD,
+    "events": EVENTS,
+    "export": EXPORT,
+    "identity": IDENTITY,
+    "keys": KEYS,
+    "log": LOG,
+    "origin": ORIGIN,
+    "records": RECORDS,
+    "restores": RESTORES,
+    "runs": RUNS,
+    "schema": SCHEMA,
+    "snapshot": SNAPSHOT,
+}
+#: The first release shares its number with the second.
+NUMBERS = list(VERSIONS.values())[1:]
+
+
+def test_each_release_and_this_version_have_a_higher_number_than_the_one_before():
+    numbers = [tuple(map(int, text.split(".")[:3])) for text in (*NUMBERS, orbit_lite.__version__)]
+    assert numbers == sorted(set(numbers))
+
+
+def test_the_table_has_every_release_and_every_format():
+    assert list(RELEASED) == NUMBERS
+    assert {name for row in RELEASED.values() for name in row} <= TODAY.keys()
+    source = "".join(file.read_text(encoding="utf-8") for file in Path(orbit_lite.__file__).parent.rglob("*.py"))
+    constants = re.findall(r"^(?!_NEW_)\w*(?:VERSION|FORMAT)(?:: \w+)? = \d+$", source, re.MULTILINE)
+    assert len(constants) == len(TODAY), "add the new format to TODAY"
+
+
+@pytest.mark.parametrize("name", TODAY)
+def test_a_format_gets_at_most_one_new_version_between_two_releases(name):
+    versions = [row.get(name, 1) for row in (*RELEASED.values(), TODAY)][1:]  # the rule holds from 0.2.0 on
+    assert {later - earlier for earlier, later in pairwise(versions)} <= {0, 1}
