@@ -118,7 +118,7 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
 if not TYPE_CHECKING:  # type checkers would take this list for complete
     __all__ = ["__version__"]
 
-sys.meta_path.append(_paths.OldPaths())
+sys.meta_path.insert(0, _paths.OldPaths())
 _lazy.offer(
     __name__,
     {

@@ -15,7 +15,7 @@ _NEW_PATHS = {f"orbit_lite.{old}": f"orbit_lite.{new}" for old, new in RELOCATED
 
 
 class OldPaths:
-    """A finder and loader for the end of `sys.meta_path`, where Python asks only for modules that have no file."""
+    """A finder and loader. It comes first, or Python would take a leftover folder of `__pycache__` for a package."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         # Each is a package without a folder, so that the old paths below it come here, too.

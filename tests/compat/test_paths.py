@@ -75,6 +75,13 @@ def test_a_pickle_of_a_public_report_loads_although_it_names_a_private_module(ol
     assert pickle.loads(f"corbit_lite.admin.{module}\n{name}\n.".encode()) is getattr(orbit_lite.services, name)  # noqa: S301
 
 
+def test_a_folder_that_an_earlier_checkout_left_behind_does_not_hide_an_old_path(monkeypatch, tmp_path):
+    (tmp_path / "retry" / "__pycache__").mkdir(parents=True)
+    monkeypatch.setattr(orbit_lite.rpc, "__path__", [str(tmp_path)])
+    sys.modules.pop("orbit_lite.rpc.retry", None)
+    assert importlib.import_module("orbit_lite.rpc.retry").RetryPolicy is retry.RetryPolicy
+
+
 def test_what_no_release_had_is_not_found():
     with pytest.raises(ImportError):
         from orbit_lite.rpc.retry import Nonsense  # noqa: F401
