@@ -23,6 +23,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import IO, BinaryIO, Final, TypeAlias
 
+from orbit_lite._text import moment
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import LiteCommand, LogEntry
 from orbit_lite.model._formats import check_format
@@ -57,6 +58,11 @@ __all__ = [
     "states_for_backup",
 ]
 
+IN_DATABASE = (
+    "states, rows, scheduled calls and runs are in PostgreSQL, and NOT in this backup: they need a backup of the "
+    "database"
+)
+
 _VERSION: Final = 1
 _MAGIC: Final = b"orbit-lite raft backup %d\n" % _VERSION
 _ANY_MAGIC: Final = re.compile(rb"orbit-lite raft backup ([1-9][0-9]{0,8})\n")
@@ -66,8 +72,8 @@ _PIECE: Final = 1 << 20
 #: Follows the keys and their length. Earlier releases do not read that far.
 _KEYS: Final = b"\norbit-lite keys\n"
 
-#: Called with what is being done, the bytes so far, and the bytes in all.
-Progress: TypeAlias = Callable[[str, int, int], None]
+#: Called with what is being done, and as far as they are known, the bytes so far and the bytes in all.
+Progress: TypeAlias = Callable[..., None]
 
 #: By name, what `LargeStateMachine.snapshot` returns.
 States: TypeAlias = Mapping[str, tuple[int, Iterator[bytes]]]
@@ -279,6 +285,7 @@ class Backup:
     """
 
     def __init__(self, path: Path, progress: Progress = lambda *_: None) -> None:
+        self.path = path
         self._progress = progress
         self.source = _opened(path)
         try:
@@ -415,3 +422,8 @@ def _report(term: int, meta: SnapshotMeta | None, entries: list[LogEntry], machi
     return BackupReport(
         term, through, last_term(meta, entries), meta, len(entries), latest_configuration(meta, entries), machines
     )
+
+
+def time_of(report: BackupReport) -> str:
+    """Return when a backup was taken."""
+    return moment(report.taken_ms) if report.taken_ms else "unknown"

@@ -7,24 +7,28 @@ them sends entries. If that one fails, hangs or loses its majority, the next one
 from __future__ import annotations
 
 import asyncio
+import json
 import math
 import statistics
 import time
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, suppress
 from functools import cache
 from pathlib import Path
 from typing import Final, NoReturn
 
 from orbit_lite._backup.archive import Archive, ArchiveWriter, Base, Batch, NotKept, is_archive
+from orbit_lite._backup.file import Progress
+from orbit_lite._backup.moments import is_intact
+from orbit_lite._backup.take import KeyPlace, download
 from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, Status, TimeoutError
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.raft.transfer import in_thread
-from orbit_lite.rpc import Channel
 from orbit_lite.services import RaftAdminClient
+from orbit_lite.services._remote import Remote
 from orbit_lite.storage import read_backup
-from orbit_lite.storage.files import Lock, make_directory
+from orbit_lite.storage.files import Lock, as_io_error, make_directory
 from orbit_proto.orbit import lite
 
 __all__ = ["Follower"]
@@ -39,34 +43,35 @@ _CHANGES_BYTES: Final = 128 << 20
 _DAY_MS: Final = 86_400_000
 #: A clock that differs more from this machine's gets a warning.
 _SKEW_MS: Final = 2_000
+_NO_KEYS: Final = "without --passphrase-file or --keys, all clients need new cluster files after a restore"
 
 
 class Follower:
     """Keeps an archive up to date.
 
-    keep: for how many seconds each moment can be restored. connect: opens a channel to a URL. timeout: of one call.
-    tell: gets what happens, and whether it is a warning. download: writes a checked backup file, and returns its
-    last entry. has_keys: it saves the cluster's keys, too, so the start and each rotation need a new base.
+    node: any member. place: for the keys; if they are wanted, the start and each rotation need a new base. keep: for
+    how many seconds each moment can be restored. tell: gets what happens, and whether it is a warning. meter: shows
+    the progress of one base. Raises IoError if the keys would replace another file.
     """
 
     def __init__(
         self,
         folder: Path,
+        node: Remote,
+        place: KeyPlace,
         *,
         keep: float,
-        connect: Callable[[str], AbstractAsyncContextManager[Channel]],
-        timeout: float,
         tell: Callable[[str, bool], None],
-        download: Callable[[Channel, Path], Awaitable[int]],
-        has_keys: bool,
+        meter: Callable[[], AbstractContextManager[Progress]],
     ) -> None:
+        if place.file is not None:
+            _check_replaceable(place.file, folder)
         self._folder = folder.absolute()
         self._keep_ms = round(keep * 1000)
-        self._connect = connect
-        self._timeout = timeout
+        self._node = node
+        self._place = place
         self._tell = tell
-        self._download = download
-        self._has_keys = has_keys
+        self._meter = meter
         self._appending = asyncio.Lock()
         self._tasks = asyncio.TaskGroup()
         self._urls: dict[str, str] = {}  # of the members that have answered, by their ids
@@ -85,41 +90,35 @@ class Follower:
         self._begins_segment = False
         self._restorable_ms = unix_ms()
 
-    async def run(self, url: str) -> NoReturn:
-        """Follow the cluster of the node at `url` until cancelled.
+    async def run(self) -> NoReturn:
+        """Follow the cluster until cancelled.
 
         Raises OrbitError if it cannot begin, or cannot write entries. Other failures are warnings.
         """
-        try:
+        with as_io_error(self._folder, "Mend that, and start the backup again"):
             if not (known := is_archive(self._folder)) and self._folder.exists() and _has_others(self._folder):
                 raise ConfigurationError(f"{self._folder} has other files: name a new or empty folder")
-            cluster = await self._greet(url, Archive(self._folder) if known else None)
+            cluster = await self._greet(self._node.url, Archive(self._folder) if known else None)
             make_directory(self._folder, mode=0o700)
             lock = Lock(self._folder / "lock")
             try:
                 if not is_archive(self._folder):
                     ArchiveWriter.create(self._folder, cluster)
-                await self._follow(url)
+                await self._follow()
             finally:
                 lock.release()
-        except OrbitError:
-            raise
-        except OSError as error:
-            raise IoError(
-                f"{self._folder}: {error.strerror or error}. Mend that, and start the backup again"
-            ) from error
 
     async def _greet(self, url: str, archive: Archive | None) -> str:
         """Return the cluster of a node that lets us follow. A node that is down does not stop a backup that resumes."""
         request = lite.ReadLogRequest(backup=str(self._folder), cluster=archive.cluster if archive else "")
         try:
-            async with self._connect(url) as channel:
+            async with self._node.at(url).connect() as channel:
                 try:
-                    response = await lite.LogFeedStub(channel).read_log(request, timeout=self._timeout)
+                    response = await lite.LogFeedStub(channel).read_log(request)
                 except OrbitError as error:
                     if error.code is not Status.UNIMPLEMENTED:
                         raise
-                    await RaftAdminClient(channel).status(timeout=self._timeout)  # which says if it has no log
+                    await RaftAdminClient(channel).status()  # which says if it has no log
                     raise ConfigurationError(f"{url} is too old for a backup that follows: upgrade the nodes") from None
         except OrbitError as error:
             is_down = isinstance(error, NetworkError | TimeoutError) or error.code is Status.UNAVAILABLE
@@ -128,13 +127,13 @@ class Follower:
             return archive.cluster
         return response.cluster
 
-    async def _follow(self, url: str) -> NoReturn:
+    async def _follow(self) -> NoReturn:
         self._archive = archive = ArchiveWriter(self._folder)
         if archive.tip is not None:
             self._restorable_ms = archive.tip.complete_ms or archive.tip.last_timestamp_ms
         try:
             async with self._tasks:
-                self._meet({url, *archive.members})
+                self._meet({self._node.url, *archive.members})
                 self._tasks.create_task(self._keep_bases())
         except BaseExceptionGroup as errors:
             raise errors.exceptions[0] from None
@@ -168,7 +167,7 @@ class Follower:
     async def _keep_polling(self, url: str) -> None:
         while url in self._members:
             try:
-                async with self._connect(url) as channel:
+                async with self._node.at(url).connect() as channel:
                     while url in self._members:
                         if await self._poll(url, lite.LogFeedStub(channel)):
                             await asyncio.sleep(_POLL)
@@ -200,7 +199,7 @@ class Follower:
                 tip.last_timestamp_ms,
             )
         sent_ms = unix_ms()
-        response = await stub.read_log(request, timeout=self._timeout)
+        response = await stub.read_log(request)
         took_ms = max(0, unix_ms() - sent_ms)
         self._note_clock(url, sorted((response.now_ms - sent_ms - took_ms, 0, response.now_ms - sent_ms))[1])
         now_ms = self._now()
@@ -272,7 +271,7 @@ class Follower:
         base = await asyncio.to_thread(self._resumed_base)
         if base is not None and base.through >= self._chain:
             self._base = base
-        is_intact, pruned = cache(_is_intact), -math.inf
+        was_intact, pruned = cache(is_intact), -math.inf
         while True:
             try:
                 if self._source and self._is_base_due():
@@ -281,7 +280,7 @@ class Follower:
                     pruned = -math.inf
                 if self._base is not None and time.monotonic() - pruned > _RETRY:
                     pruned = time.monotonic()
-                    await in_thread(lambda: self._archive.prune(self._now() - self._keep_ms, is_intact))
+                    await in_thread(lambda: self._archive.prune(self._now() - self._keep_ms, was_intact))
             except (OrbitError, OSError) as error:
                 self._warn("base", f"could not renew the bases, and tries again: {error}")
                 await asyncio.sleep(_RETRY)
@@ -307,7 +306,7 @@ class Follower:
         return (
             base is None
             or not base.path.exists()
-            or (self._has_keys and self._authority != self._saved_authority)
+            or (self._place.is_wanted and self._authority != self._saved_authority)
             or self._now() - base.taken_ms >= min(_DAY_MS, self._keep_ms / 2)
             or self._changes_bytes >= max(_CHANGES_BYTES, base.path.stat().st_size)
         )
@@ -316,9 +315,11 @@ class Follower:
         archive, source, authority, before = self._archive, self._source, self._authority, self._changes_bytes
         self._begins_segment = True  # so that the earlier entries can be deleted by themselves
         try:
-            async with self._connect(source) as channel:
-                through = await self._download(channel, archive.draft)
-            base = archive.add_base(through, self._now())
+            with self._meter() as progress:
+                taken = await download(self._node.at(source), archive.draft, self._place, progress)
+            if taken.has_authority and not taken.keys:
+                self._warn("keys", _NO_KEYS)
+            base = archive.add_base(taken.report.through, self._now())
         finally:
             archive.draft.unlink(missing_ok=True)
         if base.through >= self._chain:
@@ -336,8 +337,9 @@ def _has_others(folder: Path) -> bool:
     return any(path.name not in ("lock", "lost+found") and path.suffix != ".new" for path in folder.iterdir())
 
 
-def _is_intact(base: Base) -> bool:
-    with suppress(StoreCorrupt):
-        read_backup(base.path)
-        return True
-    return False
+def _check_replaceable(keys: Path, folder: Path) -> None:
+    """Raise IoError unless an earlier run of this backup can have written the file, if there is one."""
+    with suppress(OSError, ValueError, TypeError):
+        if not keys.exists() or (is_archive(folder) and "chain" in json.loads(keys.read_bytes())):
+            return
+    raise IoError(f"{keys} exists, and the backup would replace it: name another file with --keys")

@@ -10,19 +10,21 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from orbit_lite._backup.file import Backup
+from orbit_lite._backup.file import IN_DATABASE, BackupReport
+from orbit_lite._backup.key_sources import KeySources
 from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, with_keys
-from orbit_lite._backup.machine import RESTORES, RestoresMachine, restored
+from orbit_lite._backup.machine import RESTORES, restored
+from orbit_lite._backup.moments import Moment
+from orbit_lite._backup.past import Past
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.model import Identity, LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.model import Identity, LiteCommand, NodeId
 from orbit_lite.model._limits import check_cluster_id
-from orbit_lite.raft import Configuration, Member, SnapshotMeta, StateMachine, founding_id
-from orbit_lite.raft.machines import _Bytes, _pieces
+from orbit_lite.raft import Configuration, Member, founding_id
 from orbit_lite.security._origin import ORIGIN_FILE, Origin
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.entries import _Bar, _BarName, _Refound, encode
@@ -30,44 +32,8 @@ from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.storage import RecoveryReport, describe
 from orbit_lite.storage._data_dir import CLUSTER_FILE, NAME_FILE, KeptName, keep_name, raft_directory
-from orbit_lite.storage._inspection import read_store
 from orbit_lite.storage.database import exists
-from orbit_lite.storage.recovery import _recover
-
-__all__ = ["Beginning", "Past", "check_keys", "recover", "restore"]
-
-
-class Past:
-    """What a log says about its cluster, besides the actors. Memory does not grow with their number.
-
-    parts: the bytes of the snapshot. entries: those after it. Raises ParseError.
-    """
-
-    def __init__(self, snapshot: SnapshotMeta | None, parts: Iterable[bytes], entries: Sequence[LogEntry]) -> None:
-        self.certificates, self.restores = SecurityRecord(), RestoresMachine()
-        machines: dict[str, StateMachine] = {CERTIFICATES: self.certificates, RESTORES: self.restores}
-        used = set[str]()
-        for _, name, state in () if snapshot is None else _pieces(_Bytes(parts, snapshot.size)):
-            used.add(name)
-            if name in machines:
-                machines[name].restore(state)
-        for entry in entries:
-            if isinstance(command := entry.command, LiteCommand):
-                used.add(command.kind)
-                if command.kind in machines:
-                    machines[command.kind].apply(entry.index, command.data)
-        #: Whether the log is that of an `OrbitNode`. A program with only `RaftConsensus` has none of its machines.
-        self.is_of_nodes = LiteKind.DIRECTORY in used
-
-    @classmethod
-    def of_backup(cls, backup: Backup) -> Past:
-        """Read a backup."""
-        return cls(backup.report.snapshot, backup.snapshot(), backup.entries)
-
-    @classmethod
-    def of_node(cls, data_dir: Path) -> Past:
-        """Read the store of a stopped node, with the entries that may be uncommitted. Raises as `describe` does."""
-        return read_store(raft_directory(data_dir), cls)
+from orbit_lite.storage.recovery import recover_store
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,24 +52,29 @@ class Beginning:
     has_other_keys: bool
     is_paused: bool
     revoked: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
 
 def restore(
-    backup: Backup,
+    moment: Moment,
+    sources: KeySources,
     data_dir: Path,
     node_id: NodeId,
     *,
     cluster_id: str | None = None,
     others: Collection[NodeId] = (),
-    keys: Keys | None = None,
-    later: Sequence[SecurityRecord] = (),
     is_paused: bool = False,
 ) -> Beginning:
     """Create a data directory from a backup, completely or not at all.
 
-    others: the other founders. later: what the old cluster knew of its certificates at other times.
+    others: the other founders. The newest keys and revocations of the moment's archive count.
     Raises ConfigurationError, IoError, and the errors of `import_snapshot`.
     """
+    backup, (newer, records) = moment.backup, moment.newest()
+    keys, later = sources.find(backup, newer)
+    since = (
+        "the end of the backup" if newer else "the newest source of keys" if later else f"the backup ({moment.text})"
+    )
     beginning = _plan(
         Past.of_backup(backup),
         backup.report.configuration,
@@ -111,7 +82,7 @@ def restore(
         cluster_id,
         suffix=backup.digest[:6] if others else secrets.token_hex(3),
         keys=keys,
-        later=later,
+        later=later + records,
         is_paused=is_paused,
     )
     store = raft_directory(data_dir)
@@ -131,7 +102,8 @@ def restore(
         if not exists(store):
             _remove([*files, *(store.glob("*") if store in folders else ())], folders)
         raise
-    return beginning
+    warnings = *moment.warnings, *_about_state(backup.report, beginning), *_about_certificates(beginning, since)
+    return replace(beginning, warnings=warnings)
 
 
 def _was_killed(data_dir: Path, keys: Keys) -> bool:
@@ -170,11 +142,11 @@ def recover(
         later=(),
         is_paused=is_paused,
     )
-    report = _recover(store, beginning.configuration, beginning.commands, dry_run=True)
+    report = recover_store(store, beginning.configuration, beginning.commands, dry_run=True)
     if confirm(report):
-        report = _recover(store, beginning.configuration, beginning.commands, dry_run=False)
+        report = recover_store(store, beginning.configuration, beginning.commands, dry_run=False)
         beginning.origin.write(data_dir)
-    return report, beginning
+    return report, replace(beginning, warnings=tuple(_about_certificates(beginning, "the last entry of this store")))
 
 
 def _plan(
@@ -188,7 +160,10 @@ def _plan(
     later: Sequence[SecurityRecord],
     is_paused: bool,
 ) -> Beginning:
-    """Decide how the new cluster begins. suffix: makes a new id from the old one, if it needs one."""
+    """Decide how the new cluster begins.
+
+    suffix: makes a new id from the old one, if it needs one. later: the old one's certificates at other times.
+    """
     record, former_id = past.certificates, "default" if former is None else former.cluster_id
     may_keep_id = bool(record.newest) and len(founders) == 1
     if cluster_id is None:
@@ -261,3 +236,30 @@ def _with_authorities(origin: Origin, records: Sequence[SecurityRecord]) -> Orig
         expires=latest.authorities[latest.newest].expires,
         withdrawn=tuple(sorted(known - latest.authorities.keys())),
     )
+
+
+def _about_state(report: BackupReport, beginning: Beginning) -> Iterator[str]:
+    if report.is_in_database is None:
+        yield "an earlier release took this backup: if the cluster ran with --state, it lacks the actors' state"
+    if not report.is_in_database:
+        return
+    from orbit_lite._store.postgres.schema import schema_of  # noqa: PLC0415  # optional
+
+    yield f"{IN_DATABASE}. Stop all old nodes, since the database does not refuse them"
+    if (first := beginning.origin.former_ids[0]) != beginning.configuration.cluster_id:
+        yield f"the cluster has a new id: unless --state names a schema, add ?schema={schema_of(first)} to it"
+
+
+def _about_certificates(beginning: Beginning, since: str) -> Iterator[str]:
+    """Yield what the new cluster does not know of the old one's certificates. since: what its knowledge ends with."""
+    if beginning.has_keys:
+        yield (
+            f"revocations and rotations of the CA after {since} are lost: repeat each `orbit-lite cert revoke` and "
+            "`cert rotate-ca`"
+        )
+    elif beginning.has_authority:
+        yield (
+            "there are no keys, so the node makes a new CA: each client and operator then needs a new cluster file "
+            "from `orbit-lite cert export`. To keep the old files valid, first copy cluster.pem and authority.pem of "
+            "an old voter into the data directory, and afterwards repeat each later `orbit-lite cert revoke`"
+        )

@@ -18,6 +18,7 @@ from typing import Final
 
 from orbit_lite.errors import ConnectError, IoError, OrbitError
 from orbit_lite.rpc import ConnectionPool
+from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.credentials import ClusterCredentials
@@ -88,3 +89,24 @@ class FileRenewal:
         if is_due:
             raise ConnectError(problem)
         return None
+
+
+async def keep_renewing(file: Path, warn: Callable[[str], None]) -> None:
+    """Renew an operator's cluster file as a client does, so that it outlasts its expiry and a rotation of the CA."""
+
+    def make_pool() -> ConnectionPool:
+        pool = ConnectionPool()
+        pool.credentials = Credentials(credentials)
+        return pool
+
+    credentials, problem = credentials_of(file)[1], ""
+    renewal = FileRenewal(file, credentials, make_pool)
+    while True:
+        try:
+            await renewal.look(time.time())
+            problem = ""
+        except OrbitError as error:
+            if problem != error.message:
+                warn(f"{file} could not be renewed: {error}")
+            problem = error.message
+        await asyncio.sleep(_INTERVAL)

@@ -25,6 +25,8 @@ __all__ = ["DESCRIPTORS", "Generated", "ToolsMissing", "generate", "read_tree", 
 #: File beside the modules: a FileDescriptorSet with all files and their imports, for `reflection_services`.
 DESCRIPTORS = "descriptors.binpb"
 
+#: The first line of every module that betterproto's plugin writes.
+_MARK = b"# This file has been @generated"
 _PLUGIN = "protoc-gen-python_betterproto"
 #: The module that runs protoc, and those that the plugin needs.
 _MODULES = ("grpc_tools", "betterproto", "black", "isort", "jinja2")
@@ -124,3 +126,28 @@ def read_tree(root: Path) -> dict[Path, bytes]:
         for path in root.rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }
+
+
+def state_of(target: Path, content: bytes) -> str:
+    """Return `missing`, `differs`, or "" if the file is up to date. Raises IoError if it must not be overwritten."""
+    try:
+        found = target.read_bytes()
+    except FileNotFoundError:
+        return "missing"
+    except OSError as error:
+        raise IoError(f"cannot read {quote(str(target))!r}: {error.strerror}") from error
+    # An empty __init__.py only makes its folder a package; an existing one does that as well.
+    if found == content or (target.suffix == ".py" and not content):
+        return ""
+    if target.suffix == ".py" and found.strip() and _MARK not in found:
+        raise IoError(f"{quote(str(target))!r} was not generated, and is not overwritten; name another folder by --out")
+    return "differs"
+
+
+def write(target: Path, content: bytes) -> None:
+    """Write a generated file. Raises IoError."""
+    try:
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.write_bytes(content)
+    except OSError as error:
+        raise IoError(f"cannot write {quote(str(target))!r}: {error.strerror}") from error

@@ -19,7 +19,7 @@ class Meter:
     def __init__(self, *, as_json: bool) -> None:
         self._is_terminal = is_terminal(sys.stderr)
         self._interval = float("inf") if as_json else _ON_TERMINAL if self._is_terminal else _IN_LOG
-        self._next = monotonic() + self._interval
+        self._next = float("inf")
         self._width = 0
 
     def __call__(self, doing: str, done: int = 0, total: int = 0) -> None:
@@ -38,8 +38,13 @@ class Meter:
         self._width = len(text)
 
     def __enter__(self) -> Meter:
+        self._next = monotonic() + self._interval
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.clear()
+
+    def clear(self) -> None:
+        """Take the report off the terminal."""
         if self._width:
             self._show("")

@@ -28,7 +28,7 @@ __all__ = ["cli", "main"]
 #: loads only what it needs itself.
 _VERBS = {
     "actors": ("_data.actors", "Inspect and repair actors."),
-    "backup": ("_backup.verbs", "Write a backup of a cluster, or verify one."),
+    "backup": ("_backup.taking", "Write a backup of a cluster, or verify one."),
     "call": ("_develop.call", "Call a method of any gRPC server, by reflection."),
     "cert": ("_cluster.certificates", "Manage the certificates of a cluster."),
     "completion": ("_develop.about", "Print the completion script for a shell."),
@@ -45,8 +45,8 @@ _VERBS = {
     "nodes": ("_cluster.nodes", "List the members of the cluster."),
     "raft": ("_cluster.raft", "Inspect Raft, change its members, back up and restore."),
     "rebalance": ("_cluster.rebalance", "Spread actors over nodes that have joined."),
-    "restore": ("_backup.verbs", "Create a cluster's first node from a backup."),
-    "resume": ("_backup.verbs", "Let scheduled calls and runs go on after a restore."),
+    "restore": ("_backup.restoring", "Create a cluster's first node from a backup."),
+    "resume": ("_backup.restoring", "Let scheduled calls and runs go on after a restore."),
     "serve": ("_node.serve", "Run a node until it is stopped."),
     "sim": ("_develop.sim", "Run simulated clusters with injected faults."),
     "status": ("_cluster.nodes", "Show the status of a node."),

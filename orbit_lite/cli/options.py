@@ -94,7 +94,7 @@ def actor_of(actor_type: str, key: str, key_kind: str) -> AddressableReference:
     from orbit_lite.model import AddressableReference, Key, KeyKind
 
     if ":" in actor_type:
-        raise click.UsageError(f"{actor_type!r} is no type: write TYPE and KEY apart", click.get_current_context())
+        raise click.UsageError(f"{actor_type!r} is no type: write TYPE and KEY apart")
     kind = KeyKind[key_kind.upper()]
     parsed = Key.of(None) if kind is KeyKind.NONE and key == "-" else Key.parse(key, kind)
     return AddressableReference(actor_type, parsed)

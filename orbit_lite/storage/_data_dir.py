@@ -11,7 +11,7 @@ from orbit_lite._text import decode
 from orbit_lite.errors import ConfigurationError, IoError, ParseError
 from orbit_lite.model import NodeId
 from orbit_lite.model._formats import check_format
-from orbit_lite.storage.files import replacing
+from orbit_lite.storage.files import as_io_error, replacing
 
 #: The file in `data_dir` with the certificates of a node.
 CLUSTER_FILE: Final = "cluster.pem"
@@ -54,8 +54,5 @@ def keep_name(folder: Path, kept: KeptName) -> None:
         return
     name = f"{kept.node_id.namespace}:{kept.node_id.key}"
     document = {"node_id": name, "is_member": kept.is_member}
-    try:
-        with replacing(folder / NAME_FILE) as file:
-            file.write(json.dumps(document, indent=2).encode() + b"\n")
-    except OSError as error:
-        raise IoError(f"{folder / NAME_FILE}: {error.strerror or error}") from error
+    with as_io_error(folder / NAME_FILE), replacing(folder / NAME_FILE) as file:
+        file.write(json.dumps(document, indent=2).encode() + b"\n")

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
+from orbit_lite.errors import IoError, OrbitError
 from orbit_lite.raft import StoreFailed, StoreLocked
 
 __all__ = ["Lock", "make_directory", "replacing", "sync", "sync_directory"]
@@ -103,3 +104,14 @@ def sync_directory(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+
+
+@contextmanager
+def as_io_error(subject: object, advice: str = "") -> Iterator[None]:
+    """Raise an error of the system as an IoError that names its subject, such as a file."""
+    try:
+        yield
+    except OrbitError:
+        raise
+    except OSError as error:
+        raise IoError(f"{subject}: {error.strerror or error}{advice and f'. {advice}'}") from error

@@ -82,10 +82,10 @@ def recover_unsafe(
     store, when it is empty, or when the configuration is not as above. After an error or a crash the store is
     unchanged.
     """
-    return _recover(Path(directory), configuration, None, dry_run=dry_run)
+    return recover_store(Path(directory), configuration, None, dry_run=dry_run)
 
 
-def _recover(
+def recover_store(
     folder: Path, configuration: Configuration, commands: Sequence[LiteCommand] | None, *, dry_run: bool
 ) -> RecoveryReport:
     """See `recover_unsafe`. commands: the new cluster's first entries, from a caller that has checked the id."""

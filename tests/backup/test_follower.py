@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite._admin.data.offline import export_moment
 from orbit_lite._backup import feed as _log_feed
 from orbit_lite._backup import follower as _follower
 from orbit_lite._backup.archive import Archive
 from orbit_lite._backup.follower import Follower
-from orbit_lite.cli._backup.chosen import _export
-from orbit_lite.cli._backup.moments import Until, find_moment
-from orbit_lite.cli._backup.taking import KeyPlace, download
+from orbit_lite._backup.moments import Until, open_moment
+from orbit_lite._backup.take import KeyPlace
+from orbit_lite.cli._asking import remote
 from orbit_lite.cli._meter import Meter
 from orbit_lite.cli.demo.bank import Account
-from orbit_lite.cli.options import connected
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.raft import RaftConfig, StoreCorrupt, StoreLocked
 from orbit_lite.raft.driver import unix_ms
@@ -50,12 +50,8 @@ class Backup:
         self.folder, self.told = folder, []
 
     def run(self, node, keep=3600.0):
-        async def take(channel, path):
-            return (await download(channel, path, KeyPlace(), timeout=50, meter=QUIET)).report.through
-
         tell = lambda text, _: self.told.append(text)  # noqa: E731
-        options = {"keep": keep, "timeout": 50, "tell": tell, "download": take, "has_keys": False}
-        return Follower(self.folder, connect=lambda url: connected(url, 50), **options).run(node.url)
+        return Follower(self.folder, remote(node.url, 50), KeyPlace(), keep=keep, tell=tell, meter=lambda: QUIET).run()
 
     @asynccontextmanager
     async def following(self, node, **options):
@@ -88,7 +84,8 @@ class Backup:
     def cents(self, moment):
         out = self.folder.parent / f"export-{len(list(self.folder.parent.iterdir()))}" / "lines"
         out.parent.mkdir()
-        _export(find_moment(self.folder, Until(moment), as_json=True), ["Account"], [], out, QUIET)
+        with open_moment(self.folder, Until(moment), QUIET) as opened:
+            export_moment(opened, ["Account"], [], out, QUIET)
         return int(out.read_text().partition('"cents":')[2].partition("}")[0])
 
 
@@ -160,7 +157,8 @@ async def test_a_damaged_base_is_replaced_and_an_older_one_stands_in(node, backu
     base.path.write_bytes(intact)
     Archive(backup.folder).bases()[1].path.write_bytes(b"")
     assert backup.cents(second) == 2
-    assert "An older base" in find_moment(backup.folder, Until(second), as_json=True).warnings[0]
+    with open_moment(backup.folder, Until(second), QUIET) as opened:
+        assert "An older base" in opened.warnings[0]
 
 
 async def test_old_moments_expire(node, backup):

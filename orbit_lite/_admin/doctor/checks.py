@@ -1,6 +1,6 @@
 """What the measurements of a cluster mean: a verdict, the evidence, and what to do.
 
-Pure: `command` asks the nodes, and this module judges the answers. Each check is a function that yields what it found.
+Pure: `visits` asks the nodes, and this module judges the answers. Each check is a function that yields what it found.
 A check that finds nothing bad yields one finding that is fine, so that people see what was checked.
 """
 

@@ -1,189 +1,247 @@
-"""Takes a backup of a running or a stopped node, with the cluster's keys if they are wanted."""
+"""The verb `backup`: take one, follow a cluster, or verify either."""
 
 from __future__ import annotations
 
-import asyncio
+import dataclasses
+import os
+import signal
+import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import aclosing, contextmanager
-from dataclasses import dataclass, field
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import TYPE_CHECKING
 
+import click
+
+from orbit_lite.cli._asking import asks_node
+from orbit_lite.cli._backup.shared import key_sources, members_document, names, names_store, read_passphrase, span
 from orbit_lite.cli._meter import Meter
-from orbit_lite.cli.options import connected
-from orbit_lite.errors import ConfigurationError, ConnectError, IoError, OrbitError, TimeoutError
+from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._telling import warn
+from orbit_lite.cli.options import ended_by_sigterm, run
+from orbit_lite.cli.output import moment, print_json, print_pairs
+from orbit_lite.cli.places import place_of
+from orbit_lite.cli.problems import Problem
+from orbit_lite.errors import ConfigurationError, IoError, OrbitError, Status, quote
 
 if TYPE_CHECKING:
-    from orbit_lite._backup.keys import Keys
-    from orbit_lite.raft import LogStore, StateMachines
-    from orbit_lite.rpc import Channel
-    from orbit_lite.security import SecurityRecord
+    from orbit_lite._backup.key_sources import KeySources
+    from orbit_lite._backup.take import KeyPlace
+    from orbit_lite._backup.verify import Checked
+    from orbit_lite.services._remote import Remote
     from orbit_lite.storage import BackupReport
 
-__all__ = ["KeyPlace", "Taken", "copy_store", "download"]
 
-#: Seconds in which a node must have copied its state, before it sends anything; and for the whole transfer.
-_PREPARATION, _TRANSFER = 3600.0, 86_400.0
-
-
-@dataclass(frozen=True, slots=True)
-class KeyPlace:
-    """Where the keys go: into `file`; else into the backup, if there is a passphrase; else nowhere."""
-
-    file: Path | None = None
-    passphrase: str | None = field(default=None, repr=False)
-
-    @property
-    def is_wanted(self) -> bool:
-        return self.file is not None or self.passphrase is not None
+DEFAULT_KEEP = "7d"
+#: Seconds. A base is taken twice in that time, which must not keep the cluster busy.
+_LEAST_KEEP = 10.0
+_NO_LOG = "with --state, back up the database; without that and without --data-dir, the state is only in memory"
+_NO_KEYS = (
+    "the backup has no keys: if all voters are lost, every client needs a new cluster file. `orbit-lite backup` "
+    "includes them with --passphrase-file or --keys"
+)
 
 
-@dataclass(frozen=True, slots=True)
-class Taken:
-    """A backup. has_authority: its cluster has its own CA. left_out: entries that the store has, and it has not."""
+@click.command(short_help="Write a backup of a cluster, or verify one.")
+@click.argument("file", type=UserPath())
+@click.option("--passphrase-file", type=UserPath(), metavar="FILE", help="Include the keys, under this passphrase.")
+@click.option("--keys", type=UserPath(), metavar="FILE", help="Write the keys to this file, not into the backup.")
+@click.option("--replace", is_flag=True, help="Replace existing files once the new backup is complete.")
+@click.option("--data-dir", type=UserPath(), metavar="DIR", help="Back up a node that is not running.")
+@click.option("--all", "everything", is_flag=True, help="With --data-dir: include entries that may be uncommitted.")
+@click.option("--follow", is_flag=True, help="Keep running, and keep every committed change in the folder FILE.")
+@click.option(
+    "--keep", metavar="DURATION", help=f"With --follow: how far back `restore` can go. Default: {DEFAULT_KEEP}."
+)
+@click.option("--verify", is_flag=True, help="Write nothing: check every byte of FILE, and its keys.")
+@asks_node
+def backup(
+    *,
+    file: Path,
+    passphrase_file: Path | None,
+    keys: Path | None,
+    replace: bool,
+    data_dir: Path | None,
+    everything: bool,
+    follow: bool,
+    keep: str | None,
+    verify: bool,
+    node: Remote,
+    as_json: bool,
+) -> int:
+    """Write everything that the cluster has acknowledged to FILE: states, rows, scheduled calls and runs.
 
-    report: BackupReport
-    has_authority: bool
-    left_out: range = range(0)
+    With the keys of the cluster's CA, its clients keep working after a restore. --passphrase-file or --keys includes
+    them. State in PostgreSQL is in no backup of this kind.
 
-
-async def download(channel: Channel, out: Path, place: KeyPlace, *, timeout: float, meter: Meter) -> Taken:
-    """Write a checked backup of the node behind `channel`, or nothing. An existing file is replaced.
-
-    timeout: seconds for which the node may be silent, once it has begun to send. Raises OrbitError.
+    With --follow, FILE is a folder from which `restore --until` gives any moment. Start it again to go on.
     """
-    from orbit_lite.services import RaftAdminClient
+    from orbit_lite._backup.take import KeyPlace
 
-    client = RaftAdminClient(channel)
-    with _writing(out) as file:
-        await client.status(timeout=timeout)  # so that a node that hangs is not taken for one that copies
-        async with aclosing(client.backup(timeout=_TRANSFER)) as pieces:
-            waiting = asyncio.create_task(_count_seconds(meter))
-            try:
-                async with asyncio.timeout(_PREPARATION) as silence:
-                    async for piece in pieces:
-                        waiting.cancel()
-                        file.write(piece)
-                        meter("receiving", file.tell())
-                        silence.reschedule(asyncio.get_running_loop().time() + timeout)
-            except asyncio.TimeoutError as error:  # noqa: UP041  # the name is that of our own error here
-                raise TimeoutError("the node has stopped sending the backup") from error
-            finally:
-                waiting.cancel()
-        taken, record = await asyncio.to_thread(_check, file, meter)
-        if place.is_wanted and taken.has_authority:
-            await asyncio.to_thread(_keep, await _fetch_keys(channel, taken.report, record, timeout), file, place)
-    return taken
+    if follow and (verify or replace or data_dir is not None):
+        raise click.UsageError("--follow takes none of --verify, --replace and --data-dir")
+    if keep is not None and not follow:
+        raise click.UsageError("--keep needs --follow")
+    if everything and data_dir is None:
+        raise click.UsageError("--all needs --data-dir")
+    if verify:
+        if replace or data_dir is not None:
+            raise click.UsageError("--verify takes neither --replace nor --data-dir")
+        (_verify_archive if file.is_dir() else verify_backup)(file, key_sources(keys, passphrase_file), as_json=as_json)
+        return 0
+    if keys is not None and keys.resolve() == file.resolve():
+        raise click.UsageError("--keys must name another file than the backup")
+    place = KeyPlace(keys, None if passphrase_file is None else read_passphrase(passphrase_file))
+    if follow:
+        run(_follow(file, place, DEFAULT_KEEP if keep is None else keep, node, as_json=as_json))
+        return 0
+    return take(data_dir or node, file, place, replace=replace, everything=everything, as_json=as_json)
 
 
-async def _count_seconds(meter: Meter) -> None:
-    began = time.monotonic()
-    while True:
-        await asyncio.sleep(1.0)
-        meter(f"the node copies its state, {time.monotonic() - began:.0f} s")
+@ended_by_sigterm()
+@names_store
+def take(
+    source: Remote | Path, file: Path, place: KeyPlace | None = None, *, replace: bool, everything: bool, as_json: bool
+) -> int:
+    """Write a backup of a running node, or of the data_dir of a stopped one, and print what it holds."""
+    from orbit_lite._backup.take import KeyPlace, copy_store, download
+
+    place = place or KeyPlace()
+    for path in filter(None, (file, place.file)):
+        if os.path.exists(path) and not replace:
+            raise IoError(f"{path} exists: name another file, or let --replace replace it")
+    try:
+        with Meter(as_json=as_json) as meter:
+            if isinstance(source, Path):
+                taken = copy_store(source, file, place, everything=everything, progress=meter)
+            else:
+                taken = run(download(source, file, place, meter))
+    except OrbitError as error:
+        if error.code is not Status.UNIMPLEMENTED:
+            raise
+        return dataclasses.replace(Problem.of(error), hint=_NO_LOG).show(as_json=as_json)
+    _print_checked(taken, file, as_json=as_json)
+    if place.is_wanted and not taken.keys:
+        warn("no keys were written, since the cluster has no CA of its own")
+    return 0
 
 
-async def _fetch_keys(channel: Channel, report: BackupReport, record: SecurityRecord, timeout: float) -> Keys:
-    """Return the current keys, from this node or else from a voter."""
-    from orbit_lite._backup.keys import Keys
-    from orbit_lite.security.enrolment import EnrolmentClient
-    from orbit_lite.security.tokens import fingerprint
+def verify_backup(file: Path, sources: KeySources, *, as_json: bool) -> None:
+    """Check a backup file, and print what it holds."""
+    from orbit_lite._backup.verify import verify_file
 
-    roots = await EnrolmentClient(channel).roots()
-    digest, problem = fingerprint(roots[-1]) if roots else record.newest, ""
-    authority = await EnrolmentClient(channel).fetch_authority(digest)
-    for member in report.configuration.members if report.configuration else ():
-        if authority is None and member.address:
-            try:
-                async with connected(member.address, timeout) as other:
-                    authority = await EnrolmentClient(other).fetch_authority(digest)
-            except OrbitError as error:
-                problem = f": {error}"
-    if authority is None:
-        raise ConnectError(f"no node that answers has the key of the cluster's CA{problem}")
-    return Keys(authority, roots, record._realm)
+    with Meter(as_json=as_json) as meter:
+        checked = verify_file(file, sources, meter)
+    _print_checked(checked, file, as_json=as_json)
 
 
-def copy_store(data_dir: Path, out: Path, place: KeyPlace, *, everything: bool, meter: Meter) -> Taken:
-    """Write a checked backup of a stopped node, or nothing. everything: include entries that may be uncommitted."""
-    from orbit_lite._backup.file import begin_writing, states_for_backup
-    from orbit_lite._backup.keys import Keys
-    from orbit_lite.node.settings.node_config import CLUSTER_FILE, raft_directory
-    from orbit_lite.storage import SqliteLogStore, describe
-
-    before = describe(raft_directory(data_dir))
-    if before.configuration is not None and len(before.configuration.members) == 1:
-        everything = True  # what a lone node has written is committed, though a crash keeps it from noting that
-    with (
-        SqliteLogStore.open(raft_directory(data_dir), create=False) as store,
-        _records(data_dir, store) as machines,
-        _writing(out) as file,
-    ):
-        states = {
-            name: (index, _metered(pieces, lambda: meter("writing", file.tell())))
-            for name, (index, pieces) in states_for_backup(store, before.snapshot, machines).items()
-        }
-        begin_writing(
-            store, file, through=before.last_index if everything else None, states=states, machines=machines
-        )()
-        taken, _ = _check(file, meter)
-        if place.is_wanted and taken.has_authority:
-            if (keys := Keys.of_node(data_dir / CLUSTER_FILE)) is None:
-                raise ConfigurationError(f"{data_dir} has no keys: back up a voter")
-            _keep(keys, file, place)
-    return Taken(taken.report, taken.has_authority, range(taken.report.through + 1, before.last_index + 1))
+def _print_checked(checked: Checked, file: Path, *, as_json: bool) -> None:
+    print_backup(checked.report, file, left_out=checked.left_out, keys=checked.keys, as_json=as_json)
+    if checked.has_authority and not checked.keys:
+        warn(_NO_KEYS)
 
 
-def _metered(pieces: Iterator[bytes], tell: Callable[[], None]) -> Iterator[bytes]:
-    for piece in pieces:
-        tell()
-        yield piece
+def print_backup(
+    report: BackupReport, file: Path, *, left_out: range = range(0), keys: str = "", as_json: bool
+) -> None:
+    """Print the contents of a backup. left_out: entries that only the store has. keys: where they are, if anywhere."""
+    from orbit_lite._backup.file import IN_DATABASE, time_of
 
-
-@contextmanager
-def _records(data_dir: Path, store: LogStore) -> Iterator[StateMachines]:
-    """Open the records of the node's actors, if it has any."""
-    from orbit_lite._store.machine import ACTORS, RecordsMachine
-
-    if not (folder := data_dir / ACTORS).is_dir():
-        yield {}
+    snapshot, configuration = report.snapshot, report.configuration
+    if report.is_in_database:
+        warn(IN_DATABASE)
+    if as_json:
+        print_json(
+            {
+                "file": str(file),
+                "bytes": file.stat().st_size,
+                "taken_ms": report.taken_ms or None,
+                "is_in_database": report.is_in_database,
+                "has_keys": bool(keys),
+                "through": report.through,
+                "last_term": report.last_term,
+                "snapshot_index": 0 if snapshot is None else snapshot.index,
+                "entries": report.entries,
+                "machines": dict(report.machines),
+                "left_out": span(left_out),
+                "cluster_id": None if configuration is None else configuration.cluster_id,
+                "members": members_document(configuration),
+            }
+        )
         return
-    records = RecordsMachine(folder, owner=store.store_id)
-    try:
-        yield {ACTORS: records}
-    finally:
-        records.close()
+    entries = f"{report.entries} {'entry' if report.entries == 1 else 'entries'}"
+    pairs: list[tuple[str, object]] = [
+        ("backup", f"{file}, {file.stat().st_size} bytes"),
+        ("time", time_of(report)),
+        ("through", f"entry {report.through} of term {report.last_term}"),
+        ("holds", f"a snapshot up to {snapshot.index}, and {entries}" if snapshot else entries),
+        ("cluster", "unknown" if configuration is None else configuration.cluster_id),
+        ("members", names(configuration.members if configuration else ())),
+    ]
+    if keys:
+        pairs.append(("keys", keys))
+    if report.is_in_database:
+        pairs.append(("state", "in PostgreSQL, NOT in this backup"))
+    elif report.machines:
+        pairs.append(("machines", ", ".join(f"{name} up to {index}" for name, index in report.machines.items())))
+    if left_out:
+        which = f"entries {left_out[0]}..{left_out[-1]}" if len(left_out) > 1 else f"entry {left_out[0]}"
+        pairs.append(("left out", f"{which}, not known to be committed; --all takes them"))
+    print_pairs(pairs)
 
 
-@contextmanager
-def _writing(out: Path) -> Iterator[IO[bytes]]:
-    from orbit_lite.storage.files import replacing
+def _verify_archive(folder: Path, sources: KeySources, *, as_json: bool) -> None:
+    """Check every byte of an archive, and its newest keys, and print its moments. Raises StoreCorrupt for damage."""
+    from orbit_lite._backup.moments import Until
+    from orbit_lite._backup.verify import verify_archive
+    from orbit_lite.raft import StoreCorrupt
 
-    try:
-        with replacing(out) as file:
-            yield file
-    except OrbitError:
-        raise
-    except OSError as error:
-        raise IoError(f"{out}: {error.strerror or error}") from error
-
-
-def _check(file: IO[bytes], meter: Meter) -> tuple[Taken, SecurityRecord]:
-    from orbit_lite._backup.file import Backup
-    from orbit_lite._backup.restore import Past
-
-    file.flush()
-    with Backup(Path(file.name), meter) as backup:
-        record = Past.of_backup(backup).certificates
-        return Taken(backup.report, has_authority=bool(record.newest)), record
-
-
-def _keep(keys: Keys, backup: IO[bytes], place: KeyPlace) -> None:
-    from orbit_lite._backup.file import add_keys
-    from orbit_lite.security.cluster_file import write_private
-
-    if place.file is None:
-        add_keys(Path(backup.name), keys.dump(place.passphrase))
+    with Meter(as_json=as_json) as meter:
+        bases, ranges, keys, damage = verify_archive(folder, sources, meter)
+    if as_json:
+        moments = [{"from_ms": first, "to_ms": last} for first, last in ranges]
+        print_json(
+            {"folder": str(folder), "bases": bases, "has_keys": bool(keys), "moments": moments, "damage": damage}
+        )
     else:
-        write_private(place.file, keys.dump(place.passphrase))
+        spans = [("moments", text) for text in Until().spans(ranges)]
+        gaps = [("gaps", f"{len(ranges) - 1}, whose moments cannot be restored")] if len(ranges) > 1 else []
+        print_pairs([("backup", folder), ("bases", bases), *spans, *gaps, ("keys", keys or "none")])
+    if damage or not ranges:
+        raise StoreCorrupt("; ".join(damage) or f"{folder} has no moment yet")
+
+
+async def _follow(folder: Path, place: KeyPlace, keep: str, node: Remote, *, as_json: bool) -> None:
+    """Follow a cluster until SIGTERM or Ctrl-C. Raises OrbitError."""
+    import asyncio
+
+    from orbit_lite._backup.follower import Follower
+    from orbit_lite._client.renewal import keep_renewing
+    from orbit_lite.background import spawn
+    from orbit_lite.config import seconds_of
+
+    if not _LEAST_KEEP <= (seconds := seconds_of(keep, "--keep")) < float("inf") or keep.strip()[-1].isdigit():
+        raise ConfigurationError(
+            f"--keep {quote(keep)}: write a duration with its unit, such as 36h or 30d; at least 10s"
+        )
+
+    def tell(text: str, is_warning: bool = True) -> None:
+        now_ms = time.time_ns() // 1_000_000
+        if as_json:
+            print_json({"at_ms": now_ms, "is_warning": is_warning, "message": text}, indent=None)
+        else:
+            print(f"{moment(now_ms)}  {'warning: ' * is_warning}{text}", file=sys.stderr if is_warning else sys.stdout)
+
+    asked, meter = place_of(node.url), partial(Meter, as_json=as_json)
+    following = asyncio.create_task(
+        Follower(folder, node.at(asked.url), place, keep=seconds, tell=tell, meter=meter).run()
+    )
+    renewing = [] if asked.file is None else [spawn(keep_renewing(asked.file, tell), "renew the cluster file")]
+    with suppress(NotImplementedError):  # Windows
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, following.cancel)
+    await asyncio.wait([following])
+    for task in renewing:
+        task.cancel()
+    if not following.cancelled():
+        following.result()

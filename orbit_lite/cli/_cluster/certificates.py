@@ -3,29 +3,23 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._paths import UserPath
-from orbit_lite.cli.options import (
-    Duration,
-    connected,
-    endpoint_option,
-    json_option,
-    run,
-    timeout_option,
-)
+from orbit_lite.cli._telling import print_result
+from orbit_lite.cli.options import Duration, json_option, run
 from orbit_lite.cli.output import duration, moment, print_json, print_table
 from orbit_lite.cli.places import place_of
 from orbit_lite.cli.problems import FAILED, show_verbs
-from orbit_lite.errors import ConfigurationError, ConnectError
+from orbit_lite.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from orbit_lite.security import ClusterFile
-    from orbit_lite.security.enrolment import EnrolmentClient
+    from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite
 
 __all__ = ["cert", "invite", "join_command"]
@@ -45,33 +39,21 @@ def join_command(place: str, *, cluster_id: str = "default", is_node: bool = Tru
 @click.option("--role", type=_ROLES, default="voter", show_default=True, help="What the machine may do.")
 @click.option("--ttl", type=Duration(), default="24h", show_default=True, help="How long the token is valid.")
 @click.option("--once", is_flag=True, help="Make the token single-use.")
-@endpoint_option
-@timeout_option
-@json_option
-def invite(*, role: str, ttl: float, once: bool, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def invite(*, role: str, ttl: float, once: bool, node: Remote, as_json: bool) -> None:
     """Print a command that joins another machine to the cluster.
 
     A voter hosts actors, votes in Raft, and holds the key of the certificate authority (CA). A node hosts actors and
     never votes. A client calls actors. An operator calls actors and manages the cluster.
     """
-    place, cluster_id = run(_invite(role, ttl, once=once, endpoint=endpoint, timeout=timeout))
-    command = join_command(place, cluster_id=cluster_id, is_node=role in ("voter", "node"))
-    if as_json:
-        print_json({"command": command, "token": place.partition("@")[0], "expires_seconds": int(ttl), "once": once})
-        return
-    print(f"Run this on the other machine, within {duration(ttl)}:\n\n  {command}")
-
-
-async def _invite(role: str, ttl: float, *, once: bool, endpoint: str, timeout: float) -> tuple[str, str]:
-    """Return what to join, as `TOKEN@HOST:PORT`, and the cluster's id."""
-    from orbit_lite._admin.status.service import AdminClient
-    from orbit_lite.security.enrolment import EnrolmentClient
     from orbit_lite.security.registrar import INVITED
 
-    async with connected(endpoint, timeout) as channel:
-        report = await AdminClient(channel).status(timeout=timeout)
-        token = await EnrolmentClient(channel).invite(INVITED[role], ttl, once=once)
-    return f"{token.text}@{report.node.url.partition('://')[2]}", report.cluster_id
+    report = ask(node, lambda its: its.admin.status())
+    token = ask(node, lambda its: its.enrolment.invite(INVITED[role], ttl, once=once))
+    place = f"{token.text}@{report.node.url.partition('://')[2]}"
+    command = join_command(place, cluster_id=report.cluster_id, is_node=role in ("voter", "node"))
+    document = {"command": command, "token": token.text, "expires_seconds": int(ttl), "once": once}
+    print_result(document, f"Run this on the other machine, within {duration(ttl)}:\n\n  {command}", as_json=as_json)
 
 
 @click.group(short_help="Manage the certificates of a cluster.", invoke_without_command=True)
@@ -88,14 +70,12 @@ def cert(context: click.Context) -> None:
 
 
 @cert.command(short_help="List authorities, certificates and invitations.")
-@endpoint_option
-@timeout_option
-@json_option
-def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def status(*, node: Remote, as_json: bool) -> None:
     """List the cluster's authorities, certificates and open invitations."""
     from orbit_lite.security.tokens import ID_LENGTH
 
-    report = run(_report(endpoint, timeout))
+    report = ask(node, lambda its: its.enrolment.report(timeout=node.timeout))
     if as_json:
         print_json(report.to_dict(include_default_values=True))
         return
@@ -132,13 +112,6 @@ def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
         print_table(["invitation", "roles", "expires in", "for"], invitations)
 
 
-async def _report(endpoint: str, timeout: float) -> lite.CertificateReport:
-    from orbit_lite.security.enrolment import EnrolmentClient
-
-    async with connected(endpoint, timeout) as channel:
-        return await EnrolmentClient(channel).report(timeout=timeout)
-
-
 def _shown(uri: str) -> str:
     from orbit_lite.model import Identity
 
@@ -157,35 +130,23 @@ def _left(expires: int, now: float) -> str:
 @click.option("--role", type=_ROLES, default="client", show_default=True, help="What its owner may do.")
 @click.option("--name", help="Name of its owner. Default: the name of FILE.")
 @click.option("--ca", is_flag=True, help="Write only the CA's public certificate, for clients with a bearer token.")
-@endpoint_option
-@timeout_option
-@json_option
-def export(*, file: Path, role: str, name: str | None, ca: bool, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def export(*, file: Path, role: str, name: str | None, ca: bool, node: Remote, as_json: bool) -> None:
     """Write the cluster file FILE, with a new key and certificate.
 
     Give it to `--cluster-file`, or to OrbitClient and OrbitNode as cluster_file. Keep it secret: it holds the key.
     """
+    from orbit_lite._admin.rounds import ask_signer
+    from orbit_lite.security.cluster_file import write_private
     from orbit_lite.security.registrar import INVITED
 
     if ca:
-        run(_export_ca(file, endpoint, timeout))
-        if as_json:
-            print_json({"file": str(file)})
-        else:
-            print(f"{file} holds the certificate of the cluster's CA")
+        write_private(file, "".join(f"{root}\n" for root in ask(node, lambda its: its.enrolment.roots())))
+        print_result({"file": str(file)}, f"{file} holds the certificate of the cluster's CA", as_json=as_json)
         return
     name = name or file.stem
-    made = run(_from_any(lambda client: client.issue(name, INVITED[role]), endpoint, timeout))
+    made = run(ask_signer(node, lambda its: its.enrolment.issue(name, INVITED[role])))
     _write(made, file, as_json=as_json)
-
-
-async def _export_ca(file: Path, endpoint: str, timeout: float) -> None:
-    from orbit_lite.security.cluster_file import write_private
-    from orbit_lite.security.enrolment import EnrolmentClient
-
-    async with connected(endpoint, timeout) as channel:
-        roots = await EnrolmentClient(channel).roots()
-    write_private(file, "".join(f"{root}\n" for root in roots))
 
 
 @cert.command(short_help="Get a cluster file with an invitation.")
@@ -205,7 +166,7 @@ def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> N
 
     contact = Contact.parse(token)
     if contact.token is None:
-        raise click.UsageError("`orbit-lite invite` prints TOKEN@HOST:PORT", click.get_current_context())
+        raise click.UsageError("`orbit-lite invite` prints TOKEN@HOST:PORT")
     name = name or f"{getpass.getuser()}@{socket.gethostname()}"
     made = run(enrolment.join(contact.token, [contact], name))
     file = file or Path(f"{Endpoint.parse(contact).host}.pem")
@@ -214,49 +175,25 @@ def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> N
 
 
 @cert.command(short_help="Renew the certificate in a cluster file.")
-@endpoint_option
-@timeout_option
-@json_option
-def renew(*, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def renew(*, node: Remote, as_json: bool) -> None:
     """Renew the certificate in the cluster file that this machine uses, or in that of --cluster-file.
 
     Nodes and running clients renew their certificates automatically.
     """
-    file = place_of(endpoint).file
+    from orbit_lite._admin.rounds import ask_signer
+
+    file = place_of(node.url).file
     if file is None:
         raise ConfigurationError("no cluster file is known for this node: name it with --cluster-file")
-    made = run(_from_any(lambda client: client.renew(), endpoint, timeout))
+    made = run(ask_signer(node, lambda its: its.enrolment.renew()))
     _write(made, file, as_json=as_json)
 
 
 def _write(made: ClusterFile, file: Path, *, as_json: bool) -> None:
     made.write(file)
-    if as_json:
-        print_json({"file": str(file), "identity": made.identity.uri, "expires": made.expires})
-    else:
-        print(f"{file} is for {made.identity} of cluster {made._cluster_id}, until {moment(made.expires * 1000)}")
-
-
-async def _from_any(
-    ask: Callable[[EnrolmentClient], Awaitable[ClusterFile | tuple[str, ...]]], endpoint: str, timeout: float
-) -> ClusterFile:
-    """Return credentials from the node, or from another one if this one cannot sign."""
-    from orbit_lite.security import ClusterFile
-    from orbit_lite.security.enrolment import EnrolmentClient
-
-    async with connected(endpoint, timeout) as channel:
-        found = await ask(EnrolmentClient(channel))
-    if isinstance(found, ClusterFile):
-        return found
-    for url in found:
-        try:
-            async with connected(url, timeout) as channel:
-                answer = await ask(EnrolmentClient(channel))
-        except ConnectError:  # another voter may be up
-            continue
-        if isinstance(answer, ClusterFile):
-            return answer
-    raise ConnectError("no node that answers can sign certificates: start a voter that has `openssl`")
+    text = f"{file} is for {made.identity} of cluster {made._cluster_id}, until {moment(made.expires * 1000)}"
+    print_result({"file": str(file), "identity": made.identity.uri, "expires": made.expires}, text, as_json=as_json)
 
 
 # ---------------------------------------------------------------- revoke, replace
@@ -264,15 +201,15 @@ async def _from_any(
 
 @cert.command(short_help="Revoke the certificates of a name, or an invitation.")
 @click.argument("name")
-@endpoint_option
-@timeout_option
-@json_option
-def revoke(*, name: str, endpoint: str, timeout: float, as_json: bool) -> int:
+@asks_node
+def revoke(*, name: str, node: Remote, as_json: bool) -> int:
     """Revoke all certificates of the node, client or operator NAME, and close its connections.
 
     NAME may also be the token of an invitation, or its id in `cert status`. The exit status is 1 if nothing matches.
     """
-    answer = run(_revoke(name, endpoint, timeout))
+    from orbit_proto.orbit import lite
+
+    answer = ask(node, lambda its: lite.EnrolmentStub(its.channel).revoke(lite.RevokeRequest(name)))
     count = answer.count
     if as_json:
         print_json({"revoked": count})
@@ -283,26 +220,18 @@ def revoke(*, name: str, endpoint: str, timeout: float, as_json: bool) -> int:
     return 0 if count or answer.is_barred else FAILED
 
 
-async def _revoke(name: str, endpoint: str, timeout: float) -> lite.RevokeResponse:
-    from orbit_proto.orbit import lite
-
-    async with connected(endpoint, timeout) as channel:
-        return await lite.EnrolmentStub(channel).revoke(lite.RevokeRequest(name), timeout=timeout)
-
-
 @cert.command("rotate-ca", short_help="Replace the authority that signs certificates.")
 @click.option("--finish", is_flag=True, help="Trust only the newest authority from now on.")
-@endpoint_option
-@timeout_option
-@json_option
-def rotate_ca(*, finish: bool, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def rotate_ca(*, finish: bool, node: Remote, as_json: bool) -> None:
     """Replace the certificate authority (CA). The old one stays trusted until --finish.
 
     Nodes renew their certificates at once, and running clients within a minute. Renew other cluster files with
     `cert renew`: --finish locks them out, and ends all invitations.
     """
-    report = run(_report(endpoint, timeout))  # first: --finish may lock out this machine, too
-    digest = run(_rotate(endpoint, timeout, finish=finish))
+    # The report comes first: --finish may lock out this machine, too.
+    report = ask(node, lambda its: its.enrolment.report(timeout=node.timeout))
+    digest = ask(node, lambda its: its.enrolment.rotate(finish=finish))
     behind = _clients_behind(report, digest)
     if as_json:
         print_json({"authority": digest, "not_renewed": behind})
@@ -322,10 +251,3 @@ def _clients_behind(report: lite.CertificateReport, digest: str) -> list[str]:
     ]
     behind = {one.identity for one in valid} - {one.identity for one in valid if one.authority == digest}
     return sorted(identity.name for identity in map(Identity.parse, behind) if identity.node_id is None)
-
-
-async def _rotate(endpoint: str, timeout: float, *, finish: bool) -> str:
-    from orbit_lite.security.enrolment import EnrolmentClient
-
-    async with connected(endpoint, timeout) as channel:
-        return await EnrolmentClient(channel).rotate(finish=finish)

@@ -11,31 +11,29 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite._text import decode
-from orbit_lite.cli._listings import tell_cut
+from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._paths import UserPath
-from orbit_lite.cli.options import WholeNumber, connected, endpoint_option, json_option, run, timeout_option
+from orbit_lite.cli._telling import print_result, tell_cut
+from orbit_lite.cli.options import WholeNumber, run
 from orbit_lite.cli.output import print_json, print_table
-from orbit_lite.errors import IoError, OrbitError, ParseError, quote
+from orbit_lite.errors import IoError, ParseError
 
 if TYPE_CHECKING:
+    from orbit_lite.services._remote import Remote
     from orbit_lite.telemetry.recorder import Event
-
-    Recordings = dict[str, Sequence[Event]]
 
 __all__ = ["dump", "timeline"]
 
 
 @click.command(short_help="Save the recent events of a node.")
 @click.option("--out", type=UserPath(), metavar="FILE", help="Write to this file instead of stdout.")
-@endpoint_option
-@timeout_option
-@json_option
-def dump(*, out: Path | None, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def dump(*, out: Path | None, node: Remote, as_json: bool) -> None:
     """Write the recent events of a node as JSON Lines: elections, members, warnings and errors.
 
     The node keeps the last 2,000 in memory. `timeline` merges the files of several nodes.
     """
-    name, events = run(_events(endpoint, timeout))
+    name, events = ask(node, lambda its: its.diagnosis.events())
     lines = "".join(json.dumps(_document(name, event), ensure_ascii=False) + "\n" for event in events)
     if out is None:
         print(lines, end="")
@@ -44,17 +42,8 @@ def dump(*, out: Path | None, endpoint: str, timeout: float, as_json: bool) -> N
         out.write_text(lines, encoding="utf-8")
     except OSError as error:
         raise IoError(f"{out}: {error.strerror or error}") from error
-    if as_json:
-        print_json({"file": str(out), "events": len(events)})
-    else:
-        print(f"{out} has the last {len(events)} events of {name}")
-
-
-async def _events(endpoint: str, timeout: float) -> tuple[str, Sequence[Event]]:
-    from orbit_lite._admin.status.diagnosis import DiagnosisClient
-
-    async with connected(endpoint, timeout) as channel:
-        return await DiagnosisClient(channel).events(timeout=timeout)
+    text = f"{out} has the last {len(events)} events of {name}"
+    print_result({"file": str(out), "events": len(events)}, text, as_json=as_json)
 
 
 def _document(name: str, event: Event) -> dict[str, object]:
@@ -64,18 +53,17 @@ def _document(name: str, event: Event) -> dict[str, object]:
 @click.command(short_help="Show what happened in a cluster, in order.")
 @click.argument("files", nargs=-1, type=UserPath(), metavar="[FILE]...")
 @click.option("--last", type=WholeNumber(1), default=50, show_default=True, help="How many events to show.")
-@endpoint_option
-@timeout_option
-@json_option
-def timeline(*, files: tuple[Path, ...], last: int, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def timeline(*, files: tuple[Path, ...], last: int, node: Remote, as_json: bool) -> None:
     """Merge the recent events of all nodes into one timeline, even if their clocks differ.
 
     The order is that of the cluster's log: term, then entry. Without a FILE from `dump`, ask all members that the node
     knows.
     """
+    from orbit_lite._admin.rounds import events_of_all
     from orbit_lite.telemetry.recorder import merge
 
-    recordings, silent = (_read(files), {}) if files else run(_ask_all(endpoint, timeout))
+    recordings, silent = (_read(files), {}) if files else run(events_of_all(node))
     events = list(merge(recordings))
     merged = events[-last:]
     if as_json:
@@ -96,28 +84,7 @@ def _print_timeline(merged: Sequence[tuple[str, Event]], silent: dict[str, str])
         print(f"\n{name} does not answer: {problem}")
 
 
-async def _ask_all(endpoint: str, timeout: float) -> tuple[Recordings, dict[str, str]]:
-    """Return the events of all members, and those that do not answer."""
-    import asyncio
-
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        views = await AdminClient(channel).nodes(timeout=timeout)
-    recordings: Recordings = {}
-    silent: dict[str, str] = {}
-
-    async def ask(name: str, url: str) -> None:
-        try:
-            _, recordings[name] = await _events(url, timeout)
-        except OrbitError as error:
-            silent[name] = quote(error.message)
-
-    await asyncio.gather(*(ask(str(view.node.id), endpoint if view.is_self else view.node.url) for view in views))
-    return recordings, silent
-
-
-def _read(files: Iterable[Path]) -> Recordings:
+def _read(files: Iterable[Path]) -> dict[str, Sequence[Event]]:
     from orbit_lite.telemetry.recorder import Event
 
     found: dict[str, list[Event]] = {}

@@ -6,23 +6,16 @@ from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite.cli._cluster.majority import keep_majority
-from orbit_lite.cli.options import (
-    DEFAULT_TIMEOUT,
-    Duration,
-    connected,
-    endpoint_option,
-    json_option,
-    run,
-    timeout_option,
-)
+from orbit_lite.cli._asking import ask, asks_node, remote
+from orbit_lite.cli.options import DEFAULT_TIMEOUT, Duration, endpoint_option, json_option, run
 from orbit_lite.cli.output import duration, print_json, print_pairs, print_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from orbit_lite._admin.status.reports import DrainSummary, NodeReport, NodeView
+    from orbit_lite._admin.status.reports import NodeReport, NodeView
     from orbit_lite.model import Json
+    from orbit_lite.services._remote import Remote
     from orbit_lite.telemetry import Sample
 
 __all__ = ["drain", "nodes", "status"]
@@ -32,23 +25,14 @@ __all__ = ["drain", "nodes", "status"]
 
 
 @click.command(short_help="Show the status of a node.")
-@endpoint_option
-@timeout_option
-@json_option
-def status(*, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def status(*, node: Remote, as_json: bool) -> None:
     """Show the status of a node: its identity, its actors, the calls that it served."""
-    report = run(_status(endpoint, timeout))
+    report = ask(node, lambda its: its.admin.status())
     if as_json:
         print_json(_status_document(report))
     else:
         _print_status(report)
-
-
-async def _status(endpoint: str, timeout: float) -> NodeReport:
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        return await AdminClient(channel).status(timeout=timeout)
 
 
 def _status_document(report: NodeReport) -> Json:
@@ -223,12 +207,10 @@ def _certificate(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
 
 
 @click.command(short_help="List the members of the cluster.")
-@endpoint_option
-@timeout_option
-@json_option
-def nodes(*, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def nodes(*, node: Remote, as_json: bool) -> None:
     """List the members of the cluster, as the queried node sees them."""
-    views = run(_nodes(endpoint, timeout))
+    views = ask(node, lambda its: its.admin.nodes())
     if as_json:
         print_json([_node_document(view) for view in views])
         return
@@ -244,13 +226,6 @@ def nodes(*, endpoint: str, timeout: float, as_json: bool) -> None:
         for view in views
     ]
     print_table(["node", "address", "status", "types", "seen", "last error"], rows)
-
-
-async def _nodes(endpoint: str, timeout: float) -> tuple[NodeView, ...]:
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        return await AdminClient(channel).nodes(timeout=timeout)
 
 
 def _node_document(view: NodeView) -> Json:
@@ -286,17 +261,13 @@ def drain(*, stop: bool, force: bool, timeout: float | None, endpoint: str, as_j
 
     Refuses if a cluster of three or more voters lacks one already, and would lose its majority without this node.
     """
-    summary = run(_drain(stop=stop, force=force, limit=timeout, endpoint=endpoint))
+    from orbit_lite._admin.majority import keep_majority
+
+    node = remote(endpoint, DEFAULT_TIMEOUT)
+    if not force:
+        run(keep_majority(node))
+    summary = ask(node, lambda its: its.admin.drain(timeout, stop=stop))
     if as_json:
         print_json({"finished_calls": summary.finished_calls, "cancelled_calls": summary.cancelled_calls})
     else:
         print(f"drained: {summary.finished_calls} calls finished, {summary.cancelled_calls} were cancelled")
-
-
-async def _drain(*, stop: bool, force: bool, limit: float | None, endpoint: str) -> DrainSummary:
-    from orbit_lite._admin.status.service import AdminClient
-
-    if not force:
-        await keep_majority(endpoint, DEFAULT_TIMEOUT)
-    async with connected(endpoint, DEFAULT_TIMEOUT) as channel:
-        return await AdminClient(channel).drain(limit, stop=stop)

@@ -3,26 +3,26 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from orbit_lite import _compat
+from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._backup import stores
-from orbit_lite.cli._backup.taking import KeyPlace
-from orbit_lite.cli._cluster.majority import keep_majority
+from orbit_lite.cli._backup.taking import take
 from orbit_lite.cli._paths import UserPath
-from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
+from orbit_lite.cli._telling import print_result, warn
+from orbit_lite.cli.options import run
 from orbit_lite.cli.output import print_json, print_pairs, print_table
 from orbit_lite.cli.problems import show_verbs
-from orbit_lite.errors import OrbitError
 from orbit_lite.model import Json, NodeId
 
 if TYPE_CHECKING:
-    from orbit_lite.services import RaftAdminClient, RaftReport
+    from orbit_lite._admin.clients import Clients
+    from orbit_lite.services import RaftReport
+    from orbit_lite.services._remote import Remote
 
 __all__ = ["raft"]
 
@@ -41,39 +41,14 @@ def raft(context: click.Context) -> None:
     show_verbs(context)
 
 
-@asynccontextmanager
-async def _leader(endpoint: str, timeout: float) -> AsyncIterator[RaftAdminClient]:
-    """Connect to the node that leads the cluster of another node, or to the latter if nobody leads."""
-    from orbit_lite.services import RaftAdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        asked = RaftAdminClient(channel)
-        report = await asked.status(timeout=timeout)
-        if report.leader in (None, report.node_id):
-            yield asked
-            return
-    address = next((member.address for member in report.members if member.node_id == report.leader), "")
-    async with connected(address or endpoint, timeout) as channel:
-        yield RaftAdminClient(channel)
-
-
 @raft.command(short_help="Show a node's role in consensus.")
-@endpoint_option
-@timeout_option
-@json_option
-def status(*, endpoint: str, timeout: float, as_json: bool) -> int:
+@asks_node
+def status(*, node: Remote, as_json: bool) -> int:
     """Show a node's role, its log, and the members that it knows.
 
     Exit status 1 if the node has failed and no longer takes part.
     """
-    return run(_status(endpoint, timeout, as_json=as_json))
-
-
-async def _status(endpoint: str, timeout: float, *, as_json: bool) -> int:
-    from orbit_lite.services import RaftAdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        report = await RaftAdminClient(channel).status(timeout=timeout)
+    report = ask(node, lambda its: its.raft.status())
     if as_json:
         print_json(_document(report))
     else:
@@ -145,102 +120,66 @@ def _print(report: RaftReport) -> None:
 
 @raft.command(short_help="Transfer leadership to another node.")
 @click.argument("target", required=False)
-@endpoint_option
-@timeout_option
-@json_option
-def transfer(*, target: str | None, endpoint: str, timeout: float, as_json: bool) -> int:
+@asks_node
+def transfer(*, target: str | None, node: Remote, as_json: bool) -> None:
     """Transfer leadership to the node TARGET. Default: the voter with the most complete log."""
-    return run(_transfer(target, endpoint, timeout, as_json=as_json))
-
-
-async def _transfer(target: str | None, endpoint: str, timeout: float, *, as_json: bool) -> int:
     wanted = None if target is None else NodeId.parse(target)
-    async with _leader(endpoint, timeout) as client:
-        leader = await client.transfer(wanted, timeout=timeout)
-    if as_json:
-        print_json({"leader": str(leader)})
-    else:
-        print(f"{leader} leads")
-    return 0
+    leader = ask(node, lambda its: its.raft.transfer(wanted), leader=True)
+    print_result({"leader": str(leader)}, f"{leader} leads", as_json=as_json)
 
 
 @raft.command(short_help="Add a node to the cluster.")
-@click.argument("node")
+@click.argument("member", metavar="NODE")
 @click.argument("address")
 @click.option("--learner", is_flag=True, hidden=True)
-@endpoint_option
-@timeout_option
-@json_option
-def add(*, node: str, address: str, learner: bool, endpoint: str, timeout: float, as_json: bool) -> int:
+@asks_node
+def add(*, member: str, address: str, learner: bool, node: Remote, as_json: bool) -> None:
     """Add NODE, which serves at ADDRESS and was started with --join.
 
     Such a node usually joins by itself. Use this if it cannot reach the cluster. It becomes a voter once it has caught
     up, unless there are seven voters.
     """
-    if learner:
-        _compat.warn("--learner", "start the node with --join. The leader makes learners voters, two at a time")
-    return run(_add(NodeId.parse(node), address, endpoint, timeout, learner=learner, as_json=as_json))
-
-
-async def _add(node_id: NodeId, address: str, endpoint: str, timeout: float, *, learner: bool, as_json: bool) -> int:
     from orbit_lite.rpc import Endpoint
 
+    async def change(its: Clients) -> RaftReport:
+        await its.raft.add(node_id, address, learner=learner)
+        return await its.raft.status()
+
+    if learner:
+        _compat.warn("--learner", "start the node with --join. The leader makes learners voters, two at a time")
+    node_id = NodeId.parse(member)
     Endpoint.parse(address)
-    async with _leader(endpoint, timeout) as client:
-        await client.add(node_id, address, learner=learner, timeout=timeout)
-        members = (await client.status(timeout=timeout)).members
-    votes = any(member.node_id == node_id and member.voter for member in members)
-    if as_json:
-        print_json({"node": str(node_id), "voter": votes})
-    else:
-        print(f"{node_id} is a {'voter' if votes else 'learner'}")
-    return 0
+    votes = any(one.node_id == node_id and one.voter for one in ask(node, change, leader=True).members)
+    text = f"{node_id} is a {'voter' if votes else 'learner'}"
+    print_result({"node": str(node_id), "voter": votes}, text, as_json=as_json)
 
 
 @raft.command(short_help="Make a learner a voter.")
-@click.argument("node")
-@endpoint_option
-@timeout_option
-@json_option
-def promote(*, node: str, endpoint: str, timeout: float, as_json: bool) -> int:
+@click.argument("member", metavar="NODE")
+@asks_node
+def promote(*, member: str, node: Remote, as_json: bool) -> None:
     """Make the learner NODE a voter as soon as it has caught up."""
-    return run(_promote(NodeId.parse(node), endpoint, timeout, as_json=as_json))
-
-
-async def _promote(node_id: NodeId, endpoint: str, timeout: float, *, as_json: bool) -> int:
-    async with _leader(endpoint, timeout) as client:
-        await client.promote(node_id, timeout=timeout)
-    if as_json:
-        print_json({"node": str(node_id), "voter": True})
-    else:
-        print(f"{node_id} is a voter")
-    return 0
+    node_id = NodeId.parse(member)
+    ask(node, lambda its: its.raft.promote(node_id), leader=True)
+    print_result({"node": str(node_id), "voter": True}, f"{node_id} is a voter", as_json=as_json)
 
 
 @raft.command(short_help="Remove a node from the cluster.")
-@click.argument("node")
+@click.argument("member", metavar="NODE")
 @click.option("--force", is_flag=True, help="Do it even if the cluster loses its majority.")
-@endpoint_option
-@timeout_option
-@json_option
-def remove(*, node: str, force: bool, endpoint: str, timeout: float, as_json: bool) -> int:
+@asks_node
+def remove(*, member: str, force: bool, node: Remote, as_json: bool) -> None:
     """Remove NODE, which may be the leader itself. After that it may join again, with a new store.
 
     Refuses if a cluster of three or more voters lacks one already, and would lose its majority without NODE.
     """
-    return run(_remove(NodeId.parse(node), endpoint, timeout, force=force, as_json=as_json))
+    from orbit_lite._admin.majority import keep_majority
 
-
-async def _remove(node_id: NodeId, endpoint: str, timeout: float, *, force: bool, as_json: bool) -> int:
+    node_id = NodeId.parse(member)
     if not force:
-        await keep_majority(endpoint, timeout, removed=node_id)
-    async with _leader(endpoint, timeout) as client:
-        await client.remove(node_id, timeout=timeout)
-    if as_json:
-        print_json({"removed": str(node_id)})
-    else:
-        print(f"{node_id} is no member any more")
-    return 0
+        run(keep_majority(node, removed=node_id))
+    ask(node, lambda its: its.raft.remove(node_id), leader=True)
+    print_result({"removed": str(node_id)}, f"{node_id} is no member any more", as_json=as_json)
 
 
 @raft.command(short_help="Take a snapshot or a backup.")
@@ -248,18 +187,9 @@ async def _remove(node_id: NodeId, endpoint: str, timeout: float, *, force: bool
 @click.option("--replace", is_flag=True, help="With --out: replace an existing FILE once the new backup is complete.")
 @click.option("--data-dir", type=UserPath(), metavar="DIR", help="With --out: back up a node that is not running.")
 @click.option("--all", "everything", is_flag=True, help="With --data-dir: include entries that may be uncommitted.")
-@endpoint_option
-@timeout_option
-@json_option
+@asks_node
 def snapshot(
-    *,
-    out: Path | None,
-    replace: bool,
-    data_dir: Path | None,
-    everything: bool,
-    endpoint: str,
-    timeout: float,
-    as_json: bool,
+    *, out: Path | None, replace: bool, data_dir: Path | None, everything: bool, node: Remote, as_json: bool
 ) -> int:
     """Take a snapshot on each member, compact its log, and erase deleted data from its files.
 
@@ -270,49 +200,20 @@ def snapshot(
     """
     if (out is None and (replace or data_dir is not None)) or (data_dir is None and everything):
         missing = "--out FILE" if out is None else "--data-dir DIR"
-        raise click.UsageError(f"this needs {missing}, too", click.get_current_context())
-    if out is None:
-        return run(_snapshot(endpoint, timeout, as_json=as_json))
-    return stores._take(
-        out,
-        KeyPlace(),
-        replace=replace,
-        data_dir=data_dir,
-        everything=everything,
-        endpoint=endpoint,
-        timeout=timeout,
-        as_json=as_json,
-    )
+        raise click.UsageError(f"this needs {missing}, too")
+    if out is not None:
+        return take(data_dir or node, out, replace=replace, everything=everything, as_json=as_json)
+    from orbit_lite._admin.rounds import erase_all
 
-
-async def _snapshot(endpoint: str, timeout: float, *, as_json: bool) -> int:
-    from orbit_lite.services import RaftAdminClient
+    def announce(member: NodeId) -> None:
+        if sys.stderr.isatty():
+            print(f"{member} erases deleted data", file=sys.stderr)
 
     is_default = click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.DEFAULT
-    patience = _ERASURE if is_default else timeout
-    async with connected(endpoint, timeout) as channel:
-        report = await RaftAdminClient(channel).status(timeout=timeout)
-        index, size, problem = await RaftAdminClient(channel)._erase(timeout=patience)
-    problems = {str(report.node_id): problem}
-    for member in report.members:
-        if member.node_id != report.node_id:
-            if sys.stderr.isatty():
-                print(f"{member.node_id} erases deleted data", file=sys.stderr)
-            try:
-                async with connected(member.address, timeout) as channel:
-                    # Erasing has a long timeout, so first check with the short one that the member answers.
-                    await RaftAdminClient(channel).status(timeout=timeout)
-                    _, _, problem = await RaftAdminClient(channel)._erase(timeout=patience)
-            except OrbitError as error:
-                problem = f"{error.message}. Run this command on its machine"
-            problems[str(member.node_id)] = problem
-    problems = {name: problem for name, problem in problems.items() if problem}
-    for name, problem in problems.items():
-        print(f"warning: deleted data may still be on the disk of {name}: {problem}", file=sys.stderr)
-    if as_json:
-        print_json({"index": index, "bytes": size, "not_erased": dict(problems)})
-    else:
-        print(f"snapshot up to {index}, {size} bytes")
+    index, size, problems = run(erase_all(node, _ERASURE if is_default else node.timeout, announce))
+    warn(*(f"deleted data may still be on the disk of {name}: {problem}" for name, problem in problems.items()))
+    text = f"snapshot up to {index}, {size} bytes"
+    print_result({"index": index, "bytes": size, "not_erased": problems}, text, as_json=as_json)
     return 0
 
 

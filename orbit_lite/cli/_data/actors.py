@@ -8,19 +8,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._data import repair as _repair
 from orbit_lite.cli._data import transfer as _transfer
-from orbit_lite.cli._listings import shown_of, tell_cut, tell_more
-from orbit_lite.cli.options import (
-    WholeNumber,
-    actor_of,
-    connected,
-    endpoint_option,
-    json_option,
-    key_kind_option,
-    run,
-    timeout_option,
-)
+from orbit_lite.cli._telling import actor_document, print_result, shown_of, tell_cut, tell_more
+from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option, run
 from orbit_lite.cli.output import duration, json_text, moment, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import KEY_HINT, Problem
 from orbit_lite.errors import ClusterError, quote
@@ -29,9 +21,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from orbit_lite._actors.queries.query import Condition, Found, IndexStatus, Search
-    from orbit_lite._admin.status.reports import ActorListing, ActorReport
+    from orbit_lite._admin.clients import Clients
+    from orbit_lite._admin.status.reports import ActorReport
     from orbit_lite.actors import ActorView
     from orbit_lite.model import AddressableReference, Json, RecordedCall
+    from orbit_lite.services._remote import Remote
 
 __all__ = ["actors"]
 
@@ -64,38 +58,29 @@ def actors() -> None:
 @click.option("--prefix", default="", metavar="TEXT", help="With --saved: only keys that begin with TEXT.")
 @click.option("--parked", is_flag=True, help="List actors whose scheduled calls have failed too often.")
 @click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: 100; --saved: all.")
-@endpoint_option
-@timeout_option
-@json_option
+@asks_node
 def list_(
-    *,
-    actor_type: str | None,
-    saved: bool,
-    prefix: str,
-    parked: bool,
-    limit: int | None,
-    endpoint: str,
-    timeout: float,
-    as_json: bool,
+    *, actor_type: str | None, saved: bool, prefix: str, parked: bool, limit: int | None, node: Remote, as_json: bool
 ) -> None:
     """List the actors that are active on a node, or those whose state the cluster keeps."""
     if saved and actor_type is None:
-        raise click.UsageError("--saved needs --type, too", click.get_current_context())
+        raise click.UsageError("--saved needs --type, too")
     if prefix and not saved:
-        raise click.UsageError("--prefix needs --saved, too", click.get_current_context())
+        raise click.UsageError("--prefix needs --saved, too")
     if parked:
-        found, shown = run(_parked(shown_of(limit) + 1, endpoint, timeout)), shown_of(limit)
+        shown = shown_of(limit)
+        found: Sequence[AddressableReference] = ask(node, lambda its: its.admin.find(limit=shown + 1, parked=True))
         _print_actors(found[:shown], as_json=as_json)
         if len(found) > shown:
             tell_more(shown, as_json=as_json)
         return
     if saved:
-        found, note = run(_saved(actor_type or "", prefix, limit, endpoint, timeout))
+        found, note = ask(node, lambda its: _saved(its, actor_type or "", prefix, limit))
         _print_actors(found, as_json=as_json)
         if note:
             tell_cut(note, as_json=as_json)
         return
-    listing = run(_list(actor_type, limit, endpoint, timeout))
+    listing = ask(node, lambda its: its.admin.actors(actor_type, limit=limit))
     if as_json:
         print_json({"total": listing.total, "actors": [_document(view) for view in listing.actors]})
         return
@@ -108,54 +93,31 @@ def list_(
         print(f"… {listing.total - len(rows)} more; --limit shows up to 10,000, and --type only one type")
 
 
-async def _list(actor_type: str | None, limit: int | None, endpoint: str, timeout: float) -> ActorListing:
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        return await AdminClient(channel).actors(actor_type, limit=limit, timeout=timeout)
-
-
-async def _parked(limit: int, endpoint: str, timeout: float) -> Sequence[AddressableReference]:
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        return await AdminClient(channel).find(limit=limit, parked=True, timeout=timeout)
-
-
 async def _saved(
-    actor_type: str, prefix: str, limit: int | None, endpoint: str, timeout: float
+    its: Clients, actor_type: str, prefix: str, limit: int | None
 ) -> tuple[Sequence[AddressableReference], str]:
     """Return saved actors, and a note if there are more."""
-    from orbit_lite._admin.status.service import AdminClient
-
     found: list[AddressableReference] = []
-    async with connected(endpoint, timeout) as channel:
-        while True:
-            after = found[-1] if found else None
-            page = await AdminClient(channel).find(actor_type, prefix, limit=_PAGE, after=after, timeout=timeout)
-            if after is not None and not {*page}.isdisjoint(found[-_PAGE:]):  # it has begun again
-                return found, "more may follow, but this node is of an older release: upgrade it, or add --prefix"
-            found += page
-            if limit is not None and len(found) > limit:
-                return found[:limit], "more follow: raise --limit, or leave it out"
-            if len(page) < _PAGE:
-                return found, ""
+    while True:
+        after = found[-1] if found else None
+        page = await its.admin.find(actor_type, prefix, limit=_PAGE, after=after)
+        if after is not None and not {*page}.isdisjoint(found[-_PAGE:]):  # it has begun again
+            return found, "more may follow, but this node is of an older release: upgrade it, or add --prefix"
+        found += page
+        if limit is not None and len(found) > limit:
+            return found[:limit], "more follow: raise --limit, or leave it out"
+        if len(page) < _PAGE:
+            return found, ""
 
 
 def _print_actors(found: Sequence[AddressableReference], *, as_json: bool) -> None:
-    if as_json:
-        print_json([_name(actor) for actor in found])
-    else:
-        print("\n".join(quote(str(actor), 2000) for actor in found) or "no actor")
-
-
-def _name(actor: AddressableReference) -> dict[str, Json]:
-    return {"type": actor.addressable_type, "key": actor.key.value, "key_kind": actor.key.kind.name.lower()}
+    text = "\n".join(quote(str(actor), 2000) for actor in found) or "no actor"
+    print_result([actor_document(actor) for actor in found], text, as_json=as_json)
 
 
 def _document(view: ActorView) -> Json:
     return {
-        **_name(view.reference),
+        **actor_document(view.reference),
         "state": view.state,
         "waiting": view.mailbox_depth,
         "waited_seconds": view.waited,
@@ -183,9 +145,7 @@ def _busy(view: ActorView) -> str:
 @click.option("--after", default="", metavar="CURSOR", help="Continue where the same query has stopped.")
 @click.option("--count", is_flag=True, help="Print only how many match.")
 @click.option("--scan", is_flag=True, help="Allow fields without an index; the node may read all actors of TYPE.")
-@endpoint_option
-@timeout_option
-@json_option
+@asks_node
 def find(
     *,
     actor_type: str,
@@ -196,8 +156,7 @@ def find(
     after: str,
     count: bool,
     scan: bool,
-    endpoint: str,
-    timeout: float,
+    node: Remote,
     as_json: bool,
 ) -> None:
     """Show the saved actors of TYPE that meet all CONDITIONs, with their states. It activates none.
@@ -208,17 +167,17 @@ def find(
     from orbit_lite._actors.queries.query import Search
 
     if descending and not order_by:
-        raise click.UsageError("--descending needs --order-by, too", click.get_current_context())
+        raise click.UsageError("--descending needs --order-by, too")
     limit = limit or (None if count else _SHOWN)
     search = Search(actor_type, [*map(_condition, conditions)], order_by, descending, limit, after, scan, count)
-    pages = run(_search(search, endpoint, timeout))
+    pages = run(_search(search, node))
     matches, cursor = [match for page in pages for match in page.matches], pages[-1].cursor
     if count:
         total = sum(page.count for page in pages)
         print(json_text({"count": total}) if as_json else total)
     elif as_json:
         found = [
-            {**_name(actor), "state": json.loads(state or b"null"), "problem": problem or None}
+            {**actor_document(actor), "state": json.loads(state or b"null"), "problem": problem or None}
             for actor, state, problem in matches
         ]
         print_json({"actors": found, "cursor": cursor or None})
@@ -237,31 +196,32 @@ def _condition(text: str) -> Condition:
 
     if (parts := re.fullmatch(r"\s*(\w+)\s*(:=|\^=|<=|>=|<|>|=)(.*)", text, re.DOTALL)) is None:
         problem = f"{quote(text)!r} is no condition: write a field, one of = < <= > >= ^= :=, and a value"
-        raise click.UsageError(problem, click.get_current_context())
+        raise click.UsageError(problem)
     field, sign, value = parts.groups()
     if sign == "=" and value.startswith("="):
         problem = f'write {field}=VALUE; for a text that begins with "=", write it as JSON after :='
-        raise click.UsageError(problem, click.get_current_context())
+        raise click.UsageError(problem)
     return Condition(field, json=value) if sign == ":=" else Condition(field, _SIGNS[sign], text=value)
 
 
-async def _search(search: Search, endpoint: str, timeout: float) -> list[Found]:
+async def _search(search: Search, node: Remote) -> list[Found]:
     from orbit_lite._actors.queries.query import pages_of
     from orbit_lite.services._queries import ask_node
 
-    async with connected(endpoint, timeout) as channel:
-        return [page async for page in pages_of(search, lambda asked: ask_node(channel, asked, timeout))]
+    async with node.connect() as channel:
+        return [page async for page in pages_of(search, lambda asked: ask_node(channel, asked, node.timeout))]
 
 
 @actors.command(short_help="Show whether the indexes of a type are ready.")
 @click.argument("actor_type", metavar="TYPE")
 @click.option("--duplicates", is_flag=True, help="Also list up to 100 pairs of actors that share a unique value.")
-@endpoint_option
-@timeout_option
-@json_option
-def indexes(*, actor_type: str, duplicates: bool, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def indexes(*, actor_type: str, duplicates: bool, node: Remote, as_json: bool) -> None:
     """Show the indexed fields of TYPE. An index is ready when it has all saved actors."""
-    found = run(_indexes(actor_type, endpoint, timeout, duplicates=duplicates))
+    from orbit_lite._actors.queries.query import ListIndexes
+    from orbit_lite.services._queries import ask_node
+
+    found = ask(node, lambda its: ask_node(its.channel, ListIndexes(actor_type, duplicates), node.timeout))
     if as_json:
         print_json([_index_document(index, with_duplicates=duplicates) for index in found])
     else:
@@ -281,16 +241,8 @@ def _print_indexes(found: Sequence[IndexStatus]) -> None:
             print(f"{quote(str(one), 2000)} and {quote(str(other), 2000)} have the same {quote(index.field)}")
 
 
-async def _indexes(actor_type: str, endpoint: str, timeout: float, *, duplicates: bool) -> list[IndexStatus]:
-    from orbit_lite._actors.queries.query import ListIndexes
-    from orbit_lite.services._queries import ask_node
-
-    async with connected(endpoint, timeout) as channel:
-        return list(await ask_node(channel, ListIndexes(actor_type, duplicates), timeout))
-
-
 def _index_document(index: IndexStatus, *, with_duplicates: bool) -> dict[str, object]:
-    pairs = [[_name(one), _name(other)] for one, other in index.duplicates]
+    pairs = [[actor_document(one), actor_document(other)] for one, other in index.duplicates]
     return {
         "field": index.field,
         "unique": index.is_unique,
@@ -307,13 +259,11 @@ def _index_document(index: IndexStatus, *, with_duplicates: bool) -> dict[str, o
 @click.argument("actor_type", metavar="TYPE")
 @click.argument("key")
 @key_kind_option
-@endpoint_option
-@timeout_option
-@json_option
-def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: float, as_json: bool) -> int:
+@asks_node
+def show(*, actor_type: str, key: str, key_kind: str, node: Remote, as_json: bool) -> int:
     """Show an actor's state, its node, and its running, waiting and scheduled calls."""
     actor = actor_of(actor_type, key, key_kind)
-    report = run(_report(actor, endpoint, timeout))
+    report = ask(node, lambda its: its.admin.actor(actor))
     if report.view is None and not (report.version or report.calls or report.in_doubt or report.silent):
         error = ClusterError(f"{actor} is not active, and has no state")
         hint = f"`orbit-lite actors list --saved --type {actor_type}` lists those that have one; {KEY_HINT}"
@@ -343,13 +293,6 @@ def show(*, actor_type: str, key: str, key_kind: str, endpoint: str, timeout: fl
     return 0
 
 
-async def _report(actor: AddressableReference, endpoint: str, timeout: float) -> ActorReport:
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        return await AdminClient(channel).actor(actor, timeout=timeout)
-
-
 def _pairs(actor: AddressableReference, report: ActorReport) -> Iterator[tuple[str, object]]:
     yield "actor", actor
     if report.version:
@@ -376,7 +319,7 @@ def _pairs(actor: AddressableReference, report: ActorReport) -> Iterator[tuple[s
 
 def _report_document(actor: AddressableReference, report: ActorReport) -> Json:
     return {
-        **_name(actor),
+        **actor_document(actor),
         "state": json.loads(report.state) if report.state else None,
         "state_bytes": report.state_bytes,
         "version": report.version,
@@ -393,7 +336,7 @@ def _call_document(recorded: RecordedCall) -> Json:
     call = recorded.call
     return {
         "name": call.name,
-        "target": _name(call.target),
+        "target": actor_document(call.target),
         "method": call.method,
         "arguments": json.loads(call.arguments),
         "due_ms": call.due,
@@ -412,16 +355,12 @@ def _call_document(recorded: RecordedCall) -> Json:
 @click.argument("key")
 @click.argument("name")
 @key_kind_option
-@endpoint_option
-@timeout_option
-@json_option
-def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def retry(*, actor_type: str, key: str, name: str, key_kind: str, node: Remote, as_json: bool) -> None:
     """Retry the scheduled call NAME of the actor TYPE:KEY now. If it fails, automatic retries start over."""
-    run(_change(actor_of(actor_type, key, key_kind), name, endpoint, timeout, cancel=False))
-    if as_json:
-        print_json({"retried": name})
-    else:
-        print(f"{quote(name)} is tried now")
+    actor = actor_of(actor_type, key, key_kind)
+    ask(node, lambda its: its.admin.change_call(actor, name, cancel=False))
+    print_result({"retried": name}, f"{quote(name)} is tried now", as_json=as_json)
 
 
 @actors.command(short_help="Cancel a scheduled call.")
@@ -429,25 +368,12 @@ def retry(*, actor_type: str, key: str, name: str, key_kind: str, endpoint: str,
 @click.argument("key")
 @click.argument("name")
 @key_kind_option
-@endpoint_option
-@timeout_option
-@json_option
-def cancel(
-    *, actor_type: str, key: str, name: str, key_kind: str, endpoint: str, timeout: float, as_json: bool
-) -> None:
+@asks_node
+def cancel(*, actor_type: str, key: str, name: str, key_kind: str, node: Remote, as_json: bool) -> None:
     """Cancel the scheduled call NAME of the actor TYPE:KEY, including all repetitions."""
-    run(_change(actor_of(actor_type, key, key_kind), name, endpoint, timeout, cancel=True))
-    if as_json:
-        print_json({"cancelled": name})
-    else:
-        print(f"{quote(name)} is cancelled")
-
-
-async def _change(actor: AddressableReference, name: str, endpoint: str, timeout: float, *, cancel: bool) -> None:
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        await AdminClient(channel).change_call(actor, name, cancel=cancel, timeout=timeout)
+    actor = actor_of(actor_type, key, key_kind)
+    ask(node, lambda its: its.admin.change_call(actor, name, cancel=True))
+    print_result({"cancelled": name}, f"{quote(name)} is cancelled", as_json=as_json)
 
 
 actors.add_command(_transfer.export)

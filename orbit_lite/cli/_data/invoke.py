@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite.cli._telling import warn
 from orbit_lite.cli.options import actor_of, endpoint_option, json_option, key_kind_option, run, timeout_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.cli.places import place_of
@@ -79,7 +80,7 @@ def invoke(
     parsed: list[Json] = [text if as_text else argument(text) for text in arguments]
     for text, value in zip(arguments, parsed, strict=True):
         if not as_text and value == text and text[:1] in ("{", "[", '"'):
-            print(f"warning: {quote(text)!r} is not JSON, so it is passed as text", file=sys.stderr)
+            warn(f"{quote(text)!r} is not JSON, so it is passed as text")
     if gives_many:
         run(_stream(actor, method, parsed, endpoint=endpoint, timeout=timeout))
         return

@@ -2,76 +2,31 @@
 
 from __future__ import annotations
 
-import heapq
 import json
 import sys
 from collections import Counter
-from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite.cli._data.transactions import _operator
-from orbit_lite.cli._data.transfer import _LONGEST, _needs_release
-from orbit_lite.cli._listings import tell_cut
+from orbit_lite.cli._asking import asks_node
+from orbit_lite.cli._data.transactions import operator_name
 from orbit_lite.cli._meter import Meter
-from orbit_lite.cli.options import (
-    WholeNumber,
-    actor_of,
-    connected,
-    endpoint_option,
-    json_option,
-    key_kind_option,
-    run,
-    timeout_option,
-)
-from orbit_lite.cli.output import is_terminal, json_text, print_json, print_table
+from orbit_lite.cli._telling import actor_document, confirm, counted, tell_cut
+from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option, run
+from orbit_lite.cli.output import json_text, print_json, print_table
 from orbit_lite.cli.problems import FAILED, Problem
 from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-
     from orbit_lite._admin.data.checking import Finding
-    from orbit_lite.model import AddressableReference, Change
+    from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite
 
 __all__ = ["COMMANDS"]
 
 _yes_option = click.option("--yes", is_flag=True, help="Do it. Without this, show what it would do, and ask.")
-
-
-@asynccontextmanager
-async def _service(endpoint: str, timeout: float) -> AsyncIterator[lite.RepairStub]:
-    from orbit_proto.orbit import lite
-
-    with _needs_release():
-        async with connected(endpoint, timeout) as channel:
-            yield lite.RepairStub(channel)
-
-
-async def _parts(types: Sequence[str], endpoint: str, timeout: float, *, as_json: bool) -> AsyncGenerator[Change]:
-    """Yield the saved data of these types, or of all."""
-    from orbit_lite.converters.records import change_from_proto
-    from orbit_proto.orbit import lite
-
-    read = 0
-    with Meter(as_json=as_json) as progress:
-        async with _service(endpoint, timeout) as stub:
-            async for page in stub.scan_saved(lite.ScanSavedRequest(list(types)), timeout=_LONGEST):
-                for part in map(change_from_proto, page.parts):
-                    read += part.state is not None
-                    yield part
-                progress(f"{read:,} actors read")
-
-
-def _name(actor: AddressableReference) -> dict[str, Any]:
-    return {"type": actor.addressable_type, "key": actor.key.value, "key_kind": actor.key.kind.name.lower()}
-
-
-def _counted(number: int, one: str) -> str:
-    return f"{number:,} {one}{'' if number == 1 else 's'}"
 
 
 # ---------------------------------------------------------------- largest
@@ -80,50 +35,24 @@ def _counted(number: int, one: str) -> str:
 @click.command(short_help="List the actors that have saved the most.")
 @click.option("--type", "types", metavar="TYPE", multiple=True, help="Only actors of this type. May be repeated.")
 @click.option("--limit", type=WholeNumber(1, 1 << 30), default=20, show_default=True, help="Show this many.")
-@endpoint_option
-@timeout_option
-@json_option
-def largest(*, types: tuple[str, ...], limit: int, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def largest(*, types: tuple[str, ...], limit: int, node: Remote, as_json: bool) -> None:
     """List the actors with the most bytes of state, rows and scheduled calls. Rows include events and runs.
 
     It reads all saved data of these types.
     """
-    top: list[tuple[int, int, AddressableReference, Counter[str]]] = []  # a heap
-    total = Counter[str]()
+    from orbit_lite._admin.data.client import largest_actors
 
-    async def measure() -> None:
-        async for actor, sizes in _sizes(_parts(types, endpoint, timeout, as_json=as_json)):
-            total.update(actors=1, bytes=sizes["bytes"])
-            push = heapq.heappush if len(top) < limit else heapq.heappushpop
-            push(top, (sizes["bytes"], -total["actors"], actor, sizes))
-
-    run(measure())
-    names = ("bytes", "state_bytes", "rows", "row_bytes", "scheduled_calls")
-    found = [(actor, {name: sizes[name] for name in names}) for _, _, actor, sizes in sorted(top, reverse=True)]
+    with Meter(as_json=as_json) as meter:
+        found, total = run(largest_actors(node, types, limit, meter))
     if as_json:
-        listed = [_name(actor) | sizes for actor, sizes in found]
+        listed = [actor_document(actor) | dict(sizes) for actor, sizes in found]
         print_json({"actors": listed, "total": total["actors"], "total_bytes": total["bytes"]})
         return
     rows = [(actor, *(f"{size:,}" for size in sizes.values())) for actor, sizes in found]
     print_table(["actor", ">bytes", ">in state", ">rows", ">in rows", ">scheduled calls"], rows, empty="no actor")
     if total["actors"] > limit:
         tell_cut(f"{total['actors'] - limit:,} more; all together have {total['bytes']:,} bytes", as_json=False)
-
-
-async def _sizes(parts: AsyncGenerator[Change]) -> AsyncIterator[tuple[AddressableReference, Counter[str]]]:
-    from orbit_lite.model._limits import rows_in
-
-    actor, sizes = None, Counter[str]()
-    async with aclosing(parts):
-        async for part in parts:
-            if actor is not None and part.actor != actor:
-                yield actor, sizes
-                sizes = Counter()
-            actor, state, (rows, in_rows) = part.actor, len(part.state or b""), rows_in([part])
-            size = state + in_rows + sum(len(call.arguments.encode()) for call in part.later)
-            sizes.update(bytes=size, state_bytes=state, rows=rows, row_bytes=in_rows, scheduled_calls=len(part.later))
-    if actor is not None:
-        yield actor, sizes
 
 
 # ---------------------------------------------------------------- check
@@ -133,18 +62,15 @@ async def _sizes(parts: AsyncGenerator[Change]) -> AsyncIterator[tuple[Addressab
 @click.option("--actors", "modules", metavar="MODULE", multiple=True, required=True, help="The code, as for `serve`.")
 @click.option("--type", "types", metavar="TYPE", multiple=True, help="Only this type, and the calls to it.")
 @click.option("--limit", type=WholeNumber(1, 1 << 30), default=50, show_default=True, help="Show this many findings.")
-@endpoint_option
-@timeout_option
-@json_option
-def check(
-    *, modules: tuple[str, ...], types: tuple[str, ...], limit: int, endpoint: str, timeout: float, as_json: bool
-) -> int:
+@asks_node
+def check(*, modules: tuple[str, ...], types: tuple[str, ...], limit: int, node: Remote, as_json: bool) -> int:
     """Say which saved states and rows the code would not load, and which scheduled calls and open runs would not fit.
 
     The code runs in this process, and nothing changes in the cluster. The exit status is 1 if there is a problem;
     warnings do not count. --actors and --type may be repeated.
     """
     from orbit_lite._admin.data.checking import Check
+    from orbit_lite._admin.data.client import check_saved
     from orbit_lite.node.settings.modules import load_actors
 
     found: dict[bool, list[Finding]] = {False: [], True: []}
@@ -155,24 +81,17 @@ def check(
         if len(found[finding.is_warning]) < limit:
             found[finding.is_warning].append(finding)
 
-    async def examine() -> None:
-        async with aclosing(
-            _parts((), endpoint, timeout, as_json=as_json)
-        ) as parts:  # actors of any type may have calls to these
-            async for part in parts:
-                await checker.add(part)
-        await checker.end()
-
     sys.path.insert(0, str(Path.cwd()))
     checker = Check([cls for module in modules for cls in load_actors(module)], types, note)
     if unknown := [name for name in types if name not in checker.registry]:
-        raise click.UsageError(f"the modules have no type {quote(unknown[0])}", click.get_current_context())
-    run(examine())
+        raise click.UsageError(f"the modules have no type {quote(unknown[0])}")
+    with Meter(as_json=as_json) as meter:
+        run(check_saved(node, checker, meter))
     shown, problems, warnings = [*found[False], *found[True]][:limit], by_type[False].total(), by_type[True].total()
     counts = {name: checker.counts[name] for name in ("states", "rows", "calls", "runs")}
     if as_json:
         listed = [
-            _name(one.actor) | {"subject": one.subject, "problem": one.problem, "is_warning": one.is_warning}
+            actor_document(one.actor) | {"subject": one.subject, "problem": one.problem, "is_warning": one.is_warning}
             for one in shown
         ]
         print_json({"findings": listed, "problems": problems, "warnings": warnings, "checked": counts})
@@ -182,10 +101,10 @@ def check(
             print(f"{where}, {one.subject}: {quote(one.problem, 2000)}")
         if problems + warnings > limit:
             tell_cut(f"{problems + warnings - limit:,} more: raise --limit", as_json=False)
-        checked = ", ".join(map(_counted, counts.values(), ("state", "row", "scheduled call", "open run")))
+        checked = ", ".join(map(counted, counts.values(), ("state", "row", "scheduled call", "open run")))
         each = ", ".join(f"{quote(name)}: {count:,}" for name, count in by_type[False].items())
-        verdict = f"{_counted(problems, 'problem')} ({each})" if problems else "no problem"
-        print(f"checked {checked}: {verdict}" + (f", {_counted(warnings, 'warning')}" if warnings else ""))
+        verdict = f"{counted(problems, 'problem')} ({each})" if problems else "no problem"
+        print(f"checked {checked}: {verdict}" + (f", {counted(warnings, 'warning')}" if warnings else ""))
     return FAILED if problems else 0
 
 
@@ -200,9 +119,7 @@ def check(
 @click.option("--if-version", type=WholeNumber(0, 1 << 62), help="Refuse unless the state still has this version.")
 @click.option("--dry-run", is_flag=True, help="Only show the state before and after.")
 @key_kind_option
-@endpoint_option
-@timeout_option
-@json_option
+@asks_node
 def set_(
     *,
     actor_type: str,
@@ -212,8 +129,7 @@ def set_(
     if_version: int | None,
     dry_run: bool,
     key_kind: str,
-    endpoint: str,
-    timeout: float,
+    node: Remote,
     as_json: bool,
 ) -> None:
     """Set FIELDS in the state of the actor TYPE:KEY, and print the state before and after.
@@ -221,18 +137,14 @@ def set_(
     FIELDS is a JSON object such as '{"cents": 500}', or @FILE, or @- for stdin. The actor's class must load the result.
     Other fields, rows and scheduled calls stay.
     """
+    from orbit_lite._admin.data.client import set_state
     from orbit_lite.cli._develop.call import read_data
     from orbit_lite.model._actor_text import actor_to_text
     from orbit_proto.orbit import lite
 
     actor, given = actor_of(actor_type, key, key_kind), json.dumps(read_data(fields, "FIELDS"))
-    request = lite.SetStateRequest(actor_to_text(actor), given, replace, if_version, dry_run, _operator())
-
-    async def ask() -> lite.SetStateResponse:
-        async with _service(endpoint, timeout) as stub:
-            return await stub.set_state(request, timeout=timeout)
-
-    answer = run(ask())
+    request = lite.SetStateRequest(actor_to_text(actor), given, replace, if_version, dry_run, operator_name())
+    answer = run(set_state(node, request))
     states = {"before": json.loads(answer.before or "null"), "after": json.loads(answer.after or "null")}
     if as_json:
         print_json(states | {"version": answer.version, "is_saved": not dry_run})
@@ -251,19 +163,9 @@ def set_(
 @click.option("--all", "is_all", is_flag=True, help="Instead of a KEY: all actors of TYPE.")
 @_yes_option
 @key_kind_option
-@endpoint_option
-@timeout_option
-@json_option
+@asks_node
 def delete(
-    *,
-    actor_type: str,
-    key: str | None,
-    is_all: bool,
-    yes: bool,
-    key_kind: str,
-    endpoint: str,
-    timeout: float,
-    as_json: bool,
+    *, actor_type: str, key: str | None, is_all: bool, yes: bool, key_kind: str, node: Remote, as_json: bool
 ) -> int:
     """Delete the state, rows, scheduled calls and runs of the actor TYPE:KEY, or of --all actors of TYPE.
 
@@ -273,23 +175,21 @@ def delete(
     from orbit_proto.orbit import lite
 
     if is_all == (key is not None):
-        raise click.UsageError("give either a KEY or --all", click.get_current_context())
+        raise click.UsageError("give either a KEY or --all")
     if key is None:
         what, request = f"all of {quote(actor_type)}", lite.DeleteActorsRequest(type=actor_type)
     else:
         actor = actor_of(actor_type, key, key_kind)
         what, request = quote(str(actor), 2000), lite.DeleteActorsRequest(actor=actor_to_text(actor))
-    return _confirmed(request, "delete", what, endpoint, timeout, yes=yes, as_json=as_json)
+    return _confirmed(request, "delete", what, node, yes=yes, as_json=as_json)
 
 
 @click.command(short_help="Rename a type, with all that its actors have saved.")
 @click.argument("old")
 @click.argument("new")
 @_yes_option
-@endpoint_option
-@timeout_option
-@json_option
-def rename(*, old: str, new: str, yes: bool, endpoint: str, timeout: float, as_json: bool) -> int:
+@asks_node
+def rename(*, old: str, new: str, yes: bool, node: Remote, as_json: bool) -> int:
     """Move the states, rows, scheduled calls and runs of the type OLD to NEW, and redirect the calls scheduled for it.
 
     First deploy the class under its new name: no node may host OLD. Until the end, let no client call NEW.
@@ -297,46 +197,44 @@ def rename(*, old: str, new: str, yes: bool, endpoint: str, timeout: float, as_j
     from orbit_proto.orbit import lite
 
     what = f"{quote(old)} to {quote(new)}"
-    return _confirmed(lite.RenameTypeRequest(old, new), "rename", what, endpoint, timeout, yes=yes, as_json=as_json)
+    return _confirmed(lite.RenameTypeRequest(old, new), "rename", what, node, yes=yes, as_json=as_json)
 
 
 def _confirmed(
     request: lite.DeleteActorsRequest | lite.RenameTypeRequest,
     verb: str,
     what: str,
-    endpoint: str,
-    timeout: float,
+    node: Remote,
     *,
     yes: bool,
     as_json: bool,
 ) -> int:
     """Show what a request would do, and do it once that is confirmed. Return the exit status."""
+    from orbit_lite._admin.data.client import repair
     from orbit_proto.orbit import lite
 
-    last = lite.RepairProgress()
+    last, meter = lite.RepairProgress(), Meter(as_json=as_json)
 
-    async def ask(*, dry_run: bool) -> None:
+    def tell(progress: lite.RepairProgress) -> None:
         nonlocal last
-        request.dry_run, request.user, last = dry_run, _operator(), lite.RepairProgress()
-        with Meter(as_json=as_json) as progress:
-            async with _service(endpoint, timeout) as stub:
-                call: Any = stub.delete_actors if verb == "delete" else stub.rename_type
-                async for last in call(request, timeout=_LONGEST):
-                    is_reading = dry_run or not (last.actors or last.calls)
-                    progress(
-                        f"{max(last.looked_at, last.actors):,} actors read"
-                        if is_reading
-                        else f"{verb}d {_amount(last)}"
-                    )
+        last = progress
+        is_reading = request.dry_run or not (last.actors or last.calls)
+        meter(f"{max(last.looked_at, last.actors):,} actors read" if is_reading else f"{verb}d {_amount(last)}")
+
+    def send(*, dry_run: bool) -> None:
+        nonlocal last
+        request.dry_run, request.user, last = dry_run, operator_name(), lite.RepairProgress()
+        with meter:
+            run(repair(node, request, tell))
 
     if not yes:
-        run(ask(dry_run=True))
+        send(dry_run=True)
         if not as_json:
             print(f"This would {verb} {what}: {_amount(last)}.")
-            yes = is_terminal(sys.stdin) and click.confirm("Go on?", err=True)
+            yes = confirm("Go on?")
     if yes:
         try:
-            run(ask(dry_run=False))
+            send(dry_run=False)
         except (OrbitError, KeyboardInterrupt):
             if last.actors or last.calls:
                 print(f"stopped after at least {_amount(last)}: run it again for the rest", file=sys.stderr)
@@ -351,7 +249,7 @@ def _confirmed(
 
 def _amount(progress: lite.RepairProgress) -> str:
     counts = progress.actors, progress.rows, progress.calls, progress.runs
-    return ", ".join(map(_counted, counts, ("actor", "row", "scheduled call", "open run")))
+    return ", ".join(map(counted, counts, ("actor", "row", "scheduled call", "open run")))
 
 
 COMMANDS = largest, check, set_, delete, rename

@@ -9,15 +9,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite.cli._listings import shown_of, tell_more
-from orbit_lite.cli.options import (
-    WholeNumber,
-    connected,
-    endpoint_option,
-    json_option,
-    run,
-    timeout_option,
-)
+from orbit_lite.cli._asking import ask, asks_node
+from orbit_lite.cli._telling import shown_of, tell_more
+from orbit_lite.cli.options import WholeNumber
 from orbit_lite.cli.output import duration, moment, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import Problem, show_verbs
 from orbit_lite.errors import ClusterError, quote
@@ -25,8 +19,8 @@ from orbit_lite.errors import ClusterError, quote
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from orbit_lite._admin.status.reports import TransactionListing
     from orbit_lite.model import Json, Resolution, TransactionView
+    from orbit_lite.services._remote import Remote
 
 __all__ = ["tx"]
 
@@ -45,13 +39,11 @@ def tx(context: click.Context) -> None:
 @click.option("--in-doubt", is_flag=True, help="Only those that wait for a coordinator outside the cluster.")
 @click.option("--resolved", is_flag=True, help="List the decisions of operators instead, newest first.")
 @click.option("--limit", type=WholeNumber(1, (1 << 32) - 1), help="Show at most this many. Default: 100.")
-@endpoint_option
-@timeout_option
-@json_option
-def list_(*, in_doubt: bool, resolved: bool, limit: int | None, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def list_(*, in_doubt: bool, resolved: bool, limit: int | None, node: Remote, as_json: bool) -> None:
     """List the cluster's open transactions, oldest first."""
     shown = shown_of(limit)
-    listing = run(_list("", shown + 1, endpoint, timeout, in_doubt=in_doubt, resolved=resolved))
+    listing = ask(node, lambda its: its.admin.transactions("", limit=shown + 1, in_doubt=in_doubt, resolved=resolved))
     views = listing.transactions[:shown]
     if as_json:
         print_json({"transactions": [_document(view) for view in views], "silent": list(listing.silent)})
@@ -72,15 +64,13 @@ def list_(*, in_doubt: bool, resolved: bool, limit: int | None, endpoint: str, t
 
 @tx.command(short_help="Show a transaction.")
 @click.argument("id")
-@endpoint_option
-@timeout_option
-@json_option
-def show(*, id: str, endpoint: str, timeout: float, as_json: bool) -> int:
+@asks_node
+def show(*, id: str, node: Remote, as_json: bool) -> int:
     """Show the state of the transaction ID, its locks, and any decision by an operator.
 
     The cluster remembers a transaction for some minutes after its end, and longer if an operator has decided.
     """
-    listing = run(_list(id, 1, endpoint, timeout))
+    listing = ask(node, lambda its: its.admin.transactions(id, limit=1))
     if not listing.transactions:
         silent = f"; {', '.join(listing.silent)} did not answer" if listing.silent else ""
         error = ClusterError(f"nothing is known of a transaction {quote(id)!r}{silent}")
@@ -99,10 +89,8 @@ def show(*, id: str, endpoint: str, timeout: float, as_json: bool) -> int:
 @click.option("--commit", "outcome", flag_value="commit", help="Commit the transaction.")
 @click.option("--abort", "outcome", flag_value="abort", help="Roll the transaction back.")
 @click.option("--reason", required=True, metavar="TEXT", help="The reason, which is saved with your name and the time.")
-@endpoint_option
-@timeout_option
-@json_option
-def resolve(*, id: str, outcome: str | None, reason: str, endpoint: str, timeout: float, as_json: bool) -> None:
+@asks_node
+def resolve(*, id: str, outcome: str | None, reason: str, node: Remote, as_json: bool) -> None:
     """Commit or abort the transaction ID when its coordinator is permanently lost.
 
     Other participants may have received the opposite outcome from the coordinator: check them first.
@@ -110,33 +98,16 @@ def resolve(*, id: str, outcome: str | None, reason: str, endpoint: str, timeout
     A transaction that this cluster coordinates can only be aborted. Its function may then run again.
     """
     if outcome is None:
-        raise click.UsageError("say --commit or --abort", click.get_current_context())
-    view = run(_resolve(id, endpoint, timeout, is_commit=outcome == "commit", reason=reason))
+        raise click.UsageError("say --commit or --abort")
+    is_commit = outcome == "commit"
+    view = ask(node, lambda its: its.admin.resolve(id, is_commit=is_commit, operator=operator_name(), reason=reason))
     if as_json:
         print_json(_document(view))
     else:
         print_pairs(_pairs(view))
 
 
-async def _list(
-    id: str, limit: int | None, endpoint: str, timeout: float, *, in_doubt: bool = False, resolved: bool = False
-) -> TransactionListing:
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        client = AdminClient(channel)
-        return await client.transactions(id, limit=limit, in_doubt=in_doubt, resolved=resolved, timeout=timeout)
-
-
-async def _resolve(id: str, endpoint: str, timeout: float, *, is_commit: bool, reason: str) -> TransactionView:
-    from orbit_lite._admin.status.service import AdminClient
-
-    async with connected(endpoint, timeout) as channel:
-        client = AdminClient(channel)
-        return await client.resolve(id, is_commit=is_commit, operator=_operator(), reason=reason, timeout=timeout)
-
-
-def _operator() -> str:
+def operator_name() -> str:
     """Return who runs this program."""
     try:
         user = getpass.getuser()

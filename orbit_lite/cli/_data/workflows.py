@@ -3,29 +3,24 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Iterator
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from orbit_lite.cli.options import (
-    WholeNumber,
-    actor_of,
-    connected,
-    endpoint_option,
-    json_option,
-    key_kind_option,
-    run,
-    timeout_option,
-)
+from orbit_lite.cli._asking import ask, asks_node
+from orbit_lite.cli._telling import print_result
+from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option
 from orbit_lite.cli.output import duration, moment, print_json, print_pairs, print_table
 from orbit_lite.errors import ClusterError, quote
 
 if TYPE_CHECKING:
+    from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite, shared
 
 __all__ = ["workflows"]
+
+_T = TypeVar("_T")
 
 _SHOWN = 100
 _MOST = (1 << 32) - 1
@@ -39,16 +34,14 @@ def workflows() -> None:
     """Inspect, cancel and resume the runs of workflows. Any node answers for the whole cluster."""
 
 
-@asynccontextmanager
-async def _runs(endpoint: str, timeout: float) -> AsyncIterator[lite.RunsStub]:
+def _ask_runs(node: Remote, question: Callable[[lite.RunsStub], Awaitable[_T]]) -> _T:
     from orbit_lite.rpc import Unimplemented
     from orbit_proto.orbit import lite
 
-    async with connected(endpoint, timeout) as channel:
-        try:
-            yield lite.RunsStub(channel)
-        except Unimplemented as error:
-            raise ClusterError("the node runs a release without workflows: upgrade it, or ask another") from error
+    try:
+        return ask(node, lambda its: question(lite.RunsStub(its.channel)))
+    except Unimplemented as error:
+        raise ClusterError("the node runs a release without workflows: upgrade it, or ask another") from error
 
 
 def _reference(actor_type: str, key: str, key_kind: str) -> shared.AddressableReferenceProto:
@@ -60,7 +53,7 @@ def _reference(actor_type: str, key: str, key_kind: str) -> shared.AddressableRe
 def _of_one_run(function: Callable[..., None]) -> Callable[..., None]:
     """Add the arguments that name a run, and the options of all verbs."""
     arguments = click.argument("actor_type", metavar="TYPE"), click.argument("key"), click.argument("id")
-    for add in reversed((*arguments, key_kind_option, endpoint_option, timeout_option, json_option)):
+    for add in reversed((*arguments, key_kind_option, asks_node)):
         function = add(function)
     return function
 
@@ -75,9 +68,7 @@ def _of_one_run(function: Callable[..., None]) -> Callable[..., None]:
 @click.option("--status", "statuses", type=click.Choice(_STATUSES), multiple=True, help="Only these; may be repeated.")
 @click.option("--limit", type=WholeNumber(1, _MOST), default=_SHOWN, show_default=True, help="Show at most this many.")
 @click.option("--after", default="", metavar="CURSOR", help="Continue where the same listing has stopped.")
-@endpoint_option
-@timeout_option
-@json_option
+@asks_node
 def list_(
     *,
     actor_type: str,
@@ -86,8 +77,7 @@ def list_(
     statuses: tuple[str, ...],
     limit: int,
     after: str,
-    endpoint: str,
-    timeout: float,
+    node: Remote,
     as_json: bool,
 ) -> None:
     """List the runs that have not expired, by actor and id. It activates no actor.
@@ -98,23 +88,22 @@ def list_(
     from orbit_proto.orbit import lite
 
     if key is not None and not actor_type:
-        raise click.UsageError("--key needs --type, too", click.get_current_context())
+        raise click.UsageError("--key needs --type, too")
     request = lite.ListRunsRequest(type=actor_type, statuses=list(statuses), after=after)
     if key is not None:
         request.actor = _reference(actor_type, key, key_kind)
     runs: list[dict[str, Any]] = []
 
-    async def fetch() -> str:
-        async with _runs(endpoint, timeout) as stub:
-            while True:
-                request.limit = limit - len(runs)
-                page = await stub.list_runs(request, timeout=timeout)
-                runs.extend(map(run_document, page.runs))
-                if not page.cursor or len(runs) >= limit:
-                    return page.cursor
-                request.after = page.cursor
+    async def fetch(stub: lite.RunsStub) -> str:
+        while True:
+            request.limit = limit - len(runs)
+            page = await stub.list_runs(request)
+            runs.extend(map(run_document, page.runs))
+            if not page.cursor or len(runs) >= limit:
+                return page.cursor
+            request.after = page.cursor
 
-    cursor = run(fetch())
+    cursor = _ask_runs(node, fetch)
     if as_json:
         print_json({"runs": runs, "cursor": cursor or None})
         return
@@ -140,9 +129,7 @@ def _why(one: dict[str, Any]) -> str:
 @workflows.command(short_help="Show a run with its steps.")
 @_of_one_run
 @click.option("--limit", type=WholeNumber(1, _MOST), default=_SHOWN, show_default=True, help="Show the last N steps.")
-def show(
-    *, actor_type: str, key: str, id: str, key_kind: str, limit: int, endpoint: str, timeout: float, as_json: bool
-) -> None:
+def show(*, actor_type: str, key: str, id: str, key_kind: str, limit: int, node: Remote, as_json: bool) -> None:
     """Show the run ID of the actor TYPE:KEY with its steps. A step appears when its first attempt has ended."""
     from orbit_lite._admin.data.runs import run_document, step_document
     from orbit_proto.orbit import lite
@@ -150,17 +137,16 @@ def show(
     request = lite.GetRunRequest(_reference(actor_type, key, key_kind), id)
     steps: list[lite.RunStep] = []
 
-    async def fetch() -> lite.GetRunResponse:
-        async with _runs(endpoint, timeout) as stub:
-            while True:
-                request.limit = limit - len(steps)
-                page = await stub.get_run(request, timeout=timeout)
-                steps[:0] = page.steps
-                if not page.earlier or len(steps) >= limit:
-                    return page
-                request.before = page.earlier
+    async def fetch(stub: lite.RunsStub) -> lite.GetRunResponse:
+        while True:
+            request.limit = limit - len(steps)
+            page = await stub.get_run(request)
+            steps[:0] = page.steps
+            if not page.earlier or len(steps) >= limit:
+                return page
+            request.before = page.earlier
 
-    found = run(fetch())
+    found = _ask_runs(node, fetch)
     one = run_document(found.run)
     if as_json:
         values = {"arguments": json.loads(found.arguments or "null"), "result": json.loads(found.result or "null")}
@@ -214,19 +200,10 @@ def resume(**options: Any) -> None:
     _change("resumed", **options)
 
 
-def _change(
-    done: str, *, actor_type: str, key: str, id: str, key_kind: str, endpoint: str, timeout: float, as_json: bool
-) -> None:
+def _change(done: str, *, actor_type: str, key: str, id: str, key_kind: str, node: Remote, as_json: bool) -> None:
     from orbit_proto.orbit import lite
 
     request = lite.ChangeRunRequest(_reference(actor_type, key, key_kind), id, done == "cancelled")
-
-    async def change() -> None:
-        async with _runs(endpoint, timeout) as stub:
-            await stub.change_run(request, timeout=timeout)
-
-    run(change())
-    if as_json:
-        print_json({done: id})
-    else:
-        print(f"{quote(id)} is being {done}; `orbit-lite workflows show` tells how it goes on")
+    _ask_runs(node, lambda stub: stub.change_run(request))
+    text = f"{quote(id)} is being {done}; `orbit-lite workflows show` tells how it goes on"
+    print_result({done: id}, text, as_json=as_json)

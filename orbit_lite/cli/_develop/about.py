@@ -6,8 +6,8 @@ import platform
 
 import click
 
+from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import json_option
-from orbit_lite.cli.output import print_json
 
 __all__ = ["completion", "version"]
 
@@ -21,10 +21,8 @@ def version(as_json: bool) -> None:
     from orbit_lite import __version__
 
     python = f"{platform.python_implementation()} {platform.python_version()}"
-    if as_json:
-        print_json({"version": __version__, "python": python, "platform": platform.platform()})
-    else:
-        print(f"{_PROGRAM} {__version__} ({python}, {platform.system()} {platform.machine()})")
+    text = f"{_PROGRAM} {__version__} ({python}, {platform.system()} {platform.machine()})"
+    print_result({"version": __version__, "python": python, "platform": platform.platform()}, text, as_json=as_json)
 
 
 @click.command()

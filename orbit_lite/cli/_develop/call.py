@@ -57,15 +57,13 @@ def call(
     Each reply of a stream is printed as one line of JSON. Write binary metadata (NAME ends in -bin) in base64.
     """
     if plaintext and address.lower().startswith(("https:", "grpcs:")):
-        raise click.UsageError(f"--plaintext contradicts {address}", click.get_current_context())
+        raise click.UsageError(f"--plaintext contradicts {address}")
     if what in ("list", "describe"):
         work = _list if what == "list" else _describe
         run(work(address, symbol, timeout=timeout, as_json=as_json))
         return
     if symbol is not None:
-        raise click.UsageError(
-            f"unexpected argument {symbol!r}; pass the request by --data", click.get_current_context()
-        )
+        raise click.UsageError(f"unexpected argument {symbol!r}; pass the request by --data")
     request = read_data(data)
     metadata = [parse_header(header) for header in headers]
     run(_call(address, what, request, metadata, timeout=timeout, as_json=as_json))

@@ -42,6 +42,4 @@ def _find(code: str) -> str:
     for known, explanation in CODES.items():
         if wanted in (known.removeprefix("ORB-"), explanation.name.upper()):
             return known
-    raise click.UsageError(
-        f"no error has the code {quote(code)!r}: `orbit-lite explain` lists all", click.get_current_context()
-    )
+    raise click.UsageError(f"no error has the code {quote(code)!r}: `orbit-lite explain` lists all")

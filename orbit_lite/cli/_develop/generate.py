@@ -8,15 +8,12 @@ from pathlib import Path
 import click
 
 from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._telling import warn
 from orbit_lite.cli.options import json_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.cli.problems import FAILED
-from orbit_lite.errors import IoError, quote
 
 __all__ = ["generate"]
-
-#: The first line of every module that betterproto's plugin writes.
-_MARK = b"# This file has been @generated"
 
 
 @click.command(short_help="Generate Python modules from .proto files.")
@@ -58,12 +55,12 @@ def generate(*, sources: tuple[str, ...], include: tuple[Path, ...], out: Path, 
         generated = protoc.generate(sources, include=include)
     except protoc.ToolsMissing as error:
         raise click.ClickException(f"{error}: python -m pip install 'orbit-lite[generate]'") from error
-    for warning in generated.warnings:
-        print(f"warning: {warning}", file=sys.stderr)
-    changes = {path: state for path in sorted(generated.files) if (state := _state(out / path, generated.files[path]))}
+    warn(*generated.warnings)
+    files = generated.files
+    changes = {path: state for path in sorted(files) if (state := protoc.state_of(out / path, files[path]))}
     if not check:
         for path in changes:
-            _write(out / path, generated.files[path])
+            protoc.write(out / path, files[path])
     if as_json:
         print_json([{"file": str(out / path), "state": state} for path, state in changes.items()])
     else:
@@ -73,27 +70,3 @@ def generate(*, sources: tuple[str, ...], include: tuple[Path, ...], out: Path, 
         if not as_json:
             print("run the same command without --check and commit the result", file=sys.stderr)
         click.get_current_context().exit(FAILED)
-
-
-def _state(target: Path, content: bytes) -> str:
-    """Return `missing`, `differs`, or "" if the file is up to date. Raises IoError if it must not be overwritten."""
-    try:
-        found = target.read_bytes()
-    except FileNotFoundError:
-        return "missing"
-    except OSError as error:
-        raise IoError(f"cannot read {quote(str(target))!r}: {error.strerror}") from error
-    # An empty __init__.py only makes its folder a package; an existing one does that as well.
-    if found == content or (target.suffix == ".py" and not content):
-        return ""
-    if target.suffix == ".py" and found.strip() and _MARK not in found:
-        raise IoError(f"{quote(str(target))!r} was not generated, and is not overwritten; name another folder by --out")
-    return "differs"
-
-
-def _write(target: Path, content: bytes) -> None:
-    try:
-        target.parent.mkdir(parents=True, exist_ok=True)
-        target.write_bytes(content)
-    except OSError as error:
-        raise IoError(f"cannot write {quote(str(target))!r}: {error.strerror}") from error

@@ -100,7 +100,7 @@ def load(options: Mapping[str, Any]) -> LoadedConfig:
     said = dict(options)
     file, no_file = said.pop("config_file"), said.pop("no_config")
     if file is not None and no_file:
-        raise click.UsageError("--config and --no-config contradict each other", click.get_current_context())
+        raise click.UsageError("--config and --no-config contradict each other")
     environ = {name: value for name, value in os.environ.items() if not (no_file and name == "ORBIT_CONFIG")}
     said["actor_modules"] = said["actor_modules"] or None  # without the option, the file's modules apply
     for name in ("join", "seed_nodes"):  # accepts both `--join A,B` and `--join A --join B`

@@ -27,6 +27,7 @@ from orbit_lite._admin.data import fences as _fences
 from orbit_lite._admin.data import importing as _import
 from orbit_lite._admin.data.editor import Edit, Session
 from orbit_lite._store import dump as _dump
+from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data.transfer import import_file
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, SerializationError, UniqueViolation
 from orbit_lite.rpc.wire.errors import Unimplemented
@@ -233,7 +234,7 @@ def imported(tmp_path):
     async def run(node, *lines, **options):
         file = tmp_path / "actors.jsonl"
         file.write_bytes(b"".join(one if isinstance(one, bytes) else json.dumps(one).encode() + b"\n" for one in lines))
-        return await import_file(file, node.url, is_quiet=True, source="FILE", **options)
+        return await import_file(file, remote(node.url, 10), is_quiet=True, source="FILE", **options)
 
     return run
 

@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite.cli._backup.moments import Until
+from orbit_lite._backup.moments import Until
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ParseError
 from orbit_lite.security._signing.tools import can_sign

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.cli._cluster import majority as _majority
+from orbit_lite._admin import majority as _majority
 from orbit_lite.model import NodeId
 
 Orbit = Callable[..., Any]

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 import pytest
 
 from orbit_lite import OrbitNode
+from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data import transfer as _transfer
 
 LINES = (
@@ -69,7 +70,7 @@ def actors_in(text):
     ids=["BOM, CRLF, blank line", "PowerShell", "UTF-16 BE", "CR", "no last line end"],
 )
 def test_a_file_as_people_save_it_reads_like_a_clean_one(orbit, file, data, monkeypatch):
-    monkeypatch.setattr("orbit_lite.cli._data.transfer._PIECE", 7)
+    monkeypatch.setattr("orbit_lite._admin.data.client._PIECE", 7)
     file.write_bytes(data)
     with running() as endpoint:
         told = orbit("actors", "import", file, endpoint)
@@ -117,7 +118,7 @@ async def test_the_late_read_of_an_import_that_has_ended_takes_nothing_from_anot
 
     monkeypatch.setattr(_transfer, "_opened", Paused)
     async with OrbitNode(port=0) as node:
-        importing = asyncio.ensure_future(_transfer.import_file(file, node.url, is_quiet=True))
+        importing = asyncio.ensure_future(_transfer.import_file(file, remote(node.url, 10), is_quiet=True))
         await asyncio.to_thread(is_reading.wait, 30)
         importing.cancel()
         await asyncio.wait([importing])

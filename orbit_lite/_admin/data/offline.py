@@ -1,0 +1,116 @@
+"""Opens saved actors without a running node: in a node's files, in a backup, or in PostgreSQL."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import (
+    AbstractContextManager,
+    closing,
+    contextmanager,
+)
+from pathlib import Path
+
+from orbit_lite._admin.data.exporting import chunks_of
+from orbit_lite._backup.file import IN_DATABASE, Progress, needed_states
+from orbit_lite._backup.moments import Moment
+from orbit_lite._store.dump import Snapshot, parts_of
+from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model import AddressableReference, LiteCommand, LogEntry
+from orbit_lite.raft import StoreFailed
+from orbit_lite.raft.pieces import pieces_in
+from orbit_lite.storage import SqliteLogStore, describe, restore_machines
+from orbit_lite.storage._data_dir import raft_directory
+from orbit_lite.storage.files import as_io_error, replacing
+
+
+@contextmanager
+def in_data_dir(data_dir: Path, warn: Callable[[str], None]) -> Iterator[Snapshot]:
+    """Yield the records of a node that is not running, after applying the committed entries as its start would."""
+    folder = raft_directory(data_dir)
+    report = describe(folder)
+    is_alone = report.configuration is not None and len(report.configuration.voters) == 1
+    undecided = range(0) if is_alone else report.undecided
+    with (
+        SqliteLogStore.open(folder, create=False) as store,
+        closing(RecordsMachine(data_dir / ACTORS, owner=store.store_id)) as machine,
+    ):
+        restore_machines(folder, {ACTORS: machine})
+        stored = store.load()
+        if machine.applied_index < needed_states(store, stored.snapshot).get(ACTORS, 0):
+            raise StoreFailed(f"{data_dir} lacks some records of actors: export from another node")
+        left_out = 0
+        for index, data in _unapplied(machine, stored.entries):
+            if index in undecided:
+                left_out += 1
+            else:
+                machine.apply(index, data)
+        if machine.state.head.moved_to:
+            raise ConfigurationError("this cluster has its actors in PostgreSQL: export them with --state URL")
+        if left_out:
+            warn(f"the last {left_out} entries are not known to be committed, and left out")
+        with machine._snapshot() as snapshot:
+            yield snapshot
+
+
+def in_database(url: str) -> AbstractContextManager[Snapshot]:
+    """Open the records in PostgreSQL. Its driver is optional."""
+    try:
+        from orbit_lite._store.postgres.address import Address  # noqa: PLC0415
+        from orbit_lite._store.postgres.connection import Connection  # noqa: PLC0415
+        from orbit_lite._store.postgres.schema import schema_of  # noqa: PLC0415
+        from orbit_lite._store.postgres.snapshot import reading  # noqa: PLC0415
+
+        address = Address.parse(url, os.environ)
+    except ImportError as error:
+        raise ConfigurationError('--state needs the driver: pip install "orbit-lite[postgres]"') from error
+    except ValueError as error:
+        raise ConfigurationError(f"--state must be {error}") from error
+    schema = address.schema or schema_of("default")
+    return reading(lambda: Connection(address, schema, lambda _: None, 60.0), schema)
+
+
+@contextmanager
+def scratch_file() -> Iterator[Path]:
+    """Yield a path for `export_moment`, and remove its folder afterwards."""
+    advice = "TMPDIR names another folder"
+    with as_io_error(tempfile.gettempdir(), advice), tempfile.TemporaryDirectory(prefix="orbit-restore-") as folder:
+        yield Path(folder, "actors.jsonl")
+
+
+def export_moment(
+    moment: Moment, types: Sequence[str], actors: Sequence[str], out: Path, progress: Progress
+) -> list[AddressableReference]:
+    """Write actors of a backup to a `scratch_file`. Return the named actors that the backup does not have."""
+    backup = moment.backup
+    with closing(RecordsMachine(out.parent / ACTORS)) as machine:
+        if backup.report.is_in_database:
+            raise ConfigurationError(IN_DATABASE)
+        for name, index in backup.report.machines.items():
+            if name == ACTORS:
+                machine.restore_pieces(index, pieces_in(backup.source))
+            else:
+                for _ in pieces_in(backup.source):
+                    progress("reading", backup.source.tell(), backup.size)
+        for index, data in _unapplied(machine, backup.entries):
+            machine.apply(index, data)
+            progress(f"applying entry {index:,}")
+        with machine._snapshot() as snapshot:
+            for name in types:
+                if next(parts_of(snapshot, [name]), None) is None:
+                    raise ConfigurationError(f"no actor of type {name!r} was saved at {moment.text}")
+            firsts = [next(parts_of(snapshot, (), [actor])) for actor in actors]
+        with replacing(out) as file, closing(chunks_of(machine._snapshot(), types, actors)) as chunks:
+            for chunk in chunks:
+                file.write(chunk.data)
+                progress("exporting", file.tell())
+    return [part.actor for part in firsts if part.state is None and not part.calls]
+
+
+def _unapplied(machine: RecordsMachine, entries: Iterable[LogEntry]) -> Iterator[tuple[int, bytes]]:
+    for entry in entries:
+        command = entry.command
+        if isinstance(command, LiteCommand) and command.kind == ACTORS and entry.index > machine.applied_index:
+            yield entry.index, command.data

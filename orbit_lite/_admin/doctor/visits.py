@@ -1,0 +1,85 @@
+"""Asks all members of a cluster for the measurements that `checks` judges."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+
+from orbit_lite._admin.doctor.checks import Patient
+from orbit_lite._admin.status.diagnosis import DiagnosisClient, Examination
+from orbit_lite._admin.status.service import AdminClient
+from orbit_lite.errors import OrbitError, quote
+from orbit_lite.rpc import Channel, Unimplemented
+from orbit_lite.services import RaftAdminClient
+from orbit_lite.services._remote import Remote
+from orbit_proto.orbit import lite
+
+
+async def visit_all(node: Remote) -> list[Patient]:
+    """Return all members that the node knows, itself first."""
+    timeout = node.timeout
+    async with node.connect() as channel:
+        views = await AdminClient(channel).nodes(timeout=timeout)
+        own = nullcontext(channel)  # a new connection could lead to another node
+        patients = (
+            _call(str(view.node.id), node.url, own, timeout)
+            if view.is_self
+            else _call(str(view.node.id), view.node.url, node.at(view.node.url, min(timeout, 3.0)).connect(), timeout)
+            for view in views
+        )
+        return await asyncio.gather(*patients)
+
+
+async def _call(name: str, address: str, connection: AbstractAsyncContextManager[Channel], timeout: float) -> Patient:
+    if not address:
+        return Patient(name=name, address="", error="the cluster knows no address of it")
+    try:
+        async with connection as channel:
+            return await _visit(channel, name, address, timeout)
+    except OrbitError as error:
+        return Patient(name=name, address=address, error=error.message)
+
+
+async def _visit(channel: Channel, name: str, address: str, timeout: float) -> Patient:
+    """Ask one node. name: whom we expect."""
+    found = await _examine(channel, timeout)
+    if found.node_id != name:
+        return Patient(name=name, address=address, error=f"{found.node_id} answers there")
+    try:
+        raft = await RaftAdminClient(channel).status(timeout=timeout)
+    except Unimplemented:
+        raft = None  # a node without consensus
+    status = await AdminClient(channel).status(timeout=timeout)
+    is_overdue = any("certificate" in warning for warning in status.warnings)
+    counts = (one.value for one in status.samples if one.name == "orbit_actor_recorded_calls_parked")
+    parked = int(next((count for count in counts if isinstance(count, float)), 0))
+    paused = 0
+    with suppress(OrbitError):  # an older release, or a database that is down, which the node reports itself
+        runs = lite.RunsStub(channel)
+        paused = (await runs.count_paused_runs(lite.CountPausedRunsRequest(), timeout=min(timeout, 2.0))).count
+    return Patient(
+        name=name,
+        address=address,
+        examination=found,
+        raft=raft,
+        is_overdue=is_overdue,
+        paused=paused,
+        parked=parked,
+        is_held=any("`orbit-lite resume`" in warning for warning in status.warnings),
+        types=frozenset(map(quote, status.node.capabilities.addressable_types)),
+    )
+
+
+async def _examine(channel: Channel, timeout: float) -> Examination:
+    """Let a node measure itself. An older version only identifies itself."""
+    try:
+        return await DiagnosisClient(channel).examine(timeout=timeout)
+    except Unimplemented:
+        report = await AdminClient(channel).status(timeout=timeout)
+        return Examination(
+            node_id=str(report.node.id),
+            cluster_id=report.cluster_id,
+            version=report.version,
+            now=0.0,
+            problems=report.problems,
+        )

@@ -1,0 +1,97 @@
+"""Operators' commands that go round the members of a cluster. All raise OrbitError if the first node fails."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import replace
+
+from orbit_lite._admin.clients import Clients, ask, members_of
+from orbit_lite._admin.rebalance.service import Progress, request_rebalance
+from orbit_lite.errors import ConnectError, OrbitError, quote
+from orbit_lite.model import NodeId
+from orbit_lite.security import ClusterFile
+from orbit_lite.services import RaftReport
+from orbit_lite.services._remote import Remote
+from orbit_lite.telemetry.recorder import Event
+
+#: Nodes that move actors at the same time. All of them may send theirs to one new node.
+_NODES_AT_ONCE = 8
+
+
+async def events_of_all(node: Remote) -> tuple[dict[str, Sequence[Event]], dict[str, str]]:
+    """Return the events of all members, and those that do not answer."""
+    recordings: dict[str, Sequence[Event]] = {}
+    silent: dict[str, str] = {}
+
+    async def fetch(name: str, member: Remote) -> None:
+        try:
+            _, recordings[name] = await ask(member, lambda its: its.diagnosis.events())
+        except OrbitError as error:
+            silent[name] = quote(error.message)
+
+    await asyncio.gather(*(fetch(str(view.node.id), member) for view, member in await members_of(node)))
+    return recordings, silent
+
+
+async def erase_all(
+    node: Remote, timeout: float, announce: Callable[[NodeId], None]
+) -> tuple[int, int, dict[str, str]]:
+    """Let each member take a snapshot. Return the index and size of the node's, and why members keep deleted data."""
+
+    async def erase(its: Clients) -> tuple[RaftReport, tuple[int, int, str]]:
+        # Erasing has a long timeout, so first check with the short one that the member answers.
+        return await its.raft.status(), await its.raft._erase(timeout=timeout)
+
+    report, (index, size, problem) = await ask(node, erase)
+    problems = {report.node_id: problem}
+    for member in report.members:
+        if member.node_id != report.node_id:
+            announce(member.node_id)
+            try:
+                _, (_, _, problem) = await ask(node.at(member.address), erase)
+            except OrbitError as error:
+                problem = f"{error.message}. Run this command on its machine"
+            problems[member.node_id] = problem
+    return index, size, {str(name): problem for name, problem in problems.items() if problem}
+
+
+async def ask_signer(
+    node: Remote, question: Callable[[Clients], Awaitable[ClusterFile | tuple[str, ...]]]
+) -> ClusterFile:
+    """Return credentials from the node, or from another one if this one cannot sign."""
+    if isinstance(found := await ask(node, question), ClusterFile):
+        return found
+    for url in found:
+        with suppress(ConnectError):  # another voter may be up
+            if isinstance(answer := await ask(node.at(url), question), ClusterFile):
+                return answer
+    raise ConnectError("no node that answers can sign certificates: start a voter that has `openssl`")
+
+
+async def rebalance_all(
+    hosts: Mapping[str, Remote], rate: int, include: Sequence[str], tell: Callable[[str], None]
+) -> tuple[dict[str, Progress], dict[str, str]]:
+    """Return each node's progress, and why nodes failed."""
+    nodes: dict[str, Progress] = {}
+    failed: dict[str, str] = {}
+    turns = asyncio.Semaphore(_NODES_AT_ONCE)
+
+    async def move(name: str, rate: int) -> None:
+        host = hosts[name]
+        try:
+            async with turns, host.connect() as channel, aclosing(request_rebalance(channel, rate, include)) as steps:
+                while (step := await asyncio.wait_for(anext(steps, None), host.timeout)) is not None:
+                    nodes[name] = replace(step, active=nodes.get(name, step).active)
+                    tell(f"moved {sum(node.moved for node in nodes.values())} actors")
+        except OrbitError as error:
+            failed[name] = quote(error.message)
+        except TimeoutError:
+            failed[name] = f"no answer within {host.timeout:g} s"
+
+    # All nodes count first. Otherwise a new node would count actors that have just moved to it.
+    await asyncio.gather(*(move(name, 0) for name in hosts))
+    if rate and not failed:  # an actor that moves to a dead node is unavailable until that node's lease ends
+        await asyncio.gather(*(move(name, rate) for name, node in nodes.items() if node.planned))
+    return nodes, failed

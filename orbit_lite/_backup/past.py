@@ -1,0 +1,49 @@
+"""Reads what a log says of its cluster's certificates and earlier restores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from orbit_lite._backup.file import Backup
+from orbit_lite._backup.machine import RESTORES, RestoresMachine
+from orbit_lite.model import LiteCommand, LiteKind, LogEntry
+from orbit_lite.raft import SnapshotMeta, StateMachine
+from orbit_lite.raft.machines import _Bytes, _pieces
+from orbit_lite.security.record import SecurityRecord
+from orbit_lite.security.registrar import MACHINE as CERTIFICATES
+from orbit_lite.storage._data_dir import raft_directory
+from orbit_lite.storage._inspection import read_store
+
+
+class Past:
+    """What a log says about its cluster, besides the actors. Memory does not grow with their number.
+
+    parts: the bytes of the snapshot. entries: those after it. Raises ParseError.
+    """
+
+    def __init__(self, snapshot: SnapshotMeta | None, parts: Iterable[bytes], entries: Iterable[LogEntry]) -> None:
+        self.certificates, self.restores = SecurityRecord(), RestoresMachine()
+        machines: dict[str, StateMachine] = {CERTIFICATES: self.certificates, RESTORES: self.restores}
+        used = set[str]()
+        for _, name, state in () if snapshot is None else _pieces(_Bytes(parts, snapshot.size)):
+            used.add(name)
+            if name in machines:
+                machines[name].restore(state)
+        for entry in entries:
+            if isinstance(command := entry.command, LiteCommand):
+                used.add(command.kind)
+                if command.kind in machines:
+                    machines[command.kind].apply(entry.index, command.data)
+        #: Whether the log is that of an `OrbitNode`. A program with only `RaftConsensus` has none of its machines.
+        self.is_of_nodes = LiteKind.DIRECTORY in used
+
+    @classmethod
+    def of_backup(cls, backup: Backup) -> Past:
+        """Read a backup."""
+        return cls(backup.report.snapshot, backup.snapshot(), backup.entries)
+
+    @classmethod
+    def of_node(cls, data_dir: Path) -> Past:
+        """Read the store of a stopped node, with the entries that may be uncommitted. Raises as `describe` does."""
+        return read_store(raft_directory(data_dir), cls)

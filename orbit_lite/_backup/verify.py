@@ -1,0 +1,64 @@
+"""Checks every byte of a backup, and that a restore would accept its keys."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from orbit_lite._backup.archive import Archive
+from orbit_lite._backup.file import Backup, BackupReport, Progress
+from orbit_lite._backup.key_sources import KeySources, NoPassphrase
+from orbit_lite._backup.moments import is_intact, reading
+from orbit_lite._backup.past import Past
+from orbit_lite._backup.restore import check_keys
+
+
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """A checked backup file.
+
+    has_authority: its cluster has its own CA. keys: what there is to say of its keys, if it has any. left_out: entries
+    that its store has, and it has not.
+    """
+
+    report: BackupReport
+    has_authority: bool
+    keys: str = ""
+    left_out: range = range(0)
+
+
+class CheckedArchive(NamedTuple):
+    """bases: how many are intact. ranges: see `Archive.ranges`. keys: as in `Checked`, of the newest intact base."""
+
+    bases: int
+    ranges: list[tuple[int, int]]
+    keys: str
+    damage: list[str]
+
+
+def verify_file(file: Path, sources: KeySources, progress: Progress) -> Checked:
+    """Check a backup file. Keys under a passphrase are checked only if that is given. Raises OrbitError."""
+    with Backup(file, progress) as backup:
+        past, keys = Past.of_backup(backup), ""
+        try:
+            found, _ = sources.find(backup)
+        except NoPassphrase:
+            keys = "not checked without --passphrase-file"
+        else:
+            if found is not None:
+                check_keys(past, found)
+                keys = f"of authority {found.authority.digest[:8]}, checked"
+    return Checked(backup.report, bool(past.certificates.newest), keys)
+
+
+def verify_archive(folder: Path, sources: KeySources, progress: Progress) -> CheckedArchive:
+    """Check the folder of a following backup. Raises OrbitError if it cannot be read at all."""
+    with reading(folder):
+        archive = Archive(folder)
+        bases = archive.bases()
+        intact = [base for base in bases if is_intact(base, progress)]
+        ranges = archive.ranges(intact, with_entries=True, read=lambda size: progress("checking the changes", size))
+        keys = verify_file(intact[-1].path, sources, progress).keys if intact else ""
+    damage = [f"{base.path} is damaged" for base in bases if base not in intact]
+    return CheckedArchive(len(intact), ranges, keys, [*damage, *archive.damage])

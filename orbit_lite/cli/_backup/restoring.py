@@ -1,0 +1,190 @@
+"""The verbs `restore` and `resume`."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.core import ParameterSource
+
+from orbit_lite.cli._asking import ask, asks_node
+from orbit_lite.cli._backup.chosen import take_actors
+from orbit_lite.cli._backup.shared import (
+    cluster_text,
+    key_options,
+    key_sources,
+    members_document,
+    names,
+    paused_option,
+    store_of,
+)
+from orbit_lite.cli._data.transfer import chosen_actors
+from orbit_lite.cli._meter import Meter
+from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._telling import print_result, warn
+from orbit_lite.cli.options import ended_by_sigterm, key_kind_option
+from orbit_lite.cli.output import print_json, print_pairs
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model import Identity, NodeId
+
+if TYPE_CHECKING:
+    from orbit_lite._backup.moments import Until
+    from orbit_lite._backup.restore import Beginning
+    from orbit_lite.services._remote import Remote
+
+
+@click.command(short_help="Create a cluster's first node from a backup.")
+@click.argument("file", type=UserPath())
+@click.option("--data-dir", type=UserPath(), metavar="DIR", help="Folder to create. Default: NODE-ID.orbit.")
+@click.option("-n", "--node-id", metavar="[NS:]KEY", help="The node that will use it. Default: the first old voter.")
+@click.option("--cluster-id", metavar="ID", help="Name of the cluster. Default: the old one, if it has its own CA.")
+@key_options
+@paused_option
+@click.option("--until", metavar="TIME", help='The moment, such as "2026-12-26 13:59". Default: the latest.')
+@click.option("--actor", "actors", multiple=True, metavar="TYPE:KEY", help="Take only this actor. May be repeated.")
+@click.option("--type", "types", multiple=True, metavar="TYPE", help="Take only this type's actors. May be repeated.")
+@key_kind_option
+@click.option("--yes", is_flag=True, help="With --actor or --type: change the cluster without asking.")
+@asks_node
+def restore(
+    *,
+    file: Path,
+    until: str | None,
+    actors: tuple[str, ...],
+    types: tuple[str, ...],
+    key_kind: str,
+    yes: bool,
+    node: Remote,
+    as_json: bool,
+    **options: Any,
+) -> int:
+    """Create a data directory from the backup FILE, and print the command that starts the cluster on it.
+
+    The keys are those in the backup, or in FILE.keys. Other nodes then join with empty data directories; those of the
+    old cluster are refused. An existing store is never changed.
+
+    FILE may be the folder of `backup --follow`. Without a zone, --until is in local time. With --actor or --type,
+    those actors replace the ones in the running cluster instead, and no directory is created.
+    """
+    from orbit_lite._backup.moments import Until
+
+    context, chosen = click.get_current_context(), chosen_actors(types, actors, key_kind)
+    if (types or actors) and any(value not in (None, False) for value in options.values()):
+        raise click.UsageError("--actor and --type change the running cluster: omit the options for a new one")
+    if not types and not actors and (yes or context.get_parameter_source("endpoint") is ParameterSource.COMMANDLINE):
+        raise click.UsageError("--yes and --endpoint need --actor or --type: a whole backup makes a new cluster")
+    if until is not None and not file.is_dir():
+        raise click.UsageError(f"--until needs the folder of `backup --follow`, and {file} is none")
+    wanted = Until.parse(until) if until is not None else Until() if file.is_dir() else None
+    if types or actors:
+        return take_actors(file, wanted, types, chosen, node, is_confirmed=yes, as_json=as_json)
+    restore_node(file, wanted, as_json=as_json, **options)
+    return 0
+
+
+@ended_by_sigterm()
+def restore_node(
+    file: Path,
+    until: Until | None,
+    *,
+    keys: Path | None,
+    without_keys: bool,
+    passphrase_file: Path | None,
+    paused: bool,
+    as_json: bool,
+    **said: Any,
+) -> None:
+    """Create a data directory from a backup, and print the result. said: the node's settings. Raises OrbitError."""
+    from orbit_lite._backup.moments import open_moment
+    from orbit_lite._backup.restore import restore
+    from orbit_lite.node import NodeConfig, load_config
+    from orbit_lite.node.settings.naming import identified
+    from orbit_lite.node.settings.values import derived_seed_id
+
+    config = load_config(environ={}, overrides=said, search=()).config
+    for seed, url in config.seed_nodes.items():
+        if seed == derived_seed_id(url):
+            raise ConfigurationError(
+                f"option: cluster.seed_nodes = {url!r}: expected ID@URL, since the founders are known by their ids"
+            )
+    sources = key_sources(keys, passphrase_file, without_keys=without_keys, may_ask=True)
+    cluster_id = None if said["cluster_id"] is None else config.cluster_id
+    with Meter(as_json=as_json) as meter, open_moment(file, until, meter) as at:
+        report, former = at.backup.report, at.backup.report.configuration
+        node_id = config.node_id or min(former.voters if former else (), default=NodeId("node-1"))
+        data_dir = config.data_dir or identified(NodeConfig(node_id=node_id)).data_dir or Path()
+        others = config.seed_nodes.keys() - {node_id}
+        beginning = restore(at, sources, data_dir, node_id, cluster_id=cluster_id, others=others, is_paused=paused)
+    configuration = beginning.configuration
+    if as_json:
+        print_json(
+            {
+                "store": str(store_of(data_dir)),
+                "data_dir": str(data_dir),
+                "node": str(node_id),
+                "taken_ms": report.taken_ms or None,
+                "time": at.text,
+                "through": report.through,
+                "last_term": report.last_term,
+                "cluster_id": configuration.cluster_id,
+                "members": members_document(configuration),
+                "former_cluster_id": None if former is None else former.cluster_id,
+                "former_members": members_document(former),
+                "has_keys": beginning.has_keys,
+                "paused": beginning.is_paused,
+                "revoked": list(beginning.revoked),
+                "warnings": beginning.warnings,
+            }
+        )
+        return
+    pairs: list[tuple[str, object]] = [
+        ("store", store_of(data_dir)),
+        ("restored", f"entries up to {report.through} (term {report.last_term})"),
+        ("time", at.text),
+        ("was", cluster_text(former)),
+        ("now", cluster_text(configuration)),
+    ]
+    if beginning.has_other_keys:
+        pairs.append(("keys", "of a later CA than the backup's: its clients and operators keep their cluster files"))
+    elif beginning.has_keys:
+        pairs.append(("keys", "restored: clients and operators keep their cluster files"))
+    if beginning.revoked:
+        pairs.append(("revoked", ", ".join(beginning.revoked)))
+    print_pairs(pairs)
+    print_next(beginning, data_dir, node_id)
+
+
+def print_next(beginning: Beginning, data_dir: Path, node_id: NodeId) -> None:
+    """Print how to start the new cluster, and its warnings."""
+    configuration = beginning.configuration
+    name = Identity.of_node(configuration.cluster_id, node_id).name
+    words = ["orbit-lite", "serve", "--node-id", name, "--data-dir", str(data_dir)]
+    renamed = ["--cluster-id", configuration.cluster_id] if configuration.cluster_id != "default" else []
+    if others := [member for member in configuration.members if member.node_id != node_id]:
+        print(f"\nNext: restore the same file in the same way for {names(others)}, then start them all with cluster id")
+        print(f"{configuration.cluster_id} and their --seed-nodes.")
+    else:
+        secure = ["--new-cluster", "--secure"] if beginning.has_authority and not beginning.has_keys else []
+        how = (
+            "the command that `orbit-lite invite` prints"
+            if beginning.has_authority
+            else f"--join {shlex.join(renamed)}"
+        )
+        print(f"\nNext: start the node, with its usual further options:\n\n  {shlex.join(words + renamed + secure)}\n")
+        print(f"Stop the old nodes. Others join with empty data directories, and {how}.")
+    if beginning.is_paused:
+        print("Scheduled calls and runs wait for `orbit-lite resume`.")
+    warn(*beginning.warnings)
+
+
+@click.command(short_help="Let scheduled calls and runs go on after a restore.")
+@asks_node
+def resume(*, node: Remote, as_json: bool) -> None:
+    """End the pause that `restore --paused` has begun. Calls whose time has passed are made at once."""
+    from orbit_proto.orbit import lite
+
+    was_paused = ask(node, lambda its: lite.RaftAdminStub(its.channel).resume(lite.ResumeRequest())).was_paused
+    text = "scheduled calls and runs go on" if was_paused else "no restore has paused the cluster"
+    print_result({"was_paused": was_paused}, text, as_json=as_json)

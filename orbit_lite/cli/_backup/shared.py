@@ -1,0 +1,115 @@
+"""The options and words that the verbs for backups and stores have in common."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from orbit_lite._text import decode, trim
+from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._telling import warn
+from orbit_lite.cli.output import is_terminal
+from orbit_lite.cli.problems import Problem
+from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.model import Json
+
+if TYPE_CHECKING:
+    from orbit_lite._backup.key_sources import KeySources
+    from orbit_lite.raft import Configuration, Member
+
+
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+_NO_SUCH_STORE = "--data-dir must be the node's server.data_dir; the store is in its folder raft"
+paused_option = click.option(
+    "--paused", is_flag=True, help="Let scheduled calls and runs wait for `orbit-lite resume`."
+)
+
+
+def key_options(function: _Function) -> _Function:
+    """Add the options that say which keys to restore."""
+    keys = "A file of keys; or a later backup or a stopped voter's data_dir, whose revocations count, too."
+    for option in (
+        click.option("--without-keys", is_flag=True, help="Use no keys. The node makes a new CA."),
+        click.option("--keys", type=UserPath(), metavar="PATH", help=keys),
+        click.option("--passphrase-file", type=UserPath(), metavar="FILE", help="Holds the passphrase of the keys."),
+    ):
+        function = option(function)
+    return function
+
+
+def key_sources(
+    keys: Path | None = None, passphrase_file: Path | None = None, *, without_keys: bool = False, may_ask: bool = False
+) -> KeySources:
+    """Return what the `key_options` say. may_ask: for the passphrase, at a terminal."""
+    from orbit_lite._backup.key_sources import KeySources, NoPassphrase
+
+    def passphrase() -> str:
+        if passphrase_file is not None:
+            return read_passphrase(passphrase_file)
+        if may_ask and is_terminal(sys.stdin):
+            return trim(click.prompt("Passphrase of the keys", hide_input=True, err=True))
+        raise NoPassphrase("the keys have a passphrase: name its file with --passphrase-file, or say --without-keys")
+
+    return KeySources(keys, without_keys, passphrase, warn)
+
+
+def read_passphrase(file: Path) -> str:
+    """Return the first line of a file. Raises ConfigurationError, IoError."""
+    try:
+        passphrase = trim(decode(file.read_bytes()).partition("\n")[0])
+    except OSError as error:
+        raise IoError(f"{file}: {error.strerror or error}") from error
+    except ValueError as error:
+        raise ConfigurationError(f"{file} {error}") from None
+    if not passphrase:
+        raise ConfigurationError(f"{file}: its first line must be the passphrase, and is empty")
+    return passphrase
+
+
+def names_store(verb: Callable[..., int | None]) -> Callable[..., int]:
+    """Let a verb say what --data-dir must be, if it finds no store there."""
+
+    @wraps(verb)
+    def with_hint(*arguments: object, as_json: bool, **options: object) -> int:
+        try:
+            return verb(*arguments, as_json=as_json, **options) or 0
+        except ConfigurationError as error:
+            hint = _NO_SUCH_STORE if "there is no store" in str(error) else ""
+            return Problem.of(error, hint=hint).show(as_json=as_json)
+
+    return with_hint
+
+
+def store_of(data_dir: Path) -> Path:
+    from orbit_lite.node.settings.node_config import raft_directory
+
+    return raft_directory(data_dir)
+
+
+def span(indices: range) -> Json:
+    return [indices[0], indices[-1]] if indices else None
+
+
+def names(members: Iterable[Member]) -> str:
+    """Return members as text."""
+    return ", ".join(str(member.node_id) for member in members) or "none"
+
+
+def members_document(configuration: Configuration | None) -> Json:
+    """Return members as JSON."""
+    members = () if configuration is None else configuration.members
+    return [
+        {"node": str(member.node_id), "address": member.address or None, "voter": member.voter} for member in members
+    ]
+
+
+def cluster_text(configuration: Configuration | None) -> str:
+    """Return the members and the id of a cluster as text."""
+    return (
+        "unknown" if configuration is None else f"{names(configuration.members)} in cluster {configuration.cluster_id}"
+    )
