@@ -16,6 +16,7 @@ import os
 import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
 from itertools import islice
@@ -43,7 +44,7 @@ from orbit_lite.raft.machines import large_machines_in
 from orbit_lite.raft.pieces import END, close, head_of, pieces_in
 from orbit_lite.raft.replica import parts_of
 from orbit_lite.storage.database import STATES
-from orbit_lite.storage.files import replacing, sync_directory
+from orbit_lite.storage.files import as_store_failure, replacing, sync_directory
 from orbit_lite.storage.raft_log import create_store
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 from orbit_lite.storage.rows import _dump_entries, _load_entries, dump_snapshot, load_snapshot
@@ -114,13 +115,9 @@ def export_snapshot(
     is used: one thread at a time. Raises StoreCorrupt, StoreFailed; ConfigurationError when the store is empty,
     `through` is not in it, or a large machine is missing.
     """
-    path = Path(file)
-    try:
-        with replacing(path) as out:
-            states = states_for_backup(store, store.load().snapshot, machines)
-            return begin_writing(store, out, through=through, states=states, machines=machines)()
-    except OSError as error:
-        raise StoreFailed(f"{path}: {error}") from error
+    with as_store_failure(Path(file)), replacing(Path(file)) as out:
+        states = states_for_backup(store, store.load().snapshot, machines)
+        return begin_writing(store, out, through=through, states=states, machines=machines)()
 
 
 def begin_backup(
@@ -247,11 +244,9 @@ def restore_machines(directory: str | os.PathLike[str], machines: StateMachines)
                 raise ConfigurationError(f"{path} has the state of {name!r}, which this node does not have")
             machine.restore_pieces(index, pieces_in(backup.source))
             machine.sync()
-    try:
+    with as_store_failure(path):
         path.unlink()
         sync_directory(path.parent)
-    except OSError as error:
-        raise StoreFailed(f"{path}: {error}") from error
 
 
 # ---------------------------------------------------------------- the file
@@ -287,17 +282,15 @@ class Backup:
     def __init__(self, path: Path, progress: Progress = lambda *_: None) -> None:
         self.path = path
         self._progress = progress
-        self.source = _opened(path)
-        try:
+        with as_store_failure(path), ExitStack() as on_error:
+            self.source = on_error.enter_context(path.open("rb"))
             self.report, self.entries, self._begin = _read(path, self.source, progress)
             states = self.source.tell()
             self.size = self.source.seek(-_DIGEST_BYTES, os.SEEK_END) + _DIGEST_BYTES
             self.digest = self.source.read().hex()
             self.keys = _keys_in(self.source, states, self.size - _DIGEST_BYTES)
             self.source.seek(states)
-        except BaseException:
-            self.source.close()
-            raise
+            on_error.pop_all()
 
     def __enter__(self) -> Backup:
         return self
@@ -338,7 +331,7 @@ class Backup:
 
 def is_backup(path: Path) -> bool:
     """Return whether a file begins like a backup. Raises StoreFailed."""
-    with _opened(path) as source:
+    with as_store_failure(path), path.open("rb") as source:
         return _ANY_MAGIC.fullmatch(source.readline(2 * len(_MAGIC))) is not None
 
 
@@ -372,13 +365,6 @@ def _digest_of(source: BinaryIO, size: int, progress: Progress) -> bytes:
     return digest.digest()
 
 
-def _opened(path: Path) -> BinaryIO:
-    try:
-        return path.open("rb")
-    except OSError as error:
-        raise StoreFailed(f"{path}: {error}") from error
-
-
 def _read(path: Path, source: BinaryIO, progress: Progress) -> tuple[BackupReport, list[LogEntry], int]:
     """Check a backup. Return its description, its entries, and the position of the snapshot's bytes.
 
@@ -403,9 +389,7 @@ def _read(path: Path, source: BinaryIO, progress: Progress) -> tuple[BackupRepor
         report = _report(header["term"], meta, entries, machines)
         taken_ms = header.get("taken_ms") or max((entry.timestamp_ms for entry in entries), default=0)
         return replace(report, taken_ms=taken_ms, is_in_database=header.get("is_in_database")), entries, begin
-    except OSError as error:
-        raise StoreFailed(f"{path}: {error}") from error
-    except (StoreCorrupt, ConfigurationError):
+    except (OSError, StoreCorrupt, ConfigurationError):
         raise
     except (OrbitError, struct.error, ValueError, TypeError, LookupError) as error:
         raise StoreCorrupt(f"{path}: {error}") from error

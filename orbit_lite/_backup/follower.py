@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from orbit_lite._backup.archive import Archive, ArchiveWriter, Base, Batch, NotKept, is_archive
-from orbit_lite._backup.file import Progress
+from orbit_lite._backup.file import Progress, read_backup
 from orbit_lite._backup.moments import is_intact
 from orbit_lite._backup.take import KeyPlace, download
 from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, Status, TimeoutError
@@ -27,7 +27,6 @@ from orbit_lite.raft.driver import unix_ms
 from orbit_lite.raft.transfer import in_thread
 from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
-from orbit_lite.storage import read_backup
 from orbit_lite.storage.files import Lock, as_io_error, make_directory
 from orbit_proto.orbit import lite
 

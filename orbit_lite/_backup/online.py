@@ -11,8 +11,9 @@ from typing import Final
 
 from orbit_lite._backup.file import begin_writing, states_for_backup
 from orbit_lite.errors import OrbitError
-from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
+from orbit_lite.raft import RaftConsensus, StateMachines
 from orbit_lite.raft.driver import unix_ms
+from orbit_lite.storage.files import as_store_failure
 
 __all__ = ["backup"]
 
@@ -32,7 +33,7 @@ async def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGene
     with suppress(OrbitError):
         await consensus.read(_CATCH_UP)
     with tempfile.TemporaryFile() as file:
-        try:
+        with as_store_failure("the backup's temporary file"):
             async with consensus.hold_log() as snapshot:
                 states = await asyncio.to_thread(states_for_backup, consensus.store, snapshot, machines)
                 # Everything applied is durable and committed, but the store may not know that yet.
@@ -43,7 +44,5 @@ async def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGene
                 finish = await consensus.with_store(begin)
             await asyncio.to_thread(finish)
             file.seek(0)
-        except OSError as error:
-            raise StoreFailed(f"the backup's temporary file: {error}") from error
         while piece := await asyncio.to_thread(file.read, _PIECE):
             yield piece

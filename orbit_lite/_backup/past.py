@@ -13,7 +13,7 @@ from orbit_lite.raft.machines import _Bytes, _pieces
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.storage._data_dir import raft_directory
-from orbit_lite.storage._inspection import read_store
+from orbit_lite.storage._inspection import reading
 
 
 class Past:
@@ -46,4 +46,6 @@ class Past:
     @classmethod
     def of_node(cls, data_dir: Path) -> Past:
         """Read the store of a stopped node, with the entries that may be uncommitted. Raises as `describe` does."""
-        return read_store(raft_directory(data_dir), cls)
+        with reading(raft_directory(data_dir)) as (stored, parts):
+            covered = 0 if stored.snapshot is None else stored.snapshot.index
+            return cls(stored.snapshot, parts, (entry for entry in stored.entries if entry.index > covered))

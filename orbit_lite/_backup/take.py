@@ -114,9 +114,8 @@ def copy_store(data_dir: Path, out: Path, place: KeyPlace, *, everything: bool, 
             name: (index, _metered(pieces, lambda: progress("writing", file.tell())))
             for name, (index, pieces) in states_for_backup(store, before.snapshot, machines).items()
         }
-        begin_writing(
-            store, file, through=before.last_index if everything else None, states=states, machines=machines
-        )()
+        through = before.last_index if everything else None
+        begin_writing(store, file, through=through, states=states, machines=machines)()
         taken, _ = _check(file, place, progress)
         if taken.keys:
             if (keys := Keys.of_node(data_dir / CLUSTER_FILE)) is None:

@@ -6,7 +6,17 @@ from collections.abc import Awaitable, Callable
 from functools import wraps
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
+import click
+
+from orbit_lite.cli.options import (
+    actor_of,
+    connected,
+    endpoint_option,
+    json_option,
+    key_kind_option,
+    run,
+    timeout_option,
+)
 
 if TYPE_CHECKING:
     from orbit_lite._admin.clients import Clients
@@ -38,3 +48,18 @@ def ask(node: Remote, question: Callable[[Clients], Awaitable[_T]], *, leader: b
     from orbit_lite._admin import clients
 
     return run((clients.ask_leader if leader else clients.ask)(node, question))
+
+
+def names_actor(*further: str) -> Callable[[Callable[..., _T]], Callable[..., _T]]:
+    """Add TYPE, KEY and --key-kind as the argument `actor`. further: the arguments that follow KEY."""
+
+    def decorate(verb: Callable[..., _T]) -> Callable[..., _T]:
+        @wraps(verb)
+        def with_actor(*, actor_type: str, key: str, key_kind: str, **options: Any) -> _T:
+            return verb(actor=actor_of(actor_type, key, key_kind), **options)
+
+        for name in reversed(("key", *further)):
+            click.argument(name)(with_actor)
+        return click.argument("actor_type", metavar="TYPE")(key_kind_option(with_actor))
+
+    return decorate

@@ -1,28 +1,22 @@
-"""Reads and checks a store that no node has open."""
+"""Reads, checks and repairs a store that no node has open."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
-from orbit_lite.errors import ConfigurationError, OrbitError
-from orbit_lite.model import LogEntry, NodeId
-from orbit_lite.raft import (
-    Configuration,
-    HardState,
-    SnapshotMeta,
-    StoreFailed,
-)
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.model import NodeId
+from orbit_lite.raft import Configuration, HardState, SnapshotMeta, Stored
 from orbit_lite.storage import contents, snapshots
-from orbit_lite.storage.database import exists, lock_folder, read_only
-from orbit_lite.storage.files import Lock
+from orbit_lite.storage.database import Database, exists, lock_folder, read_only
+from orbit_lite.storage.files import Lock, as_store_failure
 from orbit_lite.storage.refounding import last_term, latest_configuration
 
-_Read = TypeVar("_Read")
 _PIECE: Final = 1 << 20
 
 
@@ -59,7 +53,7 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
     Raises StoreLocked while a node has it open, StoreCorrupt, StoreFailed; ConfigurationError when there is none.
     """
     folder = Path(directory)
-    with locked(folder):
+    with _locked(folder):
         with read_only(folder) as (connection, state):
             stored = contents.load(folder, connection, state)
         sizes = {path.name: path.stat().st_size for path in sorted(folder.iterdir()) if path.is_file()}
@@ -79,26 +73,35 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
 
 
 @contextmanager
-def locked(folder: Path) -> Iterator[Lock]:
+def reading(folder: Path) -> Iterator[tuple[Stored, Iterator[bytes]]]:
+    """Yield a store's content, and the bytes of its snapshot. Raises as `describe` does."""
+    with _locked(folder), read_only(folder) as (connection, state):
+        held = state.snapshot
+        parts = (
+            (snapshots.read(connection, held, at, _PIECE) for at in range(0, held.meta.size, _PIECE)) if held else ()
+        )
+        yield contents.load(folder, connection, state), iter(parts)
+
+
+@contextmanager
+def changing(folder: Path) -> Iterator[tuple[Stored, Database]]:
+    """Yield a store's content, and its database. Raises as `describe` does."""
+    with _locked(folder) as lock:
+        database = Database.open(folder, lock)
+        try:
+            yield contents.load(folder, database.connection, database.state), database
+        finally:
+            database.close_files()
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[Lock]:
     """Hold the lock of an existing store."""
     lock = lock_folder(folder, make=False)
     try:
-        if not exists(folder):
-            raise ConfigurationError(f"{folder}: there is no store")
-        yield lock
-    except OrbitError:
-        raise
-    except OSError as error:
-        raise StoreFailed(f"{folder}: {error}") from error
+        with as_store_failure(folder):
+            if not exists(folder):
+                raise ConfigurationError(f"{folder}: there is no store")
+            yield lock
     finally:
         lock.release()
-
-
-def read_store(folder: Path, read: Callable[[SnapshotMeta | None, Iterator[bytes], list[LogEntry]], _Read]) -> _Read:
-    """Give a store's snapshot, its bytes and the entries after it to `read`. Raises as `describe` does."""
-    with locked(folder), read_only(folder) as (connection, state):
-        stored, held = contents.load(folder, connection, state), state.snapshot
-        if held is None:
-            return read(None, iter(()), list(stored.entries))
-        parts = (snapshots.read(connection, held, at, _PIECE) for at in range(0, held.meta.size, _PIECE))
-        return read(held.meta, parts, [entry for entry in stored.entries if entry.index > held.meta.index])

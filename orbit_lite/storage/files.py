@@ -115,3 +115,14 @@ def as_io_error(subject: object, advice: str = "") -> Iterator[None]:
         raise
     except OSError as error:
         raise IoError(f"{subject}: {error.strerror or error}{advice and f'. {advice}'}") from error
+
+
+@contextmanager
+def as_store_failure(path: object) -> Iterator[None]:
+    """Raise an error of the system as StoreFailed."""
+    try:
+        yield
+    except OrbitError:
+        raise
+    except OSError as error:
+        raise StoreFailed(f"{path}: {error}") from error

@@ -18,9 +18,9 @@ from pathlib import Path
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.raft import Configuration, HardState, Member, Stored
-from orbit_lite.storage import changes, contents, snapshots
-from orbit_lite.storage._inspection import locked
-from orbit_lite.storage.database import Database, Transaction, read_only
+from orbit_lite.storage import changes, snapshots
+from orbit_lite.storage._inspection import changing, reading
+from orbit_lite.storage.database import Transaction
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 
 __all__ = ["RecoveryReport", "recover_unsafe"]
@@ -91,19 +91,13 @@ def recover_store(
     """See `recover_unsafe`. commands: the new cluster's first entries, from a caller that has checked the id."""
     if len(configuration.voters) != 1:
         raise ConfigurationError(f"configuration of {configuration.cluster_id!r}: it must have one voter, this node")
-    with locked(folder) as lock:
-        if dry_run:
-            with read_only(folder) as (connection, state):
-                report, _ = _plan(contents.load(folder, connection, state), configuration, commands)
-            return report
-        database = Database.open(folder, lock)
-        try:
-            stored = contents.load(folder, database.connection, database.state)
-            report, begin = _plan(stored, configuration, commands)
-            with database.transaction() as transaction:
-                _begin(transaction, stored, begin)
-        finally:
-            database.close_files()
+    if dry_run:
+        with reading(folder) as (stored, _):
+            return _plan(stored, configuration, commands)[0]
+    with changing(folder) as (stored, database):
+        report, begin = _plan(stored, configuration, commands)
+        with database.transaction() as transaction:
+            _begin(transaction, stored, begin)
     return replace(report, is_done=True)
 
 

@@ -16,8 +16,7 @@ from typing import Final
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.raft import HardState, Stored
 from orbit_lite.raft.core.state import MOST_TERMS_AHEAD
-from orbit_lite.storage import contents
-from orbit_lite.storage.database import Database, exists, lock_folder
+from orbit_lite.storage._inspection import changing
 from orbit_lite.storage.refounding import last_term, with_credible_terms
 
 __all__ = ["TermReport", "lower_term"]
@@ -43,22 +42,11 @@ def lower_term(directory: str | os.PathLike[str]) -> TermReport:
     Raises StoreLocked while a node has the store open, StoreCorrupt, StoreFailed. After an error the store is
     unchanged.
     """
-    folder = Path(directory)
-    lock = lock_folder(folder, make=False)
-    try:
-        if not exists(folder):
-            raise ConfigurationError(f"{folder}: there is no store")
-        database = Database.open(folder, lock)
-        try:
-            stored = contents.load(folder, database.connection, database.state)
-            report = _plan(stored)
-            with database.transaction() as transaction:
-                hard_state = HardState(report.term, None, stored.hard_state.commit)
-                transaction.state = transaction.state._replace(hard_state=hard_state)
-        finally:
-            database.close_files()
-    finally:
-        lock.release()
+    with changing(Path(directory)) as (stored, database):
+        report = _plan(stored)
+        with database.transaction() as transaction:
+            hard_state = HardState(report.term, None, stored.hard_state.commit)
+            transaction.state = transaction.state._replace(hard_state=hard_state)
     return report
 
 

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite.cli._asking import ask, asks_node
+from orbit_lite.cli._asking import ask, asks_node, names_actor
 from orbit_lite.cli._data import repair as _repair
 from orbit_lite.cli._data import transfer as _transfer
 from orbit_lite.cli._telling import actor_document, print_result, shown_of, tell_cut, tell_more
-from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option, run
+from orbit_lite.cli.options import WholeNumber, run
 from orbit_lite.cli.output import duration, json_text, moment, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import KEY_HINT, Problem
 from orbit_lite.errors import ClusterError, quote
@@ -256,17 +256,15 @@ def _index_document(index: IndexStatus, *, with_duplicates: bool) -> dict[str, o
 
 
 @actors.command(short_help="Show an actor's state and calls.")
-@click.argument("actor_type", metavar="TYPE")
-@click.argument("key")
-@key_kind_option
+@names_actor()
 @asks_node
-def show(*, actor_type: str, key: str, key_kind: str, node: Remote, as_json: bool) -> int:
+def show(*, actor: AddressableReference, node: Remote, as_json: bool) -> int:
     """Show an actor's state, its node, and its running, waiting and scheduled calls."""
-    actor = actor_of(actor_type, key, key_kind)
     report = ask(node, lambda its: its.admin.actor(actor))
     if report.view is None and not (report.version or report.calls or report.in_doubt or report.silent):
         error = ClusterError(f"{actor} is not active, and has no state")
-        hint = f"`orbit-lite actors list --saved --type {actor_type}` lists those that have one; {KEY_HINT}"
+        listing = f"orbit-lite actors list --saved --type {actor.addressable_type}"
+        hint = f"`{listing}` lists those that have one; {KEY_HINT}"
         return Problem.of(error, hint=hint).show(as_json=as_json)
     if as_json:
         print_json(_report_document(actor, report))
@@ -351,27 +349,19 @@ def _call_document(recorded: RecordedCall) -> Json:
 
 
 @actors.command(short_help="Retry a scheduled call now.")
-@click.argument("actor_type", metavar="TYPE")
-@click.argument("key")
-@click.argument("name")
-@key_kind_option
+@names_actor("name")
 @asks_node
-def retry(*, actor_type: str, key: str, name: str, key_kind: str, node: Remote, as_json: bool) -> None:
+def retry(*, actor: AddressableReference, name: str, node: Remote, as_json: bool) -> None:
     """Retry the scheduled call NAME of the actor TYPE:KEY now. If it fails, automatic retries start over."""
-    actor = actor_of(actor_type, key, key_kind)
     ask(node, lambda its: its.admin.change_call(actor, name, cancel=False))
     print_result({"retried": name}, f"{quote(name)} is tried now", as_json=as_json)
 
 
 @actors.command(short_help="Cancel a scheduled call.")
-@click.argument("actor_type", metavar="TYPE")
-@click.argument("key")
-@click.argument("name")
-@key_kind_option
+@names_actor("name")
 @asks_node
-def cancel(*, actor_type: str, key: str, name: str, key_kind: str, node: Remote, as_json: bool) -> None:
+def cancel(*, actor: AddressableReference, name: str, node: Remote, as_json: bool) -> None:
     """Cancel the scheduled call NAME of the actor TYPE:KEY, including all repetitions."""
-    actor = actor_of(actor_type, key, key_kind)
     ask(node, lambda its: its.admin.change_call(actor, name, cancel=True))
     print_result({"cancelled": name}, f"{quote(name)} is cancelled", as_json=as_json)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite.cli._asking import asks_node
+from orbit_lite.cli._asking import asks_node, names_actor
 from orbit_lite.cli._data.transactions import operator_name
 from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._telling import actor_document, confirm, counted, tell_cut
@@ -21,6 +21,7 @@ from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
     from orbit_lite._admin.data.checking import Finding
+    from orbit_lite.model import AddressableReference
     from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite
 
@@ -112,23 +113,18 @@ def check(*, modules: tuple[str, ...], types: tuple[str, ...], limit: int, node:
 
 
 @click.command("set", short_help="Change fields of an actor's state.")
-@click.argument("actor_type", metavar="TYPE")
-@click.argument("key")
-@click.argument("fields")
 @click.option("--replace", is_flag=True, help="FIELDS is the whole state: other fields get their defaults.")
 @click.option("--if-version", type=WholeNumber(0, 1 << 62), help="Refuse unless the state still has this version.")
 @click.option("--dry-run", is_flag=True, help="Only show the state before and after.")
-@key_kind_option
+@names_actor("fields")
 @asks_node
 def set_(
     *,
-    actor_type: str,
-    key: str,
+    actor: AddressableReference,
     fields: str,
     replace: bool,
     if_version: int | None,
     dry_run: bool,
-    key_kind: str,
     node: Remote,
     as_json: bool,
 ) -> None:
@@ -142,7 +138,7 @@ def set_(
     from orbit_lite.model._actor_text import actor_to_text
     from orbit_proto.orbit import lite
 
-    actor, given = actor_of(actor_type, key, key_kind), json.dumps(read_data(fields, "FIELDS"))
+    given = json.dumps(read_data(fields, "FIELDS"))
     request = lite.SetStateRequest(actor_to_text(actor), given, replace, if_version, dry_run, operator_name())
     answer = run(set_state(node, request))
     states = {"before": json.loads(answer.before or "null"), "after": json.loads(answer.after or "null")}

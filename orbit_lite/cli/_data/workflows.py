@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from orbit_lite.cli._asking import ask, asks_node
+from orbit_lite.cli._asking import ask, asks_node, names_actor
 from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option
 from orbit_lite.cli.output import duration, moment, print_json, print_pairs, print_table
 from orbit_lite.errors import ClusterError, quote
 
 if TYPE_CHECKING:
+    from orbit_lite.model import AddressableReference
     from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite, shared
 
@@ -44,18 +45,10 @@ def _ask_runs(node: Remote, question: Callable[[lite.RunsStub], Awaitable[_T]]) 
         raise ClusterError("the node runs a release without workflows: upgrade it, or ask another") from error
 
 
-def _reference(actor_type: str, key: str, key_kind: str) -> shared.AddressableReferenceProto:
+def _reference(actor: AddressableReference) -> shared.AddressableReferenceProto:
     from orbit_lite.converters import AddressableReferenceConverter
 
-    return AddressableReferenceConverter.to_proto(actor_of(actor_type, key, key_kind))
-
-
-def _of_one_run(function: Callable[..., None]) -> Callable[..., None]:
-    """Add the arguments that name a run, and the options of all verbs."""
-    arguments = click.argument("actor_type", metavar="TYPE"), click.argument("key"), click.argument("id")
-    for add in reversed((*arguments, key_kind_option, asks_node)):
-        function = add(function)
-    return function
+    return AddressableReferenceConverter.to_proto(actor)
 
 
 # ---------------------------------------------------------------- list
@@ -91,7 +84,7 @@ def list_(
         raise click.UsageError("--key needs --type, too")
     request = lite.ListRunsRequest(type=actor_type, statuses=list(statuses), after=after)
     if key is not None:
-        request.actor = _reference(actor_type, key, key_kind)
+        request.actor = _reference(actor_of(actor_type, key, key_kind))
     runs: list[dict[str, Any]] = []
 
     async def fetch(stub: lite.RunsStub) -> str:
@@ -127,14 +120,15 @@ def _why(one: dict[str, Any]) -> str:
 
 
 @workflows.command(short_help="Show a run with its steps.")
-@_of_one_run
+@names_actor("id")
+@asks_node
 @click.option("--limit", type=WholeNumber(1, _MOST), default=_SHOWN, show_default=True, help="Show the last N steps.")
-def show(*, actor_type: str, key: str, id: str, key_kind: str, limit: int, node: Remote, as_json: bool) -> None:
+def show(*, actor: AddressableReference, id: str, limit: int, node: Remote, as_json: bool) -> None:
     """Show the run ID of the actor TYPE:KEY with its steps. A step appears when its first attempt has ended."""
     from orbit_lite._admin.data.runs import run_document, step_document
     from orbit_proto.orbit import lite
 
-    request = lite.GetRunRequest(_reference(actor_type, key, key_kind), id)
+    request = lite.GetRunRequest(_reference(actor), id)
     steps: list[lite.RunStep] = []
 
     async def fetch(stub: lite.RunsStub) -> lite.GetRunResponse:
@@ -187,23 +181,25 @@ def _row(step: lite.RunStep) -> tuple[object, ...]:
 
 
 @workflows.command(short_help="Cancel a run.")
-@_of_one_run
+@names_actor("id")
+@asks_node
 def cancel(**options: Any) -> None:
     """Cancel the run ID of the actor TYPE:KEY. It ends when its `finally` blocks have run. The node logs who asked."""
     _change("cancelled", **options)
 
 
 @workflows.command(short_help="Resume a paused run.")
-@_of_one_run
+@names_actor("id")
+@asks_node
 def resume(**options: Any) -> None:
     """Resume the paused run ID of the actor TYPE:KEY. It pauses again if the code still does not fit its steps."""
     _change("resumed", **options)
 
 
-def _change(done: str, *, actor_type: str, key: str, id: str, key_kind: str, node: Remote, as_json: bool) -> None:
+def _change(done: str, *, actor: AddressableReference, id: str, node: Remote, as_json: bool) -> None:
     from orbit_proto.orbit import lite
 
-    request = lite.ChangeRunRequest(_reference(actor_type, key, key_kind), id, done == "cancelled")
+    request = lite.ChangeRunRequest(_reference(actor), id, done == "cancelled")
     _ask_runs(node, lambda stub: stub.change_run(request))
     text = f"{quote(id)} is being {done}; `orbit-lite workflows show` tells how it goes on"
     print_result({done: id}, text, as_json=as_json)

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import shlex
-import signal
 import sys
 import threading
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -31,13 +28,10 @@ if TYPE_CHECKING:
     from orbit_lite.node import NodeConfig
     from orbit_lite.node._reload import Reloader
     from orbit_lite.node.node import OrbitNode
-    from orbit_lite.security import JoinToken
 
 __all__ = ["serve", "serve_node"]
 
-_INVITED = 600.0  # lifetime in seconds of the token for a node that joins a cluster on its own machine
 _RELOAD_DRAIN = 1.0  # seconds for running calls after the program has changed
-_ORPHAN_GRACE = 5.0  # seconds for the node to stop after its parent has ended
 
 
 @click.command()
@@ -74,6 +68,7 @@ def serve_node(
     reloader: Reloader | None = None,
 ) -> None:
     """Run the node that `make` creates from the configuration. options: the values of `node_options`."""
+    from orbit_lite.node._process import end_with_stdin, exit_blocked, invited
     from orbit_lite.node.certificates import Standing
     from orbit_lite.security.clusters import remember
     from orbit_lite.telemetry.logs import configure_logging
@@ -81,15 +76,15 @@ def serve_node(
     def reload() -> NodeConfig:
         return load(options).config
 
-    given = _invited(reload())
+    given = invited(reload())
     config = given if reloader is None else _with_disk(given)
     configure_logging(config.log_level, config.log_format)
     sys.path.insert(0, str(Path.cwd()))  # users keep their actors there; `python -m` does the same
     if die_with_parent:
-        threading.Thread(target=_end_with_stdin, name="parent watch", daemon=True).start()
+        threading.Thread(target=end_with_stdin, name="parent watch", daemon=True).start()
     node = make(config)
     node._is_remembered = config is given  # without --reload, that command keeps the state in memory
-    node._containment.exit = _exit_blocked
+    node._containment.exit = exit_blocked
     tasks = Tasks()
 
     async def make_way() -> None:
@@ -117,33 +112,6 @@ def _with_disk(config: NodeConfig) -> NodeConfig:
     folder = Path(f"reload-{config.port}.orbit")
     print(f"the state of actors is kept in {folder}: delete it to start afresh", file=sys.stderr)
     return replace(config, data_dir=folder)
-
-
-def _invited(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with a token, if the cluster to join is one of this machine that wants one."""
-    from orbit_lite.node.settings.naming import identified
-    from orbit_lite.node.settings.values import Contact
-    from orbit_lite.security.clusters import find
-
-    if config.token is not None or config.cluster_file is not None or config.secure is False:
-        return config
-    found = next(((url, file) for url in config.join if (file := find(url)) is not None), None)
-    if found is None or (config := identified(config)).has_cluster_file:
-        return config
-    contact = Contact.invited(config.join[0], run(_ask_for_token(*found)))
-    return replace(config, join=(contact, *config.join[1:]))
-
-
-async def _ask_for_token(url: str, file: Path) -> JoinToken:
-    """Ask the node at `url` to invite one node. file: the cluster's, on this machine."""
-    from orbit_lite.rpc import ConnectionPool
-    from orbit_lite.security.clusters import credentials_of
-    from orbit_lite.security.enrolment import EnrolmentClient
-    from orbit_lite.security.registrar import INVITED
-
-    async with ConnectionPool(ssl=credentials_of(file)[1]) as pool:
-        client = EnrolmentClient(pool.channel(url))
-        return await client.invite(INVITED["voter"], _INVITED, once=True)
 
 
 def _tell_ready(node: OrbitNode, *, as_json: bool) -> None:
@@ -182,26 +150,3 @@ async def _tell_how_to_join(node: OrbitNode) -> None:
         return
     command = join_command(place, cluster_id=config.cluster_id)
     print(f"Run this on other machines, within a day, to let them join:\n\n  {command}{modules}{directory}\n")
-
-
-def _exit_blocked() -> None:
-    """End the process, whose event loop cannot stop it. The log may be what blocks, so do not wait long for it."""
-    message = "the node exits: an event loop has been blocked for `stall_timeout`. See `exit_on_stall`"
-    telling = threading.Thread(target=logging.getLogger("orbit_lite.node").error, args=(message,), daemon=True)
-    try:
-        telling.start()
-        telling.join(1.0)
-    finally:
-        os._exit(1)
-
-
-def _end_with_stdin() -> None:
-    """Wait until stdin closes, then stop the node as SIGTERM does. If that takes too long, end the process."""
-    try:
-        while os.read(0, 1024):  # not sys.stdin, whose lock would still be held when the interpreter ends
-            pass
-    except OSError:
-        pass  # a missing stdin counts as closed
-    signal.raise_signal(signal.SIGTERM)
-    time.sleep(_ORPHAN_GRACE)
-    os._exit(1)

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
 from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._telling import warn
 from orbit_lite.cli.options import WholeNumber, json_option
 from orbit_lite.cli.output import print_json, print_table
 
@@ -110,8 +110,7 @@ def load(options: Mapping[str, Any]) -> LoadedConfig:
     loaded = load_config(
         file, environ=environ, overrides=said, defaults=_DEFAULTS, search=() if no_file else SEARCH_PATH
     )
-    for warning in loaded.warnings:
-        print(f"warning: {warning}", file=sys.stderr)
+    warn(*loaded.warnings)
     return loaded
 
 
