@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite.model import AppendEntriesRequest, NodeId, VoteRequest, VoteResponse
+from orbit_lite.model import AppendEntriesRequest, LogEntry, NodeId, VoteRequest, VoteResponse
 from orbit_lite.raft import (
     Configuration,
     HardState,
@@ -22,6 +22,7 @@ from orbit_lite.raft import (
     TimeoutNowResponse,
     bootstrap_state,
 )
+from orbit_lite.raft.core.configurations import configuration_command
 
 if TYPE_CHECKING:
     from tests.raft.conftest import Cluster, Solo
@@ -208,6 +209,23 @@ def test_joining_nodes_learners_and_removed_ones_never_campaign(solo: MakeSolo, 
     assert node.core.role is Role.FOLLOWER
     node.ask(TimeoutNowRequest(3, N2))
     assert (node.core.role, node.out) == (Role.FOLLOWER, [])
+
+
+def test_a_voter_campaigns_until_its_removal_is_committed(solo: MakeSolo) -> None:
+    """Its log may be the only one that can win (thesis 4.2.2)."""
+    node = solo()
+    without = configuration_command(replace(node.core.configuration, members=(Member(N2), Member(N3))))
+    node.ask(AppendEntriesRequest(2, N2, 1, 1, (LogEntry(2, 2, without, 0),), 1))
+    assert N1 not in node.core.configuration.voters
+    assert [sent.request for sent in node.time_out()] == [PreVoteRequest(3, N1, 2, 2)] * 2
+
+
+def test_a_new_campaign_drops_the_requests_that_the_last_one_has_not_sent(solo: MakeSolo) -> None:
+    node = solo()
+    asked, _ = node.time_out()
+    node.now = node.core.next_deadline
+    node.core.handle_timer(node.now)  # it wants to ask again, and then the first answer comes
+    assert [sent.request for sent in node.reply(asked, node.grant(asked))] == [VoteRequest(2, N1, 1, 1)] * 2
 
 
 def test_a_node_whose_disk_hangs_does_not_campaign(solo: MakeSolo, vote: Vote) -> None:

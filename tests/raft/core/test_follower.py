@@ -68,6 +68,13 @@ def test_a_later_term_is_adopted(solo: MakeSolo, append: Append) -> None:
     assert (node.core.term, node.disk.hard_state.term) == (5, 5)
 
 
+def test_an_entry_that_is_overwritten_before_it_is_durable_is_not_confirmed(solo: MakeSolo, append: Append) -> None:
+    node = solo()
+    earlier = node.give(append(2, (1, 1), 2))
+    assert node.ask(append(3, (1, 1), 3, leader="n3")).success
+    assert (node.answers[earlier].term, node.answers[earlier].success) == (3, False)
+
+
 def test_a_request_of_an_earlier_term_is_rejected(solo: MakeSolo, append: Append, vote: Vote) -> None:
     """If a server receives a request with a stale term number, it rejects the request."""
     node = solo(term=4)
@@ -445,6 +452,14 @@ def test_a_damaged_snapshot_is_asked_for_anew(solo: MakeSolo) -> None:
     assert node.ask(chunk(snapshot(), 0, b"abcdXXXX")).next_offset == 0
     assert (node.core.last_index, node.core.commit, node.restored) == (2, 1, [])
     assert node.ask(chunk(snapshot(), 0, b"abcdefgh")).next_offset == 8
+
+
+def test_no_snapshot_displaces_one_whose_chunk_is_about_to_be_confirmed(solo: MakeSolo) -> None:
+    node = solo(term=2)
+    first, second = (SnapshotMeta(index, 2, node.core.configuration, 9, "") for index in (5, 6))
+    node.give(InstallSnapshotRequest(2, N2, first, 0, b"abc"))
+    assert node.ask(InstallSnapshotRequest(2, N2, second, 0, b"xyz")).next_offset == 0
+    assert node.ask(InstallSnapshotRequest(2, N2, first, 3, b"def")).next_offset == 6
 
 
 def test_a_snapshot_of_existing_entries_is_not_installed(solo: MakeSolo) -> None:

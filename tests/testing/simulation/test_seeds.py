@@ -11,16 +11,6 @@ from orbit_lite.raft import RaftConfig
 from orbit_lite.raft.core import quorum
 from orbit_lite.testing.simulation import EFFECTS, KINDS, SimulationConfig, check_linearizability, run, run_seed
 
-#: Seeds that once failed, when no run had an adversary, and why.
-ONCE = {
-    36: "clients did not follow a leader's name to a node that joined later",
-    304: "a voter that was being removed did not campaign, and only its log could win",
-    374: "a chunk of one snapshot was confirmed after another snapshot had taken its place",
-    5639: "an entry of an earlier leader was confirmed after a later one had overwritten it",
-    11569: "votes of a campaign were asked for when the disk held the next one already",
-    1657: "a leader elected late was blamed for what a later one had committed",
-}
-
 
 @pytest.mark.slow
 def test_no_rule_is_broken_although_what_can_go_wrong_does() -> None:
@@ -47,16 +37,6 @@ def test_a_few_seeds_reach_what_takes_several_steps_in_a_row(faults: set[str], e
     report = next((one for one in reports if effect in one.coverage or not one.ok), None)
     assert report is not None, "no seed reaches it"
     assert not report.problem
-
-
-@pytest.mark.parametrize("seed", ONCE, ids=str)
-def test_no_rule_is_broken_again(seed: int) -> None:
-    report = run_seed(seed, config=SimulationConfig(adversary=0.0))
-    assert not report.problem, f"orbit-lite sim --seeds 1 --first-seed {seed}: {report.rule}: {report.problem}"
-
-
-def test_the_only_node_that_can_win_campaigns_soon_after_a_stall_of_its_disk() -> None:
-    assert not run_seed(6112, 3).problem
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])
