@@ -84,7 +84,7 @@ PLAIN += ["tests/actors/workflows/test_steps.py"]
 PLAIN += ["tests/admin/status/test_activity.py", "tests/admin/status/test_service.py"]
 #: Clients and nodes, for uvloop; and the tests that replace Python's resolver, or measure asyncio's own loop.
 UVLOOP = [f"tests/{name}" for name in ("rpc/client", "rpc/link", "rpc/server", "runtime", "services", "node")]
-UVLOOP += ["tests/admin", "tests/client", "tests/backup/test_follower.py", "tests/two_phase/test_cluster.py"]
+UVLOOP += ["tests/admin", "tests/client", "tests/backup", "tests/two_phase/test_cluster.py"]
 NOT_UVLOOP = (
     "rpc/client/balance/test_channel.py::test_tls_verifies_the_dns_name",
     "rpc/client/test_pool.py::test_many_calls_at_once_on_a_cold_pool",

@@ -17,7 +17,7 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `rpc.server.serving` and `rpc.server.routes` start handlers eagerly, without betterproto's wrapper | a task for each call |
 | `rpc.server.shortcut` answers a run of actor calls in one loop | a stream, a `ServerCall` and a handler for each |
 | `_actors.calls.at_once` runs a method without `await` in one step; `_actors.calls.dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
-| `_actors.turns.state` learns from `_values.snapshot` that a large state has not changed, and from `_values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
+| `_actors.state` learns from `_values.snapshot` that a large state has not changed, and from `_values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
 | `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
 | `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON |
 | `_actors.workflows.activation` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
