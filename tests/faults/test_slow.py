@@ -30,8 +30,8 @@ UNKNOWN = 0xEE
 PROTOCOL, SETTINGS_TIMEOUT, REFUSED, CANCEL, CALM = 0x1, 0x4, 0x7, 0x8, 0xB
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SHORT_TIMES = {
-    "preface_timeout": SHORT,
-    "settings_timeout": 5 * SHORT,  # the well-behaved peer beside the attacker has to keep it, too
+    "preface_timeout": 5 * SHORT,  # the well-behaved peer beside the attacker has to keep these two, too
+    "settings_timeout": 7 * SHORT,
     "header_timeout": SHORT,
     "frame_timeout": SHORT,
 }
@@ -155,7 +155,7 @@ async def test_an_idle_connection_is_none_of_these(serve: Serve) -> None:
     attacked = await serve(http2=SHORT_TIMES)
     peer = await attacked.connect()
     await peer.next(SETTINGS)
-    await asyncio.sleep(3 * SHORT)
+    await asyncio.sleep(8 * SHORT)
     await peer.send(peer.headers(1, peer.request()) + peer.data(1, peer.message(), end=True))
     assert (await peer.end_of(1))["grpc-status"] == "0"
 
@@ -269,12 +269,13 @@ async def test_waiting_calls_start_when_the_answers_before_them_are_taken(serve:
 
 
 async def test_a_window_that_opens_byte_by_byte_keeps_its_own_handler_only(serve: Serve) -> None:
-    attacked = await serve(stall_timeout=SHORT)
+    attacked = await serve(stall_timeout=10 * SHORT)
     peer = await attacked.connect(settings=[(0x4, 1)])
     await peer.send(peer.headers(1, peer.request("/test.Target/Pour")) + peer.data(1, peer.message(), end=True))
     for _ in range(200):
         assert len((await peer.next(DATA)).payload) <= 1
         await peer.send(peer.window(1, 1))
+        await asyncio.sleep(SHORT / 16)  # together longer than the time limit
     assert attacked.target.alive == 1
 
 

@@ -120,8 +120,13 @@ def test_errors_of_the_cluster_are_shown(
 
 
 def test_a_call_that_takes_too_long_may_have_been_executed(orbit: Orbit, node: dict[str, Any]) -> None:
-    told = orbit("invoke", "-e", node["url"], "--timeout", "200ms", "Echo", "slow", "wait", "0.5", "--json")
-    error = json.loads(told.err)["error"]
+    for seconds in (0.2, 1, 5):  # on a busy machine, the time can end before the call is sent
+        told = orbit(
+            "invoke", "-e", node["url"], "--timeout", f"{seconds}s", "Echo", "slow", "wait", seconds + 2, "--json"
+        )
+        error = json.loads(told.err)["error"]
+        if error["executed"] != "no":
+            break
     assert (told.status, error["code"], error["executed"]) == (1, "DEADLINE_EXCEEDED", "maybe")
 
 

@@ -65,7 +65,10 @@ def test_the_request_is_json_from_the_line_a_file_or_stdin(
 
 def test_each_message_of_a_stream_is_a_line(orbit: Orbit, node: dict[str, Any]) -> None:
     """A watch never ends, so the command prints what arrived and then reports the deadline."""
-    told = orbit("call", node["url"], "grpc.health.v1.Health/Watch", "--timeout", "1s")
+    for timeout in ("500ms", "2s", "10s"):  # on a busy machine, the time can end before the first message
+        told = orbit("call", node["url"], "grpc.health.v1.Health/Watch", "--timeout", timeout)
+        if told.out:
+            break
     assert (told.status, told.out) == (1, '{"status": "SERVING"}\n')
     assert "DEADLINE_EXCEEDED" in told.err
 

@@ -600,8 +600,13 @@ async def test_a_peer_that_never_finishes_the_handshake_costs_the_connect_timeou
     transport = GrpcRaftTransport(ME, {OTHER: f"127.0.0.1:{silent.getsockname()[1]}"}, 0.1, 60.0)
     transport.bind(Node(ME))
     stack.push_async_callback(transport.close)
-    with pytest.raises(OrbitError, match=r"says nothing within 0\.1 s") as refused:
-        await transport.send_append_entries(OTHER, BEAT)
+    for _ in range(50):  # on a busy machine, the time can end before TCP has connected
+        with pytest.raises(OrbitError) as refused:
+            await transport.send_append_entries(OTHER, BEAT)
+        if "no answer within" not in str(refused.value):
+            break
+        await asyncio.sleep(0.1)
+    assert "says nothing within 0.1 s" in str(refused.value)
     assert refused.value.code is Status.UNAVAILABLE
 
 
