@@ -303,7 +303,7 @@ async def test_a_shed_call_is_retried_for_as_long_as_it_has_time(start: Any, mon
     monkeypatch.setattr("orbit_lite.rpc.RetryPolicy.failover", Backoff(0.0))
     busy, other = await start("busy"), await start("other")
     busy.error = other.error = LoadShed("too much")
-    async with OrbitClient([busy.url, other.url]) as client:
+    async with OrbitClient([busy.url, other.url], policy="round_robin") as client:
         calling = asyncio.create_task(call(client))
         while busy.calls + other.calls < 10 and not calling.done():
             await asyncio.wait([calling], timeout=0.001)
