@@ -280,6 +280,7 @@ MOVED_NAMES = {
     },
     "actors.transactions.running": {"orbit_lite._actors.turns.scope": "Joined current_run=current_scope refuse_stream"},
     "cli.cluster": {"orbit_lite.cli._data.actors": "actors"},
+    "cli.output": {"orbit_lite._text": "duration moment"},
     "directory": {"orbit_lite._compat.directory": "CachingNodeResolver MemberView Membership StaticNodeResolver"},
     "directory.commands": {
         "orbit_lite.directory.documents": "LONGEST_LEASE_MS SHORTEST_LEASE_MS",

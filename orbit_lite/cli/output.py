@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, TextIO
 
-from orbit_lite._text import duration, moment
+from orbit_lite import _lazy
 from orbit_lite.errors import quote
 
 if TYPE_CHECKING:
@@ -24,11 +24,9 @@ __all__ = [
     "Column",
     "Escaping",
     "console",
-    "duration",
     "escaped",
     "is_terminal",
     "json_text",
-    "moment",
     "print_json",
     "print_pairs",
     "print_table",
@@ -135,3 +133,6 @@ def print_pairs(pairs: Iterable[tuple[str, object]]) -> None:
     width = max((len(name) for name, _ in shown), default=0)
     for name, value in shown:
         print(f"{name:<{width}}  {value}")
+
+
+_lazy.offer(__name__)

@@ -14,13 +14,14 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._text import moment
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli._backup.shared import key_sources, members_document, names, names_store, read_passphrase, span
 from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli._telling import warn
 from orbit_lite.cli.options import ended_by_sigterm, run
-from orbit_lite.cli.output import moment, print_json, print_pairs
+from orbit_lite.cli.output import print_json, print_pairs
 from orbit_lite.cli.places import place_of
 from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError, Status, quote

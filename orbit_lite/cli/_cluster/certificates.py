@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._text import duration, moment
 from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import Duration, json_option, run
-from orbit_lite.cli.output import duration, moment, print_json, print_table
+from orbit_lite.cli.output import print_json, print_table
 from orbit_lite.cli.places import place_of
 from orbit_lite.cli.problems import FAILED, show_verbs
 from orbit_lite.errors import ConfigurationError

@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._text import duration
 from orbit_lite.cli._asking import ask, asks_node, remote
 from orbit_lite.cli.options import DEFAULT_TIMEOUT, Duration, endpoint_option, json_option, run
-from orbit_lite.cli.output import duration, print_json, print_pairs, print_table
+from orbit_lite.cli.output import print_json, print_pairs, print_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from orbit_lite._text import duration
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
-from orbit_lite.cli.output import console, duration, is_terminal, print_json
+from orbit_lite.cli.output import console, is_terminal, print_json
 from orbit_lite.errors import OrbitError
 
 if TYPE_CHECKING:

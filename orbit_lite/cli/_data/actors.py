@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._text import duration, moment
 from orbit_lite.cli._asking import ask, asks_node, names_actor
 from orbit_lite.cli._data import repair as _repair
 from orbit_lite.cli._data import transfer as _transfer
 from orbit_lite.cli._telling import actor_document, print_result, shown_of, tell_cut, tell_more
 from orbit_lite.cli.options import WholeNumber, run
-from orbit_lite.cli.output import duration, json_text, moment, print_json, print_pairs, print_table
+from orbit_lite.cli.output import json_text, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import KEY_HINT, Problem
 from orbit_lite.errors import ClusterError, quote
 

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._text import duration, moment
 from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._telling import shown_of, tell_more
 from orbit_lite.cli.options import WholeNumber
-from orbit_lite.cli.output import duration, moment, print_json, print_pairs, print_table
+from orbit_lite.cli.output import print_json, print_pairs, print_table
 from orbit_lite.cli.problems import Problem, show_verbs
 from orbit_lite.errors import ClusterError, quote
 

@@ -12,12 +12,13 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
+from orbit_lite._text import moment
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli._telling import counted, print_result, warn
 from orbit_lite.cli.options import WholeNumber, actor_of, ended_by_sigterm, key_kind_option, run
-from orbit_lite.cli.output import is_terminal, moment, print_json, print_table, unescaped
+from orbit_lite.cli.output import is_terminal, print_json, print_table, unescaped
 from orbit_lite.cli.problems import KEY_HINT
 from orbit_lite.errors import IoError, ParseError, quote
 

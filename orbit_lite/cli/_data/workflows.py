@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from orbit_lite._text import duration, moment
 from orbit_lite.cli._asking import ask, asks_node, names_actor
 from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option
-from orbit_lite.cli.output import duration, moment, print_json, print_pairs, print_table
+from orbit_lite.cli.output import print_json, print_pairs, print_table
 from orbit_lite.errors import ClusterError, quote
 
 if TYPE_CHECKING:
