@@ -22,16 +22,35 @@ def exists(name: str) -> bool:
     return path.is_dir() or path.with_suffix(".py").is_file()
 
 
-def test_its_layers_are_those_of_the_import_contract() -> None:
+def drawn():
+    """Return the packages and modules of the page's tree in their order, each with the folders drawn inside it."""
+    tree = {}
+    picture = PAGE.partition("```text\norbit_lite/\n")[2].partition("```")[0]
+    for indent, words in re.findall(r"^( +)(.+?)  ", picture, re.MULTILINE):
+        names = [Path(word).stem for word in words.split()]
+        if indent == "  ":
+            tree |= {name: set() for name in names}
+        else:
+            tree[next(reversed(tree))].update(names)
+    return tree
+
+
+def test_its_tree_has_the_order_of_the_import_contract() -> None:
     (contract,) = (contract for contract in CONTRACTS if contract["id"] == "layers")
-    layers = [{name for name in re.findall(r"\w+", layer) if exists(name)} for layer in contract["layers"]]
-    section = PAGE.partition("\n## Layers\n")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
-    assert [set(re.findall(r"`(\w+)`", row)) for row in rows] == layers
+    depths = {name: depth for depth, layer in enumerate(contract["layers"]) for name in re.findall(r"\w+", layer)}
+    assert set(drawn()) == set(filter(exists, depths))
+    assert list(drawn()) == sorted(drawn(), key=depths.get)
+
+
+def test_its_tree_shows_the_folders_of_every_private_package() -> None:
+    private = {name: inside for name, inside in drawn().items() if name.startswith("_")}
+    assert private == {
+        name: {file.parent.name for file in ROOT.glob(f"orbit_lite/{name}/*/__init__.py")} for name in private
+    }
 
 
 def test_its_picture_names_packages_that_exist() -> None:
-    picture = PAGE.partition("```text\n")[2].partition("```")[0]
+    picture = PAGE.partition("## The path of a call")[2].partition("```text\n")[2].partition("```")[0]
     named = re.findall(r"(?:^ *(?:│ )?|   )([a-z_][a-z0-9_/]+)  ", picture, re.MULTILINE)
     assert len(named) > 10
     assert [name for name in named if not exists(name)] == []
