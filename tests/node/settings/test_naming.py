@@ -10,7 +10,6 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig
 from orbit_lite.node.settings.naming import (
-    FILE,
     KeptName,
     check_name,
     identified,
@@ -73,6 +72,6 @@ def test_a_log_without_a_name_needs_one(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("content", [b"", b"[]", b'{"node_id": 1}', b"\xff", b'{"node_id": "a"}'])
 def test_a_damaged_file_is_named(tmp_path: Path, content: bytes) -> None:
-    (tmp_path / FILE).write_bytes(content)
+    (tmp_path / "identity.json").write_bytes(content)
     with pytest.raises(ConfigurationError, match=r"identity.json is damaged"):
         kept_name(tmp_path)
