@@ -19,12 +19,13 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite._store.commit import Commit
 from orbit_lite._store.machine import ACTORS, MOVED
 from orbit_lite._store.ports import Store
@@ -57,8 +58,6 @@ from orbit_lite.telemetry.tracing import joint, moment
 from orbit_proto.orbit import lite
 
 __all__ = ["MOVED", "Journal", "Log"]
-
-_T = TypeVar("_T")
 
 #: Seconds before giving up on an entry that may be lost, and the pause before each retry.
 _PATIENCE: Final = 30.0
@@ -116,18 +115,14 @@ class _Entry:
         """Tell all callers what the cluster has decided."""
         refused = {refusal.position: refusal for refusal in reply.refused}
         for position, commit in enumerate(self.commits):
-            if position in refused:
-                _fail(commit.waiting, _error_of(refused[position]))
-            else:
-                for done in commit.waiting:
-                    _finish(done, None)
+            settle(commit.waiting, _error_of(refused[position]) if position in refused else None)
         outcomes = iter(reply.outcomes)
         for question in self.questions:
             if question.aborts:
                 outcome, *_ = islice(outcomes, question.aborts)
-                _finish(question.answer, Outcome(outcome.is_committed, outcome.result))
+                settle([question.answer], Outcome(outcome.is_committed, outcome.result))
             else:
-                _finish(question.answer, reply.epoch)
+                settle([question.answer], reply.epoch)
 
 
 class Journal:
@@ -475,8 +470,8 @@ class Journal:
         """Fail everything in an entry, and the later changes of its actors, which build on it."""
         is_unsure = isinstance(error, StateUnknown)
         for commit in entry.commits:
-            _fail(commit.waiting, error if is_unsure else _refusal(error.message, retryable=error.retryable))
-        _fail([question.answer for question in entry.questions], error)
+            settle(commit.waiting, error if is_unsure else _refusal(error.message, retryable=error.retryable))
+        settle([question.answer for question in entry.questions], error)
         if entry.partial is not None and entry.partial is self._partial:  # no entry will name its parts
             self._refuse(entry.partial, _refusal(error.message, retryable=is_unsure or error.retryable))
         if is_unsure:
@@ -486,7 +481,7 @@ class Journal:
 
     def _refuse(self, commit: Commit, refusal: CommitRefused) -> None:
         self._remove(commit)
-        _fail(commit.waiting, refusal)
+        settle(commit.waiting, refusal)
 
     def _remove(self, commit: Commit) -> None:
         self._commits.remove(commit)
@@ -515,8 +510,8 @@ class Journal:
 
     def _give_up(self) -> None:
         for commit in self._commits:
-            _fail(commit.waiting, _refusal("the node is shutting down"))
-        _fail([question.answer for question in self._questions], DrainingError("the node is shutting down"))
+            settle(commit.waiting, _refusal("the node is shutting down"))
+        settle([question.answer for question in self._questions], DrainingError("the node is shutting down"))
         for waiting in (self._commits, self._last, self._questions):
             waiting.clear()
 
@@ -536,15 +531,3 @@ def _error_of(refusal: lite.RefusedCommit) -> CommitRefused:
     actor, holder = (quote(str(actor_from_text(text))) for text in (refusal.actor, refusal.holder))
     message = f"nothing has changed: {actor} would have the same {refusal.index.partition('/')[0]} as {holder}"
     return UniqueViolation(message, index=refusal.index, actor=refusal.actor, holder=refusal.holder)
-
-
-def _finish(waiting: asyncio.Future[_T], result: _T) -> None:
-    if not waiting.done():  # its caller may have left
-        waiting.set_result(result)
-
-
-def _fail(waiting: Iterable[asyncio.Future[Any]], error: OrbitError) -> None:
-    for future in waiting:
-        if not future.done():
-            future.set_exception(error)
-            future.exception()  # marks it as retrieved: nobody need wait for it

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
 from typing import TypeVar, cast
 
 from orbit_lite import _compat
@@ -102,8 +101,8 @@ class RaftConsensus:
         config = self.config
         if not isinstance(transport, LiteRaftTransport):
             config = replace(config, pre_vote=False)
-        failed = partial(_tell, asyncio.get_running_loop(), self._store_failed)
-        thread = self._thread = StoreThread(f"raft-{self.node_id.key}", self.store, failed)
+        soon, name = asyncio.get_running_loop().call_soon_threadsafe, f"raft-{self.node_id.key}"
+        thread = self._thread = StoreThread(name, self.store, lambda error: soon(self._store_failed, error))
         try:
             core = await open_core(
                 self.node_id,
@@ -117,9 +116,10 @@ class RaftConsensus:
             self._machines.check_end(core.last_index)
         except BaseException:
             thread.shutdown(wait=False)
-            self._check_not_stopped()
             raise
-        self._check_not_stopped()
+        finally:
+            if self._is_stopped:  # which also explains any other error
+                raise NotLeader(f"{self.node_id} was stopped while it started")
         self._driver = Driver(
             core,
             self._machines,
@@ -131,10 +131,6 @@ class RaftConsensus:
             metrics=self.metrics,
         )
         await self._driver.begin(self._founders)
-
-    def _check_not_stopped(self) -> None:
-        if self._is_stopped:
-            raise NotLeader(f"{self.node_id} was stopped while it started")
 
     def _store_failed(self, error: BaseException) -> None:
         if self._driver is not None:  # otherwise the store refuses the next write, and the start fails
@@ -495,7 +491,3 @@ class RaftConsensus:
 
 def _deadline(timeout: float | None) -> float:
     return float("inf") if timeout is None else asyncio.get_running_loop().time() + timeout
-
-
-def _tell(loop: asyncio.AbstractEventLoop, callback: Callable[[BaseException], object], error: BaseException) -> None:
-    loop.call_soon_threadsafe(callback, error)

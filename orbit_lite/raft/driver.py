@@ -20,6 +20,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, Status
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
 from orbit_lite.raft._members.first_release import await_upgrade, is_shared_with_first_release
@@ -153,7 +154,6 @@ class Driver:
         """
         self.is_stopped = True
         if self._stopping is None:
-            self._quiet()
             self._give_up(None)
             self._stopping = self.loop.create_task(self._end(), name=f"stop raft of {self.core.node_id}")
         await asyncio.shield(self._stopping)
@@ -182,25 +182,20 @@ class Driver:
         self.failure = failure
         trace = None if isinstance(error, ClusterError) else error  # a ClusterError is no defect: its text is enough
         _log.error("node %s takes no part in consensus any more: %s", self.core.node_id, failure, exc_info=trace)
-        self._quiet()
         self._give_up(failure)
         self.changes.look(failure)
         self._observers.failed(failure)
 
-    def _quiet(self) -> None:
+    def _give_up(self, failure: OrbitError | None) -> None:
+        """Take no more turns, and fail everything that callers wait for."""
         self.replica.end()
         for handle in (self._turn, self._timer):
             if handle is not None:
                 handle.cancel()
         self._turn = self._timer = None
-
-    def _give_up(self, failure: OrbitError | None) -> None:
-        """Fail everything that callers wait for."""
         self.proposals.fail_all(failure or ProposalLost(f"{self.core.node_id} stops"))
         error = failure or NotLeader(f"{self.core.node_id} stops")
-        for asked in self.asked:
-            if not asked.done():
-                asked.set_exception(error)
+        settle(self.asked, error)
         self.replica.give_up(error)
         self.exchange.give_up(error)
         self.changes.signal()
@@ -246,7 +241,7 @@ class Driver:
     def _do(self, ready: Ready) -> bool:
         """Do the duties of a Ready, from top to bottom. Return whether that took long and others should run now."""
         for sent in ready.at_once:
-            self._send(sent)
+            self.exchange.send(sent, self._answered)
         if ready.install is not None:
             self.replica.replacing(ready.install)
         if ready.must_persist:
@@ -258,7 +253,7 @@ class Driver:
 
     def _say(self, ready: Ready) -> None:
         for sent in ready.requests:
-            self._send(sent)
+            self.exchange.send(sent, self._answered)
         for answer in ready.answers:
             self.exchange.answer(answer)
 
@@ -329,9 +324,6 @@ class Driver:
             self.core.handle_timer(self.now())
             self.wake()
             self._arm()
-
-    def _send(self, sent: Outgoing) -> None:
-        self.exchange.send(sent, self._answered)
 
     def _answered(self, sent: Outgoing, response: Response | OrbitError) -> None:
         """Hand the core a peer's answer, or the reason why there is none."""

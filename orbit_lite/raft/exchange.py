@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite.errors import ConnectionLost, Executed, InternalError, NetworkError, OrbitError, OverloadedError
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, NodeId, VoteRequest
 from orbit_lite.raft.core.log import wire_bytes
@@ -117,9 +118,8 @@ class Exchange:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        for answer, leader in list(self._awaited.items()):
-            if not answer.done():  # its request is on a stream
-                answer.set_exception(NetworkError(f"the request to {leader} was given up"))
+        for answer, leader in self._awaited.items():  # its request is on a stream
+            settle([answer], NetworkError(f"the request to {leader} was given up"))
 
     def _spawn(self, work: Any) -> None:
         task = asyncio.get_running_loop().create_task(work)
@@ -232,10 +232,7 @@ class Exchange:
         reads = [asked for waiting in self._reads.values() for asked in waiting]
         self._forwards.clear()
         self._reads.clear()
-        unanswered: list[asyncio.Future[Any]] = [*self._expected, *unsent, *reads]
-        for future in unanswered:
-            if not future.done():
-                future.set_exception(error)
+        settle([*self._expected, *unsent, *reads], error)
 
     # ------------------------------------------------------------ a new leader
 
@@ -250,8 +247,7 @@ class Exchange:
     async def _abandon(late: dict[asyncio.Future[Any], NodeId], patience: float) -> None:
         await asyncio.sleep(patience)
         for answer, asked in late.items():
-            if not answer.done():
-                answer.set_exception(ConnectionLost(f"{asked} leads no more", executed=Executed.MAYBE, peer=str(asked)))
+            settle([answer], ConnectionLost(f"{asked} leads no more", executed=Executed.MAYBE, peer=str(asked)))
 
     def _await(self, leader: NodeId, answer: asyncio.Future[Any]) -> None:
         self._awaited[answer] = leader
@@ -298,12 +294,7 @@ class Exchange:
                 self._spawn(self._forward_by_call(leader, batch))
             return
         for at, (_, position) in enumerate(batch):
-            if position.done():
-                continue
-            if isinstance(outcome, OrbitError):
-                position.set_exception(outcome)
-            else:
-                position.set_result((outcome[0], outcome[1] + at))
+            settle([position], outcome if isinstance(outcome, OrbitError) else (outcome[0], outcome[1] + at))
 
     async def _forward_by_call(self, leader: NodeId, batch: list[_Forwarded]) -> None:
         outcome: tuple[int, int] | OrbitError = NetworkError(f"forwarding to {leader} was given up")
@@ -331,13 +322,8 @@ class Exchange:
         waiting = self._reads.pop(leader, [])
 
         def answered(sent: Outgoing, response: Response | OrbitError) -> None:
-            for asked in waiting:
-                if asked.done():
-                    continue
-                if isinstance(response, OrbitError):
-                    asked.set_exception(response)
-                else:
-                    asked.set_result(response.index if isinstance(response, ReadIndexResponse) else None)
+            index = response.index if isinstance(response, ReadIndexResponse) else None
+            settle(waiting, response if isinstance(response, OrbitError) else index)
 
         if waiting:
             self.send(Outgoing(leader, ReadIndexRequest(term, self._node_id)), answered)

@@ -15,6 +15,7 @@ from __future__ import annotations
 import inspect
 import struct
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import groupby
@@ -67,6 +68,15 @@ class _Version:
 
     def restore(self, data: bytes) -> None:
         pass
+
+
+@contextmanager
+def as_failure_of(name: str, action: str) -> Iterator[None]:
+    """Raise any failure of a state machine as InternalError: this replica cannot continue."""
+    try:
+        yield
+    except Exception as error:
+        raise InternalError(f"state machine {name!r} failed to {action}: {error!r}") from error
 
 
 def version_name(machine: str, version: int) -> str:
@@ -136,15 +146,13 @@ class Frozen:
         yield _MAGIC
         for name, state in self._states.items():
             is_empty = True
-            try:
+            with as_failure_of(name, f"snapshot at {self.index}"):
                 for piece in (state,) if isinstance(state, bytes) else state:
                     if not isinstance(piece, bytes):
                         raise TypeError(f"{type(piece).__name__} instead of bytes")
                     is_empty = False
                     yield _head(name, len(piece))
                     yield piece
-            except Exception as error:  # any failure: this replica cannot continue
-                raise InternalError(f"state machine {name!r} failed to snapshot at {self.index}: {error!r}") from error
             if is_empty:
                 yield _head(name, 0)
         for name, last in self._large.items():
@@ -282,22 +290,18 @@ class Machines:
         for name, machine in self._machines.items():
             is_whole = for_first_release and name in _NUMBERS
             if (is_whole or name in self.used) and not isinstance(machine, LargeStateMachine):
-                try:
+                with as_failure_of(name, "snapshot"):
                     state: Any = machine.snapshot()
                     if callable(state):
                         state = _compat.load("raft").snapshot_pieces(machine, state)
                     states[name] = _joined(state) if is_whole else state
-                except Exception as error:  # any failure: this replica cannot continue
-                    raise InternalError(f"state machine {name!r} failed to snapshot: {error!r}") from error
         return Frozen(self.index, self.term, configuration, states, dict(self._last))
 
     def sync(self) -> None:
         """Make the files of the large machines durable, in any thread. Raises InternalError when one fails."""
         for name in tuple(self._last):  # it may grow meanwhile
-            try:
+            with as_failure_of(name, "write its file"):
                 self.large[name].sync()
-            except Exception as error:  # any failure: this replica cannot continue
-                raise InternalError(f"state machine {name!r} failed to write its file: {error!r}") from error
 
     def load(self, meta: SnapshotMeta, parts: Iterable[bytes]) -> Loaded:
         """Read a snapshot, in any thread. Raises ParseError for a malformed one."""
@@ -330,12 +334,8 @@ class Machines:
         for name, state in loaded.states.items():
             machine = self._machines[name]
             if not isinstance(machine, LargeStateMachine):
-                try:
+                with as_failure_of(name, f"restore snapshot {index}"):
                     machine.restore(state)
-                except Exception as error:  # any failure: this replica cannot continue
-                    raise InternalError(
-                        f"state machine {name!r} failed to restore snapshot {index}: {error!r}"
-                    ) from error
         self._sessions, self._last = loaded.sessions, loaded.last
         self.used |= loaded.states.keys() | loaded.last.keys()
         self.index, self.term = index, loaded.meta.term

@@ -48,8 +48,7 @@ async def open_core(
             raise ConfigurationError(f"{node_id} {_NO_CLUSTER}")
         members = tuple(Member(founder) for founder in founders)
         stored = bootstrap_state(Configuration(cluster_id, members, founding_id(cluster_id, founders, store.store_id)))
-        first = stored
-        await loop.run_in_executor(thread, lambda: store.save(hard_state=first.hard_state, entries=first.entries))
+        await loop.run_in_executor(thread, lambda: store.save(hard_state=stored.hard_state, entries=stored.entries))
     core = RaftCore(node_id, config, stored, now=loop.time(), random=random.random)
     _check_store(core, cluster_id, is_joining=is_joining)
     return core

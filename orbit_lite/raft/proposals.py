@@ -7,6 +7,7 @@ import math
 from contextvars import Context
 from typing import Any, TypeVar
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.raft.core.errors import ProposalLost
 
@@ -107,16 +108,10 @@ class Proposals:
     def _give_up_earlier_terms(self, index: int) -> None:
         """Fail the proposals of earlier terms after this index: the entry at index has a later term."""
         for place in [place for place in self._waiting if place > index]:
-            kept = []
             for wanted, result in self._waiting[place]:
                 if wanted < self._term:
                     _settle(result, wanted, index, self._term, b"")
-                else:
-                    kept.append((wanted, result))
-            if kept:
-                self._waiting[place] = kept
-            else:
-                del self._waiting[place]
+                    self.forget(place, result)
 
     def forget(self, index: int, result: asyncio.Future[bytes]) -> None:
         """Drop a caller that no longer waits."""
@@ -129,18 +124,14 @@ class Proposals:
         self._recent.clear()
         for skipped in [waiting for waiting in self._waiting if waiting <= index]:
             for _, result in self._waiting.pop(skipped):
-                if not result.done():
-                    result.set_exception(ProposalLost(f"entry {skipped} arrived in a snapshot, without its result"))
+                settle([result], ProposalLost(f"entry {skipped} arrived in a snapshot, without its result"))
 
     def fail_all(self, error: OrbitError) -> None:
         """Fail all callers, later ones too, because nothing will be applied any more."""
         self._end = error
         self.deadlines.stop()
-        waiting, self._waiting = self._waiting, {}
-        for results in waiting.values():
-            for _, result in results:
-                if not result.done():
-                    result.set_exception(error)
+        settle([result for results in self._waiting.values() for _, result in results], error)
+        self._waiting.clear()
 
 
 def _settle(result: asyncio.Future[bytes], wanted: int, index: int, term: int, outcome: bytes | OrbitError) -> None:

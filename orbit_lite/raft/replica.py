@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from functools import partial
 from typing import Any
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LogEntry
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
@@ -151,24 +152,16 @@ class Replica:
         return done
 
     def _answer_reads(self) -> None:
-        index = self.machines.index
-        if not self._reads:
-            return
-        waiting = []
-        for wanted, applied in self._reads:
-            if wanted > index:
-                waiting.append((wanted, applied))
-            elif not applied.done():
-                applied.set_result(None)
-        self._reads = waiting
+        if self._reads:
+            index = self.machines.index
+            settle([done for wanted, done in self._reads if wanted <= index], None)
+            self._reads = [(wanted, done) for wanted, done in self._reads if wanted > index]
 
     def give_up(self, error: OrbitError) -> None:
         """Fail all callers that wait for an entry, later ones too."""
         self._given_up = error
-        reads, self._reads = self._reads, []
-        for _, applied in reads:
-            if not applied.done():
-                applied.set_exception(error)
+        settle([done for _, done in self._reads], error)
+        self._reads.clear()
 
     # ------------------------------------------------------------ snapshots of this node's state
 
@@ -224,10 +217,10 @@ class Replica:
 
     async def _restore(self, meta: SnapshotMeta) -> bool:
         """Set the state machines to a snapshot. Return False when a newer one has replaced it: that one comes next."""
-        load = partial(self.machines.load, meta, self._parts(meta))
+        load = partial(self.machines.load, meta, parts_of(self._store, meta))
         try:
             loaded = await asyncio.get_running_loop().run_in_executor(None, load)
-        except _Replaced:
+        except LookupError:  # the store's
             return False
         for name, machine in self.machines.lacking(loaded).items():
             self.machines.used.add(name)  # already now, so that its proposals need not wait for the transfer
@@ -242,16 +235,6 @@ class Replica:
             self._replacing = None
         self._answer_reads()
         return True
-
-    def _parts(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        try:
-            yield from parts_of(self._store, meta)
-        except LookupError as error:
-            raise _Replaced from error
-
-
-class _Replaced(Exception):
-    """The snapshot was replaced while it was read."""
 
 
 def parts_of(store: LogStore, meta: SnapshotMeta) -> Iterator[bytes]:

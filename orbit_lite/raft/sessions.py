@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.raft.core.errors import SessionForgotten
@@ -36,15 +37,13 @@ _OLD_SESSION = struct.Struct(">IQH")
 _RESULT = struct.Struct(">QI")
 
 
+@dataclass(slots=True)
 class _Session:
     """floor: the largest number whose result is forgotten, or 0. last: index of the session's last entry in the log."""
 
-    __slots__ = ("floor", "last", "results")
-
-    def __init__(self, floor: int = 0, last: int = 0) -> None:
-        self.floor = floor
-        self.last = last
-        self.results: dict[int, bytes] = {}
+    floor: int = 0
+    last: int = 0
+    results: dict[int, bytes] = field(default_factory=dict)
 
 
 class Sessions:

@@ -20,6 +20,7 @@ from orbit_lite.errors import ClusterError, InternalError, OrbitError, Overloade
 from orbit_lite.model import NodeId
 from orbit_lite.raft.core.errors import StoreCorrupt
 from orbit_lite.raft.core.node import RaftCore
+from orbit_lite.raft.machines import as_failure_of
 from orbit_lite.raft.pieces import END, StatePiece, close, head_of, pieces_in
 from orbit_lite.raft.ports import LargeStateMachine, LiteRaftTransport, RaftTransport
 
@@ -192,10 +193,8 @@ async def _received(pieces: AsyncGenerator[StatePiece, None], last: int) -> tupl
 
 
 def _restore(name: str, machine: LargeStateMachine, index: int, file: IO[bytes]) -> None:
-    try:
+    with as_failure_of(name, f"restore its state at {index}"):
         machine.restore_pieces(index, pieces_in(file))
         machine.sync()  # the other members may leave
-    except Exception as error:  # any failure: this replica cannot continue
-        raise InternalError(f"state machine {name!r} failed to restore its state at {index}: {error!r}") from error
     if machine.applied_index != index:
         raise InternalError(f"state machine {name!r} is at {machine.applied_index} after its state at {index}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from orbit_lite.errors import NodeNotFound, OrbitError
@@ -28,7 +28,7 @@ class Peers:
         transport: RaftTransport,
         store: LogStore,
         *,
-        in_thread: Callable[[Callable[[], Any]], Awaitable[Any]],
+        in_thread: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]],
         spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]],
         kinds: frozenset[str] = frozenset(LiteKind),
     ) -> None:
@@ -202,12 +202,9 @@ class Peers:
 
         if not self._core.is_member(node_id):
             return
-        writing = self._spawn(self._write(remember))
+        writing = self._spawn(self._in_thread(remember))
         if node_id not in self._store.peers() or store == without_future(store):
             await asyncio.shield(writing)
-
-    async def _write(self, work: Callable[[], None]) -> None:
-        await self._in_thread(work)
 
     async def forget_strangers(self, *configurations: Configuration) -> None:
         """Forget the stores of nodes that are in none of the configurations: they may return with new ones."""
