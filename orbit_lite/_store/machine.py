@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NoReturn, TypeVar
 
@@ -137,14 +137,20 @@ class RecordsMachine:
             self.on_recorded()
         return reply
 
-    def _tell_ends(self, index: int, entry: lite.RecordsEntry, reply: bytes) -> None:
-        """Tell the listeners which of their transactions an entry has ended."""
+    def _tell_ends(self, index: int, entry: lite.RecordsEntry, data: bytes) -> None:
+        """Tell the listeners which of their transactions an entry has ended. data: its reply."""
         for listener, wanted in self._listeners:
             commits = [(at, commit) for at, commit in enumerate(entry.commits) if commit.transaction in wanted]
             aborts = [(at, transaction) for at, transaction in enumerate(entry.aborts) if transaction in wanted]
-            if commits or aborts:
-                for end in _ends(index, commits, aborts, lite.RecordsReply.FromString(reply)):
-                    listener(end)
+            if not (commits or aborts) or (reply := lite.RecordsReply.FromString(data)).epoch != index:
+                continue  # a duplicate entry has an earlier epoch, and changed nothing
+            refused = {commit.position for commit in reply.refused}
+            for position, commit in commits:
+                if position not in refused:
+                    listener(TransactionEnd(commit.transaction, index, list(map(change_from_proto, commit.changes))))
+            for position, transaction in aborts:
+                if not reply.outcomes[position].is_committed:
+                    listener(TransactionEnd(transaction, index))
 
     def _backlog(self) -> Awaitable[object] | None:
         """See Store. If the write fails, the next entry raises its error."""
@@ -220,7 +226,7 @@ class RecordsMachine:
 
     def _fail(self, error: Exception) -> NoReturn:
         place = self._folder or "records of actors"
-        if not isinstance(error, Damaged) and not is_damage(error):
+        if not is_damage(error):
             raise StoreFailed(f"{place}: {error}") from error
         if self._folder is not None:
             distrust(self._folder, str(error))
@@ -295,14 +301,11 @@ class RecordsMachine:
     def export(self) -> Iterator[Recent]:
         """Yield all rows in batches, once the records are sealed. Not for the event loop. Raises as `apply` does."""
         self.flush()
-        tables = self._tables if self._folder is None else SqliteTables(self._tables.path)
-        try:
-            yield from tables.export(self.state.oldest_span)
-        except (Damaged, sqlite3.Error) as error:
-            self._fail(error)
-        finally:
-            if tables is not self._tables:
-                tables.close()
+        with nullcontext(self._tables) if self._folder is None else closing(SqliteTables(self._tables.path)) as tables:
+            try:
+                yield from tables.export(self.state.oldest_span)
+            except (Damaged, sqlite3.Error) as error:
+                self._fail(error)
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
         """See Store. Records in memory have one connection, which only this thread uses, so they are copied."""
@@ -342,24 +345,6 @@ class RecordsMachine:
             if self._thread is not None:
                 self._thread.shutdown()
             self._tables.close()
-
-
-def _ends(
-    index: int,
-    commits: Sequence[tuple[int, lite.RecordsCommit]],
-    aborts: Sequence[tuple[int, str]],
-    reply: lite.RecordsReply,
-) -> Iterator[TransactionEnd]:
-    """Yield how transactions ended. Commits and aborts come with their positions in the entry."""
-    if reply.epoch != index:
-        return  # a duplicate entry, which changed nothing
-    refused = {commit.position for commit in reply.refused}
-    for position, commit in commits:
-        if position not in refused:
-            yield TransactionEnd(commit.transaction, index, [change_from_proto(change) for change in commit.changes])
-    for position, transaction in aborts:
-        if not reply.outcomes[position].is_committed:
-            yield TransactionEnd(transaction, index)
 
 
 def _pieces_of(file: BinaryIO) -> Iterator[bytes]:

@@ -22,14 +22,15 @@ NO_SPACE: Final = StoredSpace(b"", 0, b"", b"")
 
 
 def pack_spaces(spaces: Mapping[str, StoredSpace]) -> bytes:
-    """Return an actor's spaces as they are stored."""
-    return json.dumps(
-        {name: [one.id.hex(), one.size, one.floor.hex(), one.header.hex()] for name, one in spaces.items()}
-    ).encode()
+    """Return an actor's spaces as they are stored; empty if it has none."""
+    listed = {name: [one.id.hex(), one.size, one.floor.hex(), one.header.hex()] for name, one in spaces.items()}
+    return json.dumps(listed).encode() if spaces else b""
 
 
 def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
     """Read what `pack_spaces` returned."""
+    if not packed:
+        return {}
     return {
         name: StoredSpace(bytes.fromhex(space_id), size, bytes.fromhex(floor), bytes.fromhex(header))
         for name, (space_id, size, floor, header) in json.loads(packed).items()
@@ -92,7 +93,7 @@ class Rows:
         for name, changed in spaces_from_proto(change.spaces).items():
             space = spaces.pop(name, NO_SPACE)
             if changed.is_cleared and space is not NO_SPACE:
-                self._drop(space.id)
+                self._layers.recent.dropped[space.id] = None
                 space = NO_SPACE
             space = self._change(space.id or new_space_id(change, name), space, changed)
             if space.size != 0 or space.header:
@@ -104,11 +105,8 @@ class Rows:
     def delete(self, actor: str) -> None:
         """Drop all rows of an actor."""
         for space in self.spaces(actor).values():
-            self._drop(space.id)
+            self._layers.recent.dropped[space.id] = None
             self._layers.recent.spaces[actor] = {}
-
-    def _drop(self, space_id: bytes) -> None:
-        self._layers.recent.dropped[space_id] = None
 
     def _change(self, space_id: bytes, space: StoredSpace, change: SpaceChange) -> StoredSpace:
         size, floor, rows = None, max(space.floor, change.floor), change.rows

@@ -57,7 +57,7 @@ _RARE: Final = frozenset({"repeated", "cancelled", "later"})
 
 @dataclass(slots=True)
 class Head:
-    """The metadata stored with the rows.
+    """The metadata stored with the rows. The names of its fields are part of the file's format.
 
     index: the last applied entry's index. now_ms: the cluster's clock. horizon: results of entries up to this one may
     be forgotten. spans: number → index of the span's last entry. last_number: the number of the newest scheduled call.

@@ -9,7 +9,7 @@ import enum
 import uuid
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import lru_cache
+from functools import lru_cache, total_ordering
 from typing import Any, ClassVar
 from zlib import crc32
 
@@ -128,6 +128,7 @@ class KeyKind(enum.Enum):
     NONE = 4
 
 
+@total_ordering
 class Key:
     """Key of an actor within its type: `StringKey`, `Int32Key`, `Int64Key` or `NoKey`.
 
@@ -179,15 +180,6 @@ class Key:
     def __lt__(self, other: object) -> bool:
         return self._order() < other._order() if isinstance(other, Key) else NotImplemented
 
-    def __le__(self, other: object) -> bool:
-        return self._order() <= other._order() if isinstance(other, Key) else NotImplemented
-
-    def __gt__(self, other: object) -> bool:
-        return self._order() > other._order() if isinstance(other, Key) else NotImplemented
-
-    def __ge__(self, other: object) -> bool:
-        return self._order() >= other._order() if isinstance(other, Key) else NotImplemented
-
     def __str__(self) -> str:
         return str(self.value)
 
@@ -205,8 +197,6 @@ class StringKey(Key):
     @property
     def value(self) -> str:
         return self.key
-
-    __str__ = Key.__str__
 
 
 def _check_range(key: object, bits: int) -> None:
@@ -230,8 +220,6 @@ class Int32Key(Key):
     def value(self) -> int:
         return self.key
 
-    __str__ = Key.__str__
-
 
 @dataclass(frozen=True, slots=True)
 class Int64Key(Key):
@@ -246,8 +234,6 @@ class Int64Key(Key):
     @property
     def value(self) -> int:
         return self.key
-
-    __str__ = Key.__str__
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,8 +23,11 @@ def load(folder: Path, connection: sqlite3.Connection, state: State) -> Stored:
     """Return everything in the store. Raises StoreCorrupt, StoreFailed."""
     with reading(folder):
         entries = tuple(_entries(connection, state))
-        _check_snapshots(connection, state)
-    incoming = state.incoming
+        if state.snapshot is not None and not is_whole(connection, state.snapshot):
+            raise Damaged(f"snapshot {state.snapshot.meta.index} is not what was written")
+        if (incoming := state.incoming) is not None:
+            for _ in pieces(connection, incoming):  # which checks them
+                pass
     return Stored(
         state.hard_state,
         None if state.snapshot is None else state.snapshot.meta,
@@ -46,11 +49,3 @@ def _entries(connection: sqlite3.Connection, state: State) -> list[LogEntry]:
     if state.base + len(entries) != state.last or digest != state.last_checksum:
         raise Damaged(f"the log ends at {state.base + len(entries)}, not with the entry {state.last} that was written")
     return entries
-
-
-def _check_snapshots(connection: sqlite3.Connection, state: State) -> None:
-    if state.snapshot is not None and not is_whole(connection, state.snapshot):
-        raise Damaged(f"snapshot {state.snapshot.meta.index} is not what was written")
-    if state.incoming is not None:
-        for _ in pieces(connection, state.incoming):
-            pass

@@ -43,7 +43,6 @@ This module makes the checkpoints itself, because SQLite ignores it when they fa
 from __future__ import annotations
 
 import gc
-import os
 import sqlite3
 import sys
 from collections.abc import Callable, Iterator
@@ -53,11 +52,11 @@ from pathlib import Path
 from threading import RLock
 from typing import Final, NoReturn
 
-from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
 from orbit_lite.raft import StoreCorrupt, StoreFailed, StoreLocked
 from orbit_lite.storage._vacuum import vacuum
-from orbit_lite.storage.files import Lock, make_directory, sync_directory
+from orbit_lite.storage.files import Lock, as_store_failure, make_directory, put_in_place
 from orbit_lite.storage.mark import Mark, problem_with
 from orbit_lite.storage.rows import Damaged, State, StateText, checksum, dump_state, load_state
 
@@ -131,16 +130,10 @@ def exists(folder: Path) -> bool:
     """Return whether there is a store, or remains of one. A creation that a crash interrupted does not count."""
     if (folder / DATABASE).exists() or (folder / f"{DATABASE}-wal").exists():
         return True
-    return (folder / MARK).exists() and _mark_number(folder) != 0
-
-
-def _mark_number(folder: Path) -> int | None:
-    try:
-        mark = Mark(folder / MARK)
-    except OSError as error:
-        raise StoreFailed(f"{folder / MARK}: {error}") from error
-    mark.close()
-    return mark.number
+    if not (folder / MARK).exists():
+        return False
+    with as_store_failure(folder / MARK), closing(Mark(folder / MARK)) as mark:
+        return mark.number != 0
 
 
 def create_files(folder: Path, store_id: bytes, fill: Callable[[Transaction], None]) -> None:
@@ -153,8 +146,7 @@ def create_files(folder: Path, store_id: bytes, fill: Callable[[Transaction], No
         for leftover in (*folder.glob(f"{draft.name}*"), *folder.glob(f"{STATES}*")):
             leftover.unlink()
         Mark.create(folder / MARK, store_id)
-        connection = _connect(draft)
-        try:
+        with closing(_connect(draft)) as connection:
             for statement in (f"PRAGMA application_id={_APPLICATION}", f"PRAGMA user_version={_NEW_VERSION}", "BEGIN"):
                 connection.execute(statement)
             for statement in _SCHEMA:
@@ -165,21 +157,10 @@ def create_files(folder: Path, store_id: bytes, fill: Callable[[Transaction], No
             connection.execute("INSERT INTO state VALUES (1, ?, ?)", (body, checksum(body)))
             connection.execute("COMMIT")
             connection.execute("PRAGMA journal_mode=WAL").fetchall()
-        finally:
-            connection.close()
-        descriptor = os.open(draft, os.O_RDWR)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
-        draft.replace(path)
-        sync_directory(folder)
-        mark = Mark(folder / MARK)
-        try:
+        put_in_place(draft, path)
+        with closing(Mark(folder / MARK)) as mark:
             mark.note(1, store_id, checksum(body))
             mark.sync()
-        finally:
-            mark.close()
     except (sqlite3.Error, OSError) as error:
         raise StoreFailed(f"{folder}: {error}; nothing was created") from error
 
@@ -196,11 +177,8 @@ def read_only(folder: Path) -> Iterator[tuple[sqlite3.Connection, State]]:
             raise Damaged("it is gone")
         if path.stat().st_size < _LEAST_BYTES:
             raise Damaged("it is cut off in its header")
-        connection = _connect(path, "?mode=ro")
-        try:
+        with closing(_connect(path, "?mode=ro")) as connection:
             yield connection, _checked_state(folder, connection)
-        finally:
-            connection.close()
 
 
 def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
@@ -213,9 +191,7 @@ def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
         raise Damaged("its header is not what was written")
     check_format(str(path), version, VERSION)
     rows = connection.execute("SELECT body, checksum FROM state").fetchall()
-    if len(rows) != 1:
-        raise Damaged("its state row is not what was written")
-    [(body, stored)] = rows
+    body, stored = rows[0] if len(rows) == 1 else (None, b"")
     if type(body) is not bytes or checksum(body) != stored:
         raise Damaged("its state row is not what was written")
     state = load_state(body)
@@ -413,10 +389,8 @@ def lock_folder(folder: Path, *, make: bool) -> Lock:
     """
     if not make and not folder.is_dir():
         raise ConfigurationError(f"{folder}: there is no store")
-    try:
+    with as_store_failure(folder):
         make_directory(folder, mode=0o700)  # only the owner may read what the cluster replicates
-    except OSError as error:
-        raise StoreFailed(f"{folder}: {error}") from error
     return Lock(folder / LOCK)
 
 
@@ -438,26 +412,20 @@ def reading(folder: Path) -> Iterator[None]:
     """Translate errors of reading. Raises StoreCorrupt, StoreFailed, StoreLocked."""
     try:
         yield
-    except Damaged as error:
+    except OSError as error:
+        raise StoreFailed(f"{folder}: {error}") from error
+    except (Damaged, sqlite3.Error) as error:
+        code = _primary_code(error)
+        if code in _BUSY_CODES:
+            raise StoreLocked(f"{folder / DATABASE} is open in another program: {error}") from error
+        if code in _SYSTEM_CODES and getattr(error, "sqlite_errorcode", None) != _SHORT_READ:
+            raise StoreFailed(f"{folder / DATABASE}: {error}") from error
         raise _corrupted(folder, str(error)) from error
-    except (sqlite3.Error, OSError) as error:
-        raise _read_error(folder, error) from error
-
-
-def _read_error(folder: Path, error: Exception) -> OrbitError:
-    code = _primary_code(error)
-    if isinstance(error, OSError):
-        return StoreFailed(f"{folder}: {error}")
-    if code in _BUSY_CODES:
-        return StoreLocked(f"{folder / DATABASE} is open in another program: {error}")
-    if code in _SYSTEM_CODES and getattr(error, "sqlite_errorcode", None) != _SHORT_READ:
-        return StoreFailed(f"{folder / DATABASE}: {error}")
-    return _corrupted(folder, str(error))
 
 
 def is_damage(error: Exception) -> bool:
-    """Return whether an SQLite error means that the file is not what was written."""
-    return _primary_code(error) in _CORRUPT_CODES
+    """Return whether an error means that an SQLite file is not what was written."""
+    return isinstance(error, Damaged) or _primary_code(error) in _CORRUPT_CODES
 
 
 def _primary_code(error: Exception) -> int | None:

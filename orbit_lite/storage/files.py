@@ -9,7 +9,7 @@ import os
 import secrets
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO
 
@@ -49,19 +49,15 @@ class Lock:
 
     def __init__(self, path: Path) -> None:
         """Take the lock. Raises StoreLocked, or StoreFailed when the file cannot be created or locked."""
-        try:
+        with as_store_failure(path), ExitStack() as opened:
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-        except OSError as error:
-            raise StoreFailed(f"{path}: {error}") from error
-        try:
-            _take(self._descriptor)
-        except (BlockingIOError, PermissionError):  # Windows: PermissionError
-            os.close(self._descriptor)
-            problem = f"{path.parent} is open in another process, or twice in this one: close it there first"
-            raise StoreLocked(problem) from None  # the system's error says less
-        except OSError as error:
-            os.close(self._descriptor)
-            raise StoreFailed(f"{path}: {error}") from error
+            opened.callback(self.release)
+            try:
+                _take(self._descriptor)
+            except (BlockingIOError, PermissionError):  # Windows: PermissionError
+                problem = f"{path.parent} is open in another process, or twice in this one: close it there first"
+                raise StoreLocked(problem) from None  # the system's error says less
+            opened.pop_all()
 
     def release(self) -> None:
         os.close(self._descriptor)
@@ -92,6 +88,14 @@ def replacing(path: Path) -> Iterator[IO[bytes]]:
         sync_directory(path.absolute().parent)
     finally:
         draft.unlink(missing_ok=True)
+
+
+def put_in_place(draft: Path, path: Path) -> None:
+    """Make a closed file durable, and then give it the name `path`, durably. Raises OSError."""
+    with draft.open("r+b") as file:
+        os.fsync(file.fileno())
+    draft.replace(path)
+    sync_directory(path.parent)
 
 
 def sync_directory(path: Path) -> None:

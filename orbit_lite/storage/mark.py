@@ -26,7 +26,7 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from orbit_lite.storage.files import sync, sync_directory
+from orbit_lite.storage.files import put_in_place, sync
 
 __all__ = ["Mark", "problem_with"]
 
@@ -53,13 +53,7 @@ class Mark:
         """Note that a store is being created. Both blocks are allocated now, so later writes never change the size."""
         draft = path.with_name(path.name + ".new")
         draft.write_bytes(_dump(0, store_id, bytes(8)).ljust(2 * _BLOCK, b"\0"))
-        descriptor = os.open(draft, _FLAGS)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
-        draft.replace(path)
-        sync_directory(path.parent)
+        put_in_place(draft, path)
 
     @property
     def number(self) -> int | None:

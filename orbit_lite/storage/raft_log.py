@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import blake2b
@@ -67,22 +68,20 @@ class SqliteLogStore:
         when there is none and none may be created, or when its format is newer than this program.
         """
         folder = Path(directory)
-        lock = lock_folder(folder, make=create)
-        try:
+        with ExitStack() as undo:
+            lock = lock_folder(folder, make=create)
+            undo.callback(lock.release)
             if not exists(folder):
                 if not create:
                     raise ConfigurationError(f"{folder}: there is no store")
                 create_files(folder, uuid4().bytes, lambda transaction: None)
-            store = cls(Database.open(folder, lock))
-        except BaseException:
-            lock.release()
-            raise
-        try:
-            store._drop_leftovers()
+            database = Database.open(folder, lock)
+            undo.callback(database.close_files)
+            with database.preparation() as connection:  # drop the rows of snapshots whose writing was interrupted
+                snapshots.drop_unreferenced(connection, database.state)
+            store = cls(database)
             store._begin_life()
-        except BaseException:
-            store.close()
-            raise
+            undo.pop_all()
         return store
 
     @classmethod
@@ -95,11 +94,6 @@ class SqliteLogStore:
         if stored.snapshot is not None or stored.incoming is not None:
             raise InternalError("only import_snapshot makes a store that begins with a snapshot")
         create_store(Path(directory), stored, ())
-
-    def _drop_leftovers(self) -> None:
-        """Drop the rows of snapshots whose writing was interrupted."""
-        with self._database.preparation() as connection:
-            snapshots.drop_unreferenced(connection, self._database.state)
 
     def _begin_life(self) -> None:
         """Count this opening, durably: a copy that was made earlier will have this number or a smaller one."""

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from typing import Final
 
-from orbit_lite.raft import SnapshotMeta
 from orbit_lite.storage.rows import Damaged, Held, State, checksum
 
 __all__ = ["PIECE_BYTES", "add", "drop", "drop_unreferenced", "is_whole", "pieces", "read"]
@@ -56,7 +55,7 @@ def is_whole(connection: sqlite3.Connection, held: Held, last: bytes = b"") -> b
     for piece in pieces(connection, held):
         digest.update(piece)
     digest.update(last)
-    return _fits(held.meta, held.received + len(last), digest.hexdigest())
+    return held.received + len(last) == held.meta.size and digest.hexdigest() == held.meta.checksum
 
 
 def read(connection: sqlite3.Connection, held: Held, offset: int, size: int) -> bytes:
@@ -85,7 +84,3 @@ def _check(held: Held, at: int, found: object, data: object, stored: object) -> 
 
 def _checksum(at: int, data: bytes) -> bytes:
     return checksum(at.to_bytes(8, "big"), data)
-
-
-def _fits(meta: SnapshotMeta, size: int, digest: str) -> bool:
-    return size == meta.size and digest == meta.checksum

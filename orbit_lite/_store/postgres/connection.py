@@ -106,18 +106,11 @@ class Connection:
     def begin_snapshot(self) -> Callable[..., list[Any]]:
         """Begin a transaction that sees one moment, until `close`. Return a blocking `run`. Raises as that does."""
         driver = self._connect()
-
-        def run(statement: str, /, **values: object) -> list[Any]:
-            try:
-                return driver.transact(statement.replace("$schema", self._schema), values)[1]
-            except Exception as error:
-                raise self._translate(error) from error
-
         try:
             driver.begin_snapshot()
         except Exception as error:
             raise self._translate(error) from error
-        return run
+        return partial(self._run_text, driver)
 
     def close(self) -> None:
         """Interrupt the running statement, without waiting for the server."""
@@ -227,9 +220,9 @@ class Connection:
         theirs.settimeout(self._timeout)
         return driver
 
-    def _run_text(self, driver: Driver, text: str) -> list[Any]:
+    def _run_text(self, driver: Driver, text: str, /, **values: object) -> list[Any]:
         try:
-            server, rows = driver.transact(text.replace("$schema", self._schema), {})
+            server, rows = driver.transact(text.replace("$schema", self._schema), values)
         except Exception as error:
             raise self._translate(error) from error
         self._start = server.start

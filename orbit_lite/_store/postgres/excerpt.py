@@ -236,7 +236,7 @@ class Excerpt:
             keys, spaces = before.get(key, _NO_RECORD)[_KEYS:]
             keys = recent.index_keys.get(actor, keys) or b""
             if (changed := recent.spaces.get(actor)) is not None:
-                spaces = pack_spaces(changed) if changed else b""
+                spaces = pack_spaces(changed)
             yield self._records, key, record and (key, *record, actor.encode(), keys, spaces)
 
     def _changed_entries(
@@ -336,8 +336,7 @@ class Excerpt:
         return [_stored_call(row) for row in self._rows(_PARKED, (limit,))]
 
     def spaces(self, actor: str) -> dict[str, StoredSpace]:
-        packed = (self._row(self._records, key_of(actor)) or _NO_RECORD)[_SPACES]
-        return unpack_spaces(packed) if packed else {}
+        return unpack_spaces((self._row(self._records, key_of(actor)) or _NO_RECORD)[_SPACES])
 
     def count_rows(self, space: bytes, keys: Collection[bytes]) -> int:
         return sum([len(self._rows(_HAS_ROW, space + key)) for key in keys])

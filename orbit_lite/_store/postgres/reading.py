@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from orbit_lite._store.layers import StoredSpace
 from orbit_lite._store.postgres.keys import digest, digests, key_of, past, position
 from orbit_lite._store.postgres.scans import Hit, Scan
 from orbit_lite._store.postgres.seen import SeenRecords
@@ -16,7 +15,6 @@ from orbit_lite.model._rows import (
     ActorPage,
     GetActors,
     GetRows,
-    Question,
     RowPage,
     SavedActor,
     ScanActors,
@@ -34,10 +32,7 @@ class RowRead:
         self._actor = actor_to_text(question.actor)
         record = seen.get(self._actor)
         self._spaces = b"" if record is None else record.spaces
-        self._space = self._unpack()
-
-    def _unpack(self) -> StoredSpace:
-        return unpack_spaces(self._spaces).get(self._question.space, NO_SPACE) if self._spaces else NO_SPACE
+        self._space = unpack_spaces(self._spaces).get(question.space, NO_SPACE)
 
     def scans(self) -> tuple[Scan, ...]:
         """Return the scans that `page` needs next."""
@@ -59,7 +54,7 @@ class RowRead:
             raise CommitRefused(f"nothing has changed: {quote(self._actor)} has begun another life since")
         if record.value != self._spaces:
             self._spaces = record.value or b""
-            self._space = self._unpack()
+            self._space = unpack_spaces(self._spaces).get(question.space, NO_SPACE)
             self._seen.note(self._actor, record.epoch, record.version, record.index_keys, self._spaces)
         space = self._space
         if (space.id, space.floor) != (guess.id, guess.floor):
@@ -93,11 +88,6 @@ class ActorRead:
         pairs = zip(question.actors, _by_range(hits, len(question.actors)), strict=False)
         actors = [SavedActor(actor) if hit is None else _saved(hit, True, True) for actor, hit in pairs]
         return ActorPage(actors, len(actors) < len(question.actors))
-
-
-def read_of(question: Question, seen: SeenRecords) -> RowRead | ActorRead:
-    """Return what answers a question."""
-    return RowRead(question, seen) if isinstance(question, GetRows | ScanRows) else ActorRead(question)
 
 
 def scan_of_key(index: str, key: bytes) -> Scan:

@@ -53,7 +53,7 @@ class _PostgresSnapshot:
 
     def actors(self, choice: Choice) -> Iterator[StoredActor]:
         for _, name, version, state, spaces, _ in self._by_id(self._actors, "state", *_range(choice)):
-            yield StoredActor(name.decode(), version, state, unpack_spaces(spaces) if spaces else {})
+            yield StoredActor(name.decode(), version, state, unpack_spaces(spaces))
 
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]:
         query, (start, end), number = _PAGE.format(query=_CALLS, large="body", order="actor_id, id"), _range(choice), 0

@@ -30,7 +30,7 @@ from orbit_lite._store.postgres.connection import Conflict
 from orbit_lite._store.postgres.database import Database
 from orbit_lite._store.postgres.excerpt import SCANS, Excerpt
 from orbit_lite._store.postgres.keys import key_of
-from orbit_lite._store.postgres.reading import read_of
+from orbit_lite._store.postgres.reading import ActorRead, RowRead
 from orbit_lite._store.postgres.scans import Hit
 from orbit_lite._store.postgres.schema import MAX_SKEW_MS, NOW_MS, Writes, entry_statement
 from orbit_lite._store.postgres.seen import SeenRecords
@@ -39,7 +39,7 @@ from orbit_lite._store.rules import SPAN_MS, RecordsState, StoredCall
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError, StateUnavailable
 from orbit_lite.model import TransactionEnd
-from orbit_lite.model._rows import Page, Question
+from orbit_lite.model._rows import GetRows, Page, Question, ScanRows
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
@@ -246,7 +246,8 @@ class PostgresStore:
         """Answer questions in one statement. It guesses the ids of spaces, and is repeated if they were others."""
         if self.waits:
             raise StateUnavailable(self.problem)
-        reads = [read_of(question, self._seen) for question in questions]
+        seen = self._seen
+        reads = [RowRead(one, seen) if isinstance(one, GetRows | ScanRows) else ActorRead(one) for one in questions]
         while True:
             lookup = SCANS, tuple([scan for read in reads for scan in read.scans()])
             hits = iter(cast(list[list[Hit]], (await self.database.load([lookup]))[lookup]))

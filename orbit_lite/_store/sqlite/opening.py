@@ -10,7 +10,7 @@ import os
 import sqlite3
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -44,12 +44,12 @@ def open_tables(folder: Path, owner: str) -> SqliteTables:
         for draft in folder.glob(f"{DRAFT}*"):
             draft.unlink()
         if path.exists():
-            problem = _noted(folder)
-            if not problem:
-                tables, problem = _open(path, owner)
-                if tables is not None:
-                    return tables
-            _set_aside(folder, problem)
+            try:
+                return _open(folder, owner)
+            except (Damaged, sqlite3.DatabaseError) as error:
+                if not is_damage(error):
+                    raise
+                _set_aside(folder, str(error))
         tables = SqliteTables.create(path, owner)
         sync_directory(folder)
     except (sqlite3.Error, OSError) as error:
@@ -57,22 +57,16 @@ def open_tables(folder: Path, owner: str) -> SqliteTables:
     return tables
 
 
-def _open(path: Path, owner: str) -> tuple[SqliteTables | None, str]:
-    """Return the tables, or what is wrong with them."""
-    tables = None
-    try:
-        tables = SqliteTables(path)
-        _, found = tables.head()
-        if found == owner:
-            return tables, ""
-        problem = "it belongs to another node or cluster"
-    except (Damaged, sqlite3.DatabaseError) as error:
-        if not isinstance(error, Damaged) and not is_damage(error):
-            raise
-        problem = str(error)
-    if tables is not None:
-        tables.close()
-    return None, problem
+def _open(folder: Path, owner: str) -> SqliteTables:
+    """Return the tables. Raises Damaged if they cannot be trusted, sqlite3.Error."""
+    if (finding := folder / _FINDING).exists() and (problem := finding.read_text(encoding="utf-8")):
+        raise Damaged(problem)
+    with ExitStack() as opened:
+        tables = opened.enter_context(closing(SqliteTables(folder / _FILE)))
+        if tables.head()[1] != owner:
+            raise Damaged("it belongs to another node or cluster")
+        opened.pop_all()
+    return tables
 
 
 def _set_aside(folder: Path, problem: str) -> None:
@@ -87,11 +81,6 @@ def _set_aside(folder: Path, problem: str) -> None:
         if (file := folder / f"{_FILE}{ending}").exists():
             file.rename(folder / f"{_ASIDE}{ending}")
     (folder / _FINDING).unlink(missing_ok=True)
-
-
-def _noted(folder: Path) -> str:
-    finding = folder / _FINDING
-    return finding.read_text(encoding="utf-8") if finding.exists() else ""
 
 
 def distrust(folder: Path, problem: str) -> None:

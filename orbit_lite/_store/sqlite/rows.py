@@ -18,8 +18,9 @@ from zlib import crc32
 from orbit_lite._store.index_entries import entries_of
 from orbit_lite._store.layers import OVERHEAD, Position, Recent, StoredSpace
 from orbit_lite._store.rows import pack_spaces, unpack_spaces
-from orbit_lite._store.sqlite.sql import COPY, Damaged, batches, first, for_keys, put
+from orbit_lite._store.sqlite.sql import COPY, batches, first, for_keys, put
 from orbit_lite.model._limits import LONGEST_INDEX_KEY, LONGEST_ROW_KEY
+from orbit_lite.storage.rows import Damaged
 
 SCHEMA: Final = (
     "CREATE TABLE spaces (actor TEXT PRIMARY KEY, packed BLOB NOT NULL, checksum INTEGER NOT NULL) WITHOUT ROWID",
@@ -81,8 +82,7 @@ class RowTables:
         return b"" if row is None else checked(actor.encode(), *row)
 
     def spaces(self, actor: str) -> Mapping[str, StoredSpace]:
-        packed = self._packed("spaces", actor)
-        return unpack_spaces(packed) if packed else {}
+        return unpack_spaces(self._packed("spaces", actor))
 
     def index_keys(self, actor: str) -> bytes:
         return self._packed("index_keys", actor)
@@ -156,7 +156,7 @@ class RowTables:
             if not recent.spaces and not recent.rows and not any(recent.index_keys.values()):
                 return
             add_tables(writer)
-        self._write_packed("spaces", {actor: pack_spaces(all) if all else None for actor, all in recent.spaces.items()})
+        self._write_packed("spaces", {actor: pack_spaces(all) for actor, all in recent.spaces.items()})
         written = []
         for space, rows in recent.rows.items():
             gone = [key for key, value in rows.items() if value is None]

@@ -10,9 +10,9 @@ from orbit_lite._store.dump import Choice, Snapshot, StoredActor
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.rows import unpack_spaces
 from orbit_lite._store.sqlite.rows import checked
-from orbit_lite._store.sqlite.sql import Damaged
-from orbit_lite._store.sqlite.tables import SqliteTables, checksum_of
+from orbit_lite._store.sqlite.tables import SqliteTables, checked_record
 from orbit_lite.raft import StoreCorrupt, StoreFailed
+from orbit_lite.storage.rows import Damaged
 from orbit_proto.orbit import lite
 
 __all__ = ["reading"]
@@ -50,8 +50,7 @@ class _SqliteSnapshot:
         condition, values = _condition(choice)
         query = f"{_WITH_ROWS if self._tables._has_rows() else _WITHOUT_ROWS} WHERE {condition} ORDER BY actor"
         for actor, epoch, version, state, checksum, packed, packed_checksum in self._execute(query, values):
-            if checksum != checksum_of(epoch, version, state):
-                raise Damaged(f"the record of {actor} is not what was written")
+            checked_record(actor, epoch, version, state, checksum)
             if version:
                 spaces = unpack_spaces(checked(actor.encode(), packed, packed_checksum)) if packed else {}
                 yield StoredActor(actor, version, state, spaces)

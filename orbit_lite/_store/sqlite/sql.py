@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -16,14 +17,22 @@ ROWS: Final = 500 if sqlite3.sqlite_version_info >= (3, 32) else 199
 COPY: Final = "INSERT OR ROLLBACK INTO"
 
 
-class Damaged(Exception):
-    """The file is corrupt; the message says how."""
-
-
 def first(connection: sqlite3.Connection, query: str, *values: object) -> Any:
     """Return the first row of a query, or None."""
     rows = connection.execute(query, values).fetchall()
     return rows[0] if rows else None
+
+
+@contextmanager
+def transaction(connection: sqlite3.Connection, mode: str = "IMMEDIATE") -> Iterator[None]:
+    """Commit what the block writes, or roll it back after any exception."""
+    try:
+        first(connection, f"BEGIN {mode}")
+        yield
+        first(connection, "COMMIT")
+    finally:
+        if connection.in_transaction:
+            first(connection, "ROLLBACK")
 
 
 def for_keys(connection: sqlite3.Connection, start: str, keys: Iterable[object], *values: object) -> list[Any]:

@@ -17,7 +17,8 @@ import json
 import sqlite3
 import weakref
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
+from dataclasses import fields
 from pathlib import Path
 from typing import Any, Final
 from zlib import crc32
@@ -25,11 +26,12 @@ from zlib import crc32
 from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite._store.rules import Answer, Head, Recent, Record, Result, StoredCall
 from orbit_lite._store.sqlite.rows import SCHEMA, RowTables, add_tables, copy_rows, has_rows
-from orbit_lite._store.sqlite.sql import COPY, ROWS, Damaged, batches, first, for_keys, put
+from orbit_lite._store.sqlite.sql import COPY, ROWS, batches, first, for_keys, put, transaction
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
 from orbit_lite.storage._vacuum import vacuum
 from orbit_lite.storage.files import sync
+from orbit_lite.storage.rows import Damaged
 from orbit_proto.orbit import lite
 
 __all__ = ["Damaged", "SqliteTables", "dump_head", "index_of"]
@@ -52,6 +54,7 @@ _SCHEMA: Final = (
     "CREATE INDEX parked ON calls (number) WHERE at_ms = 0",
 )
 _TABLES: Final = ("records", "repeated", "results", "calls")
+_HEAD: Final = [field.name for field in fields(Head)]
 _WRITER: Final = (
     "journal_mode=WAL",
     "synchronous=NORMAL",
@@ -89,7 +92,6 @@ class SqliteTables(RowTables):
             )
         self.path = path
         self._is_interrupted = False
-        self._connections: list[sqlite3.Connection] = []
         self._writer = self._reader = self._connect(_STATEMENTS if path is None else _WRITER_STATEMENTS)
         try:
             for pragma in _WRITER:
@@ -102,7 +104,6 @@ class SqliteTables(RowTables):
 
     def _connect(self, statements: int) -> sqlite3.Connection:
         connection = _connect(self.path, statements)
-        self._connections.append(connection)
         # For a node that never started. No `__del__`: PyPy crashes if it collects an open connection with its cursors.
         weakref.finalize(self, connection.close).atexit = False
         return connection
@@ -111,13 +112,13 @@ class SqliteTables(RowTables):
     def create(cls, path: Path | None, owner: str) -> SqliteTables:
         """Make an empty file."""
         tables = cls(path)
-        _begin_file(tables._writer)
-        tables._write_head(dump_head(Head(), owner))
-        tables._writer.execute("COMMIT")
+        with transaction(tables._writer):
+            _create_tables(tables._writer)
+            tables._write_head(dump_head(Head(), owner))
         return tables
 
     def close(self) -> None:
-        for connection in self._connections:
+        for connection in (self._writer, self._reader):
             connection.close()
 
     # ------------------------------------------------------------ reading
@@ -128,12 +129,7 @@ class SqliteTables(RowTables):
 
     def record(self, actor: str) -> Record | None:
         row = first(self._reader, "SELECT epoch, version, state, checksum FROM records WHERE actor = ?", actor)
-        if row is None:
-            return None
-        epoch, version, state, checksum = row
-        if checksum != checksum_of(epoch, version, state):
-            raise Damaged(f"the record of {actor} is not what was written")
-        return epoch, version, state
+        return None if row is None else checked_record(actor, *row)
 
     def repeated(self, actor: str) -> Sequence[Answer]:
         row = first(self._reader, "SELECT answers FROM repeated WHERE actor = ?", actor)
@@ -174,21 +170,14 @@ class SqliteTables(RowTables):
         query = "SELECT span, call, actor, entry, result FROM results WHERE span >= ? ORDER BY span DESC"
         execute = self._reader.execute
         for rows in batches(execute(query, (oldest_span,))):  # the last result of an id comes first, and wins
-            batch = Recent()
-            batch.results = {(call, actor): (span, entry, text) for span, call, actor, entry, text in reversed(rows)}
-            yield batch
+            results = {(call, actor): (span, entry, text) for span, call, actor, entry, text in reversed(rows)}
+            yield Recent(results=results)
         for rows in batches(execute("SELECT actor, state FROM records")):
-            batch = Recent()
-            batch.records = {actor: self.record(actor) for actor, _ in rows}  # which checks it
-            yield batch
+            yield Recent(records={actor: self.record(actor) for actor, _ in rows})  # which checks it
         for rows in batches(execute("SELECT actor, answers FROM repeated")):
-            batch = Recent()
-            batch.repeated = {actor: json.loads(answers) for actor, answers in rows}
-            yield batch
+            yield Recent(repeated={actor: json.loads(answers) for actor, answers in rows})
         for rows in batches(execute("SELECT number, actor, call FROM calls")):
-            batch = Recent()
-            batch.calls = {number: (actor, lite.RecordedCall.FromString(call)) for number, actor, call in rows}
-            yield batch
+            yield Recent(calls={number: (actor, lite.RecordedCall.FromString(call)) for number, actor, call in rows})
         yield from self._export_rows()
 
     # ------------------------------------------------------------ writing
@@ -200,18 +189,12 @@ class SqliteTables(RowTables):
         sqlite3.Error.
         """
         execute = self._writer.execute
-        execute("BEGIN IMMEDIATE").fetchall()
-        try:
+        with transaction(self._writer):
             self._write_records(recent)
             self._write_rows(recent)
             execute(_FORGET, (forget_before, max(ROWS, 2 * len(recent.results)))).fetchall()
             execute("DELETE FROM repeated WHERE span < ?", (forget_before,)).fetchall()
             self._write_head(head)
-            execute("COMMIT").fetchall()
-        except BaseException:
-            if self._writer.in_transaction:
-                execute("ROLLBACK").fetchall()
-            raise
         execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
     def _write_head(self, head: str) -> None:
@@ -225,7 +208,7 @@ class SqliteTables(RowTables):
         put(
             self._writer,
             "INSERT INTO records (actor, epoch, version, state, checksum) VALUES",
-            [(actor, *record, checksum_of(*record)) for actor, record in records if record is not None],
+            [(actor, *record, _checksum_of(*record)) for actor, record in records if record is not None],
             " ON CONFLICT (actor) DO UPDATE SET epoch = excluded.epoch, version = excluded.version,"
             " state = excluded.state, checksum = excluded.checksum",
         )
@@ -256,10 +239,9 @@ class SqliteTables(RowTables):
         writer, self._is_interrupted = self._writer, False
         try:
             while has_rows(writer) and first(writer, "SELECT 1 FROM garbage LIMIT 1") and not self._is_interrupted:
-                writer.execute("BEGIN IMMEDIATE").fetchall()
-                self._sweep(_SWEPT)
-                for statement in ("COMMIT", "PRAGMA wal_checkpoint(PASSIVE)"):
-                    writer.execute(statement).fetchall()
+                with transaction(writer):
+                    self._sweep(_SWEPT)
+                first(writer, "PRAGMA wal_checkpoint(PASSIVE)")
             writer.execute("DELETE FROM results WHERE span < ?", (forget_before,)).fetchall()
             if with_answers:
                 self._erase_answers()
@@ -294,27 +276,22 @@ class SqliteTables(RowTables):
 
     def copy_to(self, path: Path) -> None:
         """Write a copy to an empty file, in any thread, while others continue reading and writing."""
-        connection = self._writer if self.path is None else _connect(self.path)
-        try:
+        with nullcontext(self._writer) if self.path is None else closing(_connect(self.path)) as connection:
             while not _copy_file(connection, path):
                 pass
-        finally:
-            if connection is not self._writer:
-                connection.close()
 
     def replace_with(self, path: Path, owner: str) -> Head:
         """Replace all rows with those of a copy, and return their head. Raises Damaged, sqlite3.Error."""
-        execute = self._writer.execute
         with _attached(self._writer, path):
             head, _ = _read_head(self._writer, "copy")
-            _check(self._writer, "copy")
-            execute("BEGIN IMMEDIATE").fetchall()
-            if has_rows(self._writer, "copy") and not has_rows(self._writer):
-                add_tables(self._writer)
-            _copy_tables(self._writer, _TABLES, "copy", "main")
-            self._write_head(dump_head(head, owner))
-            execute("COMMIT").fetchall()
-        execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            if (finding := first(self._writer, "PRAGMA copy.quick_check(1)")[0]) != "ok":
+                raise Damaged(f"its pages do not fit together: {finding}")
+            with transaction(self._writer):
+                if has_rows(self._writer, "copy") and not has_rows(self._writer):
+                    add_tables(self._writer)
+                _copy_tables(self._writer, _TABLES, "copy", "main")
+                self._write_head(dump_head(head, owner))
+        first(self._writer, "PRAGMA wal_checkpoint(TRUNCATE)")
         return head
 
 
@@ -329,41 +306,35 @@ def _all_erased(answers: str) -> str:
     return json.dumps([(span, call, _erased(answer)) for span, call, answer in json.loads(answers)])
 
 
-def _begin_file(connection: sqlite3.Connection) -> None:
-    """Create the tables in an empty file. The caller commits."""
-    for statement in ("BEGIN", f"PRAGMA application_id={_APPLICATION}", "PRAGMA user_version=1", *_SCHEMA):
+def _create_tables(connection: sqlite3.Connection) -> None:
+    """Create the tables in an empty file, within the caller's transaction."""
+    for statement in (f"PRAGMA application_id={_APPLICATION}", "PRAGMA user_version=1", *_SCHEMA):
         connection.execute(statement).fetchall()
 
 
 def _copy_file(connection: sqlite3.Connection, path: Path) -> bool:
     """Copy all tables to another file, in the same format. Return False if the format has changed meanwhile."""
-    with closing(_connect(path)) as copy:
+    with closing(_connect(path)) as copy, transaction(copy):
         if not first(copy, "PRAGMA user_version")[0]:
-            _begin_file(copy)
-            copy.execute("COMMIT")
+            _create_tables(copy)
         if has_rows(connection):
-            copy.execute("BEGIN")
             add_tables(copy)
-            copy.execute("COMMIT")
     with _attached(connection, path):  # VACUUM INTO needs SQLite 3.27
-        for statement in ("PRAGMA copy.synchronous=OFF", "BEGIN"):
-            connection.execute(statement).fetchall()
-        if has_rows(connection) != has_rows(connection, "copy"):
-            return False
-        _copy_tables(connection, ("head", *_TABLES), "main", "copy")
-        connection.execute("COMMIT").fetchall()
+        first(connection, "PRAGMA copy.synchronous=OFF")
+        with transaction(connection, "DEFERRED"):  # others go on writing the original
+            if has_rows(connection) != has_rows(connection, "copy"):
+                return False
+            _copy_tables(connection, ("head", *_TABLES), "main", "copy")
     return True
 
 
 @contextmanager
 def _attached(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
-    """Attach a file under the name `copy`. At the end, roll back what was not committed."""
+    """Attach a file under the name `copy`."""
     connection.execute("ATTACH ? AS copy", (str(path),)).fetchall()
     try:
         yield
     finally:
-        if connection.in_transaction:
-            connection.execute("ROLLBACK").fetchall()
         connection.execute("DETACH copy").fetchall()
 
 
@@ -401,54 +372,34 @@ def _read_head(connection: sqlite3.Connection, schema: str) -> tuple[Head, str]:
     return _load_head(document), document["owner"]
 
 
-def _check(connection: sqlite3.Connection, schema: str) -> None:
-    [(finding, *_), *_] = connection.execute(f"PRAGMA {schema}.quick_check(1)").fetchall()
-    if finding != "ok":
-        raise Damaged(f"its pages do not fit together: {finding}")
-
-
-def checksum_of(epoch: int, version: int, state: bytes | None) -> int:
+def _checksum_of(epoch: int, version: int, state: bytes | None) -> int:
     return crc32(state or b"", (epoch * 31 + version) & 0xFFFFFFFF)
+
+
+def checked_record(actor: str, epoch: int, version: int, state: bytes | None, checksum: int) -> Record:
+    """Return a stored record. Raises Damaged."""
+    if checksum != _checksum_of(epoch, version, state):
+        raise Damaged(f"the record of {actor} is not what was written")
+    return epoch, version, state
 
 
 def index_of(path: Path) -> int:
     """Return the index of the last entry in a copy. Raises Damaged, sqlite3.Error."""
-    connection = _connect(path)
-    try:
+    with closing(_connect(path)) as connection:
         return _read_head(connection, "main")[0].index
-    finally:
-        connection.close()
 
 
 def dump_head(head: Head, owner: str) -> str:
     """Return the text of the head's row."""
     authors = {name: [*author[:2], base64.b64encode(author[2]).decode()] for name, author in head.authors.items()}
-    document = {
-        "owner": owner,
-        "index": head.index,
-        "now_ms": head.now_ms,
-        "horizon": head.horizon,
-        "spans": list(head.spans.items()),
-        "last_number": head.last_number,
-        "authors": authors,
-        "records": head.records,
-        "calls": head.calls,
-        "parked": head.parked,
-        "moved_to": head.moved_to,
-    }
+    document = {"owner": owner, **{name: getattr(head, name) for name in _HEAD}}
+    document.update(spans=list(head.spans.items()), authors=authors)
     return json.dumps(document, separators=(",", ":"))
 
 
 def _load_head(document: Any) -> Head:
-    return Head(
-        document["index"],
-        document["now_ms"],
-        document["horizon"],
-        dict(document["spans"]),
-        document["last_number"],
-        {name: (number, span, base64.b64decode(reply)) for name, (number, span, reply) in document["authors"].items()},
-        document["records"],
-        document["calls"],
-        document["parked"],
-        document.get("moved_to", ""),
-    )
+    document.setdefault("moved_to", "")  # older files lack it
+    head = Head(*(document[name] for name in _HEAD))
+    head.spans = dict(head.spans)
+    head.authors = {name: (*author[:2], base64.b64decode(author[2])) for name, author in head.authors.items()}
+    return head
