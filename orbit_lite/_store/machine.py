@@ -29,7 +29,7 @@ from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.storage.database import is_damage
 from orbit_proto.orbit import lite
 
-__all__ = ["ACTORS", "RecordsMachine"]
+__all__ = ["ACTORS", "LoneLog", "RecordsMachine"]
 
 _Answer = TypeVar("_Answer")
 
@@ -351,3 +351,19 @@ def _pieces_of(file: BinaryIO) -> Iterator[bytes]:
     with file:
         while piece := file.read(_PIECE):
             yield piece
+
+
+class LoneLog:
+    """The log of a node without consensus: it holds nothing, and applies each entry at once to a machine in memory.
+
+    check: raises OrbitError when the node is not alone.
+    """
+
+    def __init__(self, machine: RecordsMachine, check: Callable[[], None] = lambda: None) -> None:
+        self._machine = machine
+        self._check = check
+
+    async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
+        """See `RaftConsensus.propose`."""
+        self._check()
+        return self._machine.apply(self._machine.applied_index + 1, data)

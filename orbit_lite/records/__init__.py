@@ -4,8 +4,7 @@ from orbit_lite import _lazy
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._store.journal import Journal
-from orbit_lite._store.lone import LoneLog
-from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._store.machine import ACTORS, LoneLog, RecordsMachine
 from orbit_lite._two_phase.holds import ActorResource, HoldingJournal
 
 __all__ = [

@@ -6,8 +6,7 @@ from orbit_lite import _lazy
 from orbit_lite.storage._inspection import StoreReport, describe
 from orbit_lite.storage.memory import MemoryLogStore
 from orbit_lite.storage.raft_log import SqliteLogStore
-from orbit_lite.storage.recovery import RecoveryReport, recover_unsafe
-from orbit_lite.storage.terms import TermReport, lower_term
+from orbit_lite.storage.recovery import RecoveryReport, TermReport, lower_term, recover_unsafe
 
 if TYPE_CHECKING:
     from orbit_lite._backup.file import BackupReport as BackupReport

@@ -1,4 +1,6 @@
-"""The last resort: one node continues alone after a majority of its cluster is lost for good.
+"""Repairs the store of a stopped node whose cluster can elect no leader any more.
+
+The last resort: one node continues alone after a majority of its cluster is lost for good.
 
 Raft cannot promise anything here. Entries that this node never received are lost, even if they were acknowledged to
 clients. Entries that it received but did not know to be committed become committed, even if other nodes replaced them.
@@ -6,6 +8,11 @@ So the report first says what is at stake, and nothing changes until the caller 
 
 The result is a new cluster. Its history contradicts that of the old cluster's other nodes, so a new id or new
 certificates must keep them out if they come back.
+
+Terms only grow, and they have a maximum. A node refuses to follow a term that is far ahead, but earlier versions did
+not: one message could take a whole cluster to the last term, in which nobody can be elected. The logs are still sound
+then. So the nodes may restart slightly above the last term that had a leader, if all of them are stopped first: a
+running node remembers votes that the others have forgotten.
 """
 
 from __future__ import annotations
@@ -14,16 +21,22 @@ import os
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LogEntry, NodeId
 from orbit_lite.raft import Configuration, HardState, Member, Stored
+from orbit_lite.raft.core.state import MOST_TERMS_AHEAD
 from orbit_lite.storage import changes, snapshots
 from orbit_lite.storage._inspection import changing, reading
 from orbit_lite.storage.database import Transaction
-from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
+from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration, with_credible_terms
 
-__all__ = ["RecoveryReport", "recover_unsafe"]
+__all__ = ["RecoveryReport", "TermReport", "lower_term", "recover_unsafe"]
+
+#: Distance from the last term in the log. Another node's log may end in a later term, by the number of elections
+#: without a leader in between: fewer than this.
+_MARGIN: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,3 +159,39 @@ def _begin(transaction: Transaction, stored: Stored, begin: Stored) -> None:
 def _common(one: tuple[LogEntry, ...], other: tuple[LogEntry, ...]) -> int:
     """Return how many entries at the beginning are the same."""
     return next((at for at, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), len(one))
+
+
+@dataclass(frozen=True, slots=True)
+class TermReport:
+    """before: the store's old term. last_term: the term in which the log ends. term: the store's new term."""
+
+    before: int
+    last_term: int
+    term: int
+
+
+def lower_term(directory: str | os.PathLike[str]) -> TermReport:
+    """Lower a store's term if no election can have reached it. All nodes of the cluster must be stopped.
+
+    Raises ConfigurationError when the term is plausible, or when the log has such terms: then somebody led in them.
+    Raises StoreLocked while a node has the store open, StoreCorrupt, StoreFailed. After an error the store is
+    unchanged.
+    """
+    with changing(Path(directory)) as (stored, database):
+        report = _lowered(stored)
+        with database.transaction() as transaction:
+            hard_state = HardState(report.term, None, stored.hard_state.commit)
+            transaction.state = transaction.state._replace(hard_state=hard_state)
+    return report
+
+
+def _lowered(stored: Stored) -> TermReport:
+    if with_credible_terms(stored) != stored:
+        raise ConfigurationError(
+            "the log has entries of terms that no election can have led to: whoever wrote them may have led the "
+            "cluster. Restore a backup, or let the node with the best log continue alone: `orbit-lite raft recover`"
+        )
+    before, last = stored.hard_state.term, last_term(stored.snapshot, stored.entries)
+    if before - last <= MOST_TERMS_AHEAD:
+        raise ConfigurationError(f"term {before} is in order: the log ends in term {last}")
+    return TermReport(before, last, last + _MARGIN)

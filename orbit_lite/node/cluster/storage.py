@@ -11,8 +11,7 @@ from functools import partial
 from typing import cast
 
 from orbit_lite._store.journal import MOVED, Journal
-from orbit_lite._store.lone import LoneLog
-from orbit_lite._store.machine import RecordsMachine
+from orbit_lite._store.machine import LoneLog, RecordsMachine
 from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory

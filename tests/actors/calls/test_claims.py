@@ -6,8 +6,7 @@ import asyncio
 
 from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._store.journal import Journal
-from orbit_lite._store.lone import LoneLog
-from orbit_lite._store.machine import RecordsMachine
+from orbit_lite._store.machine import LoneLog, RecordsMachine
 from orbit_lite.converters.records import actor_to_text
 from orbit_lite.model import AddressableReference, Change, ChangeSet
 
