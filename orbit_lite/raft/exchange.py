@@ -74,29 +74,23 @@ class StreamingTransport(Protocol):
         ...
 
 
+@dataclasses.dataclass(eq=False, repr=False)
 class Exchange:
     """All requests and answers between this node and its peers."""
 
-    def __init__(
-        self,
-        transport: RaftTransport,
-        in_thread: Callable[[Callable[[], Any]], Awaitable[Any]],
-        store: LogStore,
-        *,
-        node_id: NodeId,
-        chunk_bytes: int,
-        metrics: RaftMetrics,
-    ) -> None:
-        self._node_id = node_id
-        self._metrics = metrics
-        self._transport = transport
-        self._lite = transport if isinstance(transport, LiteRaftTransport) else None
-        self._streams = transport if isinstance(transport, StreamingTransport) else None
+    transport: RaftTransport
+    in_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
+    store: LogStore
+    _: dataclasses.KW_ONLY
+    node_id: NodeId
+    chunk_bytes: int
+    metrics: RaftMetrics
+
+    def __post_init__(self) -> None:
+        self._lite = self.transport if isinstance(self.transport, LiteRaftTransport) else None
+        self._streams = self.transport if isinstance(self.transport, StreamingTransport) else None
         self._loop = asyncio.get_running_loop()
         self._is_closed = False
-        self._in_thread = in_thread
-        self._store = store
-        self._chunk_bytes = chunk_bytes
         self._tasks: set[asyncio.Task[None]] = set()
         self._open: dict[NodeId, int] = {}
         self._expected: set[asyncio.Future[Response]] = set()
@@ -162,20 +156,19 @@ class Exchange:
             return
         self._open[sent.to] -= 1
         if isinstance(outcome, OrbitError):
-            self._metrics.heartbeat_send_failures += 1
+            self.metrics.heartbeat_send_failures += 1
         else:
-            self._metrics.round_trip(sent.to, self._loop.time() - began)
+            self.metrics.round_trip(sent.to, self._loop.time() - began)
         answered(sent, outcome)
 
     async def _carry(self, sent: Outgoing, answered: Callable[[Outgoing, Response | OrbitError], None]) -> None:
         outcome: Response | OrbitError
-        loop = asyncio.get_running_loop()
-        began = loop.time()
+        began = self._loop.time()
         try:
             outcome = await self.ask(sent)
-            self._metrics.round_trip(sent.to, loop.time() - began)
+            self.metrics.round_trip(sent.to, self._loop.time() - began)
         except OrbitError as error:
-            self._metrics.heartbeat_send_failures += isinstance(sent.request, AppendEntriesRequest)
+            self.metrics.heartbeat_send_failures += isinstance(sent.request, AppendEntriesRequest)
             outcome = error
         except (LookupError, OSError) as error:  # the snapshot was replaced, or a plain transport failed
             outcome = NetworkError(f"request to {sent.to} failed: {error}", peer=str(sent.to))
@@ -191,9 +184,9 @@ class Exchange:
         snapshot."""
         request, to = sent.request, sent.to
         if isinstance(request, AppendEntriesRequest):
-            return await self._transport.send_append_entries(to, request)
+            return await self.transport.send_append_entries(to, request)
         if isinstance(request, VoteRequest) and not (sent.transfer and self._lite is not None):
-            return await self._transport.send_vote_request(to, request)
+            return await self.transport.send_vote_request(to, request)
         lite = self._lite
         if lite is None:
             raise InternalError(f"{type(request).__name__} needs a LiteRaftTransport", peer=str(to))
@@ -203,7 +196,7 @@ class Exchange:
             case PreVoteRequest():
                 return await lite.send_pre_vote(to, request)
             case InstallSnapshotRequest(meta=meta, offset=offset):
-                data: bytes = await self._in_thread(lambda: self._store.read_snapshot(meta, offset, self._chunk_bytes))
+                data: bytes = await self.in_thread(lambda: self.store.read_snapshot(meta, offset, self.chunk_bytes))
                 return await lite.send_install_snapshot(to, dataclasses.replace(request, data=data))
             case TimeoutNowRequest():
                 return await lite.send_timeout_now(to, request)
@@ -326,4 +319,4 @@ class Exchange:
             settle(waiting, response if isinstance(response, OrbitError) else index)
 
         if waiting:
-            self.send(Outgoing(leader, ReadIndexRequest(term, self._node_id)), answered)
+            self.send(Outgoing(leader, ReadIndexRequest(term, self.node_id)), answered)

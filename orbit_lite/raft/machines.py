@@ -98,23 +98,17 @@ def _with_versions(machines: StateMachines) -> StateMachines:
     return complete
 
 
+@dataclass(eq=False, repr=False)
 class Frozen:
     """The state at one index, to be written to a snapshot."""
 
-    def __init__(
-        self,
-        index: int,
-        term: int,
-        configuration: Configuration,
-        states: Mapping[str, bytes | Iterable[bytes]],
-        large: Mapping[str, int],
-    ) -> None:
-        """states: the states by name, sessions first. large: the last entry of each large machine."""
-        self.index = index
-        self._term = term
-        self._configuration = configuration
-        self._states = states
-        self._large = large
+    index: int
+    term: int
+    configuration: Configuration
+    states: Mapping[str, bytes | Iterable[bytes]]  # by name, sessions first
+    large: Mapping[str, int]  # the last entry of each large machine
+
+    def __post_init__(self) -> None:
         self._size = 0
         self._digest = blake2b(digest_size=32)
 
@@ -140,11 +134,11 @@ class Frozen:
     @property
     def meta(self) -> SnapshotMeta:
         """The description of the snapshot. Valid after `parts` has returned everything."""
-        return SnapshotMeta(self.index, self._term, self._configuration, self._size, self._digest.hexdigest())
+        return SnapshotMeta(self.index, self.term, self.configuration, self._size, self._digest.hexdigest())
 
     def _pieces(self) -> Iterator[bytes]:
         yield _MAGIC
-        for name, state in self._states.items():
+        for name, state in self.states.items():
             is_empty = True
             with as_failure_of(name, f"snapshot at {self.index}"):
                 for piece in (state,) if isinstance(state, bytes) else state:
@@ -155,7 +149,7 @@ class Frozen:
                     yield piece
             if is_empty:
                 yield _head(name, 0)
-        for name, last in self._large.items():
+        for name, last in self.large.items():
             yield _named_head(_LARGE, name, _INDEX.size) + _INDEX.pack(last)
 
 

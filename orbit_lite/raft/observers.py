@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
@@ -38,8 +37,7 @@ class Observers:
         self.on_failed: list[Callable[[OrbitError], Awaitable[None] | None]] = []
         #: Receives a description of each change, at once.
         self.note: Callable[[str], None] = lambda _: None
-        self._waiting: deque[tuple[Sequence[Callable[[Any], Awaitable[None] | None]], object]] = deque()
-        self._news = asyncio.Event()
+        self._waiting = asyncio.Queue[tuple[Sequence[Callable[[Any], Awaitable[None] | None]], object]](_MOST_WAITING)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -67,29 +65,25 @@ class Observers:
     def _add(self, callbacks: Sequence[Callable[[Any], Awaitable[None] | None]], value: object) -> None:
         if not callbacks:
             return
-        if len(self._waiting) >= _MOST_WAITING:
-            self._waiting.popleft()
+        if self._waiting.full():
+            self._waiting.get_nowait()
             _log.warning("callbacks are slower than events: an event was dropped")
-        self._waiting.append((callbacks, value))
-        self._news.set()
+        self._waiting.put_nowait((callbacks, value))
 
     async def _run(self) -> None:
         while True:
-            await self._news.wait()
-            self._news.clear()
-            while self._waiting:
-                callbacks, value = self._waiting.popleft()
-                for callback in tuple(callbacks):
-                    try:
-                        pending = callback(value)
-                        if inspect.isawaitable(pending):
-                            await pending
-                    except asyncio.CancelledError:
-                        if (task := asyncio.current_task()) is not None and task.cancelling():
-                            raise
-                        _log.warning("callback %r awaited something that was cancelled", callback)
-                    except Exception:  # noqa: BLE001  # the user's own
-                        _log.exception("callback %r failed", callback)
+            callbacks, value = await self._waiting.get()
+            for callback in tuple(callbacks):
+                try:
+                    pending = callback(value)
+                    if inspect.isawaitable(pending):
+                        await pending
+                except asyncio.CancelledError:
+                    if (task := asyncio.current_task()) is not None and task.cancelling():
+                        raise
+                    _log.warning("callback %r awaited something that was cancelled", callback)
+                except Exception:  # noqa: BLE001  # the user's own
+                    _log.exception("callback %r failed", callback)
 
 
 class Changes:

@@ -67,19 +67,15 @@ class Operations:
             if member.voter:
                 raise ChangeRefused(f"{node_id} is a voter already")
             try:
-                if self._core.confirmed_by(node_id)[1] >= self._core.commit:  # it knows by now what it lacks
-                    await self._check_state(node_id)
+                has_log = self._core.confirmed_by(node_id)[1] >= self._core.commit  # it knows by now what it lacks
+                if has_log and (lacks := await self._driver.peers.lacks(node_id)):
+                    await asyncio.sleep(_GLANCE)
+                    raise ChangeRefused(f"{node_id} does not have the cluster's state yet: {lacks}")
                 await self._change(replace(member, voter=True), node_id, deadline)
                 return
             except ChangeRefused:
                 if not await self._requests.pause(deadline):
                     raise
-
-    async def _check_state(self, node_id: NodeId) -> None:
-        """Raise ChangeRefused, but not at once, if a node does not have the whole state."""
-        if lacks := await self._driver.peers.lacks(node_id):
-            await asyncio.sleep(_GLANCE)
-            raise ChangeRefused(f"{node_id} does not have the cluster's state yet: {lacks}")
 
     async def move(self, node_id: NodeId, address: str, deadline: float) -> None:
         """Tell all members the new address of one of them. Raises NotLeader, ChangeRefused."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Any
 
@@ -33,42 +34,29 @@ _BURST = 256
 _PART = 1024 * 1024
 
 
+@dataclass(eq=False, repr=False)
 class Replica:
     """Connects the core, which reports committed entries, with the state machines."""
 
-    def __init__(
-        self,
-        core: RaftCore,
-        machines: Machines,
-        store: LogStore,
-        proposals: Proposals,
-        fetcher: StateFetcher,
-        *,
-        metrics: RaftMetrics,
-        applied: Callable[[LogEntry], None],
-        in_store_thread: Callable[[Callable[[], Any]], Awaitable[Any]],
-        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
-        wake: Callable[[], None],
-    ) -> None:
-        """applied: called after each entry. spawn: runs a task whose failure is the node's failure. wake: called when
-        the core has news.
-        """
-        self.machines = machines
+    core: RaftCore
+    machines: Machines
+    store: LogStore
+    proposals: Proposals
+    fetcher: StateFetcher
+    _: KW_ONLY
+    metrics: RaftMetrics
+    applied: Callable[[LogEntry], None]  # called after each entry
+    in_store_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
+    spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]  # runs a task whose failure is the node's failure
+    wake: Callable[[], None]  # called when the core has news
+
+    def __post_init__(self) -> None:
         #: The snapshot that is being written, if one is.
         self.writing: asyncio.Task[None] | None = None
         #: Whether a snapshot is being restored. Meanwhile nothing is applied, and the log keeps the entries.
         self.is_behind = False
         #: How many tasks need the log as it is: no snapshot is taken until they are done.
         self.holders = 0
-        self._core = core
-        self._store = store
-        self._proposals = proposals
-        self._fetcher = fetcher
-        self._metrics = metrics
-        self._applied = applied
-        self._in_store_thread = in_store_thread
-        self._spawn = spawn
-        self._wake = wake
         self._is_over = False
         self._reads: list[tuple[int, asyncio.Future[None]]] = []
         self._given_up: OrbitError | None = None
@@ -94,18 +82,18 @@ class Replica:
         if ready.restore is not None:
             self.is_behind, self._wanted = True, ready.restore
             if self._restoring is None or self._restoring.done():
-                self._restoring = self._spawn(self._restore_and_catch_up())
+                self._restoring = self.spawn(self._restore_and_catch_up())
         return not self.is_behind and self._apply(ready.committed)
 
     def _apply(self, committed: Sequence[LogEntry]) -> bool:
         machines = self.machines
         for entry in committed:
             result = machines.apply(entry)
-            self._proposals.applied(entry.term, entry.index, result)
-            self._applied(entry)
+            self.proposals.applied(entry.term, entry.index, result)
+            self.applied(entry)
         if committed:
             self._answer_reads()
-            if self._core.is_snapshot_due(self._snapshot_index, machines.index):
+            if self.core.is_snapshot_due(self._snapshot_index, machines.index):
                 self.begin_snapshot()
         return len(committed) >= _BURST
 
@@ -116,16 +104,16 @@ class Replica:
         """
         if not self.is_behind:
             return
-        core, log = self._core, self._core.log
-        since = max(log.base_index, self.machines.index, self._fetcher.index)
+        core, log = self.core, self.core.log
+        since = max(log.base_index, self.machines.index, self.fetcher.index)
         if since < core.last_index and log.wire_bytes_behind(since) > core.config.max_uncommitted_bytes:
             raise ProposalDropped(
-                f"{core.node_id} cannot apply entries yet, and takes no more until then: {self._fetcher.waits}"
+                f"{core.node_id} cannot apply entries yet, and takes no more until then: {self.fetcher.waits}"
             )
 
     async def _restore_and_catch_up(self) -> None:
         """Restore the latest snapshot, then apply what the log has after it."""
-        core, machines = self._core, self.machines
+        core, machines = self.core, self.machines
         while (meta := self._wanted) is not None:
             self._wanted = None
             if not await self._restore(meta):
@@ -136,7 +124,7 @@ class Replica:
                 if machines.index < core.applied:
                     await asyncio.sleep(0)
             self.is_behind = machines.index < core.applied
-        self._wake()
+        self.wake()
 
     # ------------------------------------------------------------ reads
 
@@ -174,34 +162,34 @@ class Replica:
         index = self.machines.index
         is_new = index != self._snapshot_index and not self.is_behind and not self.holders
         if self.writing is None and self._replacing is None and is_new:
-            is_shared = is_shared_with_first_release(self._store)
-            frozen = self.machines.freeze(self._core.configuration_at(index), for_first_release=is_shared)
+            is_shared = is_shared_with_first_release(self.store)
+            frozen = self.machines.freeze(self.core.configuration_at(index), for_first_release=is_shared)
             self._snapshot_index = index
-            self.writing = self._spawn(self._write(frozen))
+            self.writing = self.spawn(self._write(frozen))
 
     async def _write(self, frozen: Frozen) -> None:
         """Move the snapshot into the store part by part, so that log entries are written and applied in between.
 
         The log is compacted after that, so the large machines must have the dropped entries in their files.
         """
-        core = self._core
+        core = self.core
         try:
             parts, at, began = frozen.parts(), 0, time.perf_counter()
             await in_thread(self.machines.sync)
             while (part := await asyncio.get_running_loop().run_in_executor(None, next, parts, None)) is not None:
                 if self._replacing is not None or self._snapshot_index != frozen.index:
                     return  # a leader's snapshot has arrived
-                await self._in_store_thread(partial(self._store.draft_snapshot, at, part))
+                await self.in_store_thread(partial(self.store.draft_snapshot, at, part))
                 at += len(part)
             if self._replacing is not None or self._snapshot_index != frozen.index:
                 return
             meta = frozen.meta
             first_index = core.first_index_after(meta)
-            await self._in_store_thread(partial(self._store.write_snapshot, meta, first_index=first_index))
-            self._metrics.snapshot_save.record(time.perf_counter() - began)
+            await self.in_store_thread(partial(self.store.write_snapshot, meta, first_index=first_index))
+            self.metrics.snapshot_save.record(time.perf_counter() - began)
             if not self._is_over:
                 core.compacted(meta)
-                self._wake()
+                self.wake()
         finally:
             self.writing = None
 
@@ -217,20 +205,20 @@ class Replica:
 
     async def _restore(self, meta: SnapshotMeta) -> bool:
         """Set the state machines to a snapshot. Return False when a newer one has replaced it: that one comes next."""
-        load = partial(self.machines.load, meta, parts_of(self._store, meta))
+        load = partial(self.machines.load, meta, parts_of(self.store, meta))
         try:
             loaded = await asyncio.get_running_loop().run_in_executor(None, load)
         except LookupError:  # the store's
             return False
         for name, machine in self.machines.lacking(loaded).items():
             self.machines.used.add(name)  # already now, so that its proposals need not wait for the transfer
-            await self._fetcher.fetch(name, machine, loaded.last[name])
+            await self.fetcher.fetch(name, machine, loaded.last[name])
         if self._wanted is not None:
             return False
         self.machines.restore(loaded)
-        self._metrics.snapshots_restored += 1
+        self.metrics.snapshots_restored += 1
         self._snapshot_index = meta.index
-        self._proposals.skipped(meta.index)
+        self.proposals.skipped(meta.index)
         if self._replacing == meta:
             self._replacing = None
         self._answer_reads()

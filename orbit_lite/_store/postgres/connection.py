@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -55,6 +56,7 @@ class Conflict(StateUnavailable):
     """A statement conflicted with another transaction, and had no effect."""
 
 
+@dataclass(eq=False, repr=False)
 class Connection:
     """Connects when it is needed, and again after a failure. Call `close` at the end.
 
@@ -65,27 +67,22 @@ class Connection:
         on_server: learns, in the event loop, which server has run each statement.
     """
 
-    def __init__(
-        self,
-        address: Address,
-        schema: str,
-        check: Callable[[Run], None],
-        timeout: float,
-        on_server: Callable[[Server], None] = lambda _: None,
-    ) -> None:
+    address: Address
+    schema: str
+    check: Callable[[Run], None]
+    timeout: float
+    on_server: Callable[[Server], None] = lambda _: None
+
+    def __post_init__(self) -> None:
         #: Why the last statement failed; None: it did not.
         self.failure: OrbitError | None = None
-        self._address = address
-        self._schema = f'"{schema}"'
-        self._check = check
-        self._timeout = timeout
-        self._on_server = on_server
+        self._schema = f'"{self.schema}"'
         self._thread = ThreadPoolExecutor(1, "database")
         self._driver: Driver | None = None
         self._socket: socket.socket | None = None
         self._start = ""  # of the server that has passed the check
-        self._hosts = list(range(len(address.hosts)))  # their positions, the next one to try first
-        if address.load_balance_hosts == "random":
+        self._hosts = list(range(len(self.address.hosts)))  # their positions, the next one to try first
+        if self.address.load_balance_hosts == "random":
             random.shuffle(self._hosts)
         self._failures = 0
         self._next_dial = 0.0
@@ -100,7 +97,7 @@ class Connection:
         if self._is_closed:
             raise StateUnavailable("the node is shutting down")
         server, rows = await asyncio.get_running_loop().run_in_executor(self._thread, self._run, statement, values)
-        self._on_server(server)
+        self.on_server(server)
         return rows
 
     def begin_snapshot(self) -> Callable[..., list[Any]]:
@@ -149,9 +146,9 @@ class Connection:
         for _ in range(len(self._hosts)):
             try:
                 driver = self._driver = self._log_in(self._hosts[0])
-                if not driver.survey(self._timeout * 0.8):  # the server gives up first
-                    raise StateUnavailable(f"the database at {self._address} is read-only")
-                self._check(partial(self._run_text, driver))
+                if not driver.survey(self.timeout * 0.8):  # the server gives up first
+                    raise StateUnavailable(f"the database at {self.address} is read-only")
+                self.check(partial(self._run_text, driver))
                 return driver
             except Exception as error:  # noqa: BLE001  # as in `_run`; one of them is raised
                 problem = error if isinstance(error, OrbitError) else self._translate(error, is_login=True)
@@ -163,7 +160,7 @@ class Connection:
 
     def _log_in(self, position: int) -> Driver:
         """Log in to a host. Where `sslmode` leaves the choice and the server refuses the first one, try the other."""
-        address = self._address
+        address = self.address
         if address.hosts[position][0].startswith("/") or address.sslmode == "disable":
             return self._dial(position, None)
         try:
@@ -188,7 +185,7 @@ class Connection:
                 raise
 
     def _dial(self, position: int, context: ssl.SSLContext | None, *, needs_tls: bool = False) -> Driver:
-        address = self._address
+        address = self.address
         host, port = address.hosts[position]
         try:
             password = read_password(address, host, port)
@@ -206,7 +203,7 @@ class Connection:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._is_closed:
             raise StateUnavailable("the node is shutting down")
-        sock.settimeout(patience or self._timeout)
+        sock.settimeout(patience or self.timeout)
         theirs = sock.dup()  # TLS takes a socket over, and `close` needs one
         try:
             secure = context and start_tls(theirs, context, host, is_direct=address.sslnegotiation == "direct")
@@ -217,7 +214,7 @@ class Connection:
         except BaseException:
             theirs.close()
             raise
-        theirs.settimeout(self._timeout)
+        theirs.settimeout(self.timeout)
         return driver
 
     def _run_text(self, driver: Driver, text: str, /, **values: object) -> list[Any]:
@@ -231,7 +228,7 @@ class Connection:
     def _translate(self, error: Exception, *, is_login: bool = False) -> OrbitError:
         cause = error.__cause__ or error
         code, text = server_error(error) or ("", str(cause) or type(cause).__name__)
-        message = f"the database at {self._address}: {text}{code and f' (SQLSTATE {code})'}"
+        message = f"the database at {self.address}: {text}{code and f' (SQLSTATE {code})'}"
         if code in _CONFLICTS:
             return Conflict(message)
         if code.startswith(_MISCONFIGURED) or (is_login and _is_lasting(cause, code, text)):
