@@ -35,21 +35,14 @@ def parse_strictly(text: str | bytes) -> Any:
     if not isinstance(text, str):
         text = text.decode()
     try:
-        try:
-            value, end = _scan(text, 0)
-        except StopIteration:
-            end = -1
-        if end != len(text):  # white space around the value, or invalid JSON
-            value = _DECODER.decode(text)
-    except json.JSONDecodeError as error:
-        if sys.implementation.name != "pypy":  # see `parse_json`
-            raise
-        problem = json.JSONDecodeError("Unexpected character", error.doc, error.pos)
-    else:
-        if "\\u" in text:  # only an escape can add a lone surrogate
-            json.dumps(value, ensure_ascii=False).encode()
-        return value
-    raise problem
+        value, end = _scan(text, 0)
+    except (StopIteration, json.JSONDecodeError):
+        end = -1
+    if end != len(text):  # white space around the value, or invalid JSON
+        value = parse_json(text, **STRICT)
+    if "\\u" in text:  # only an escape can add a lone surrogate
+        json.dumps(value, ensure_ascii=False).encode()
+    return value
 
 
 def _finite(text: str) -> float:

@@ -160,10 +160,9 @@ class Driver:
 
     async def _end(self) -> None:
         await self.exchange.close()
-        jobs = list(self._jobs)
-        for job in jobs:
+        for job in self._jobs:
             job.cancel()
-        await asyncio.gather(*jobs, return_exceptions=True)
+        await asyncio.gather(*self._jobs, return_exceptions=True)
         await self._observers.close()
         await self._thread.close()
 

@@ -108,10 +108,9 @@ class Exchange:
     async def close(self) -> None:
         """Cancel the requests that are under way."""
         self._is_closed = True
-        tasks = list(self._tasks)
-        for task in tasks:
+        for task in self._tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         for answer, leader in self._awaited.items():  # its request is on a stream
             settle([answer], NetworkError(f"the request to {leader} was given up"))
 

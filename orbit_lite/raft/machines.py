@@ -119,17 +119,14 @@ class Frozen:
         """
         part = bytearray()
         for piece in self._pieces():
+            self._size += len(piece)
+            self._digest.update(piece)
             for at in range(0, len(piece), _PART):
                 part += piece[at : at + _PART]
                 if len(part) >= _PART:
-                    yield self._count(part)
+                    yield bytes(part)
                     part.clear()
-        yield self._count(part)
-
-    def _count(self, part: bytearray) -> bytes:
-        self._size += len(part)
-        self._digest.update(part)
-        return bytes(part)
+        yield bytes(part)
 
     @property
     def meta(self) -> SnapshotMeta:

@@ -46,15 +46,10 @@ async def open_core(
     if not stored.entries and stored.snapshot is None and stored.hard_state.term == 0 and not is_joining:
         if not founders:
             raise ConfigurationError(f"{node_id} {_NO_CLUSTER}")
-        members = tuple(Member(founder) for founder in founders)
-        stored = bootstrap_state(Configuration(cluster_id, members, founding_id(cluster_id, founders, store.store_id)))
+        voters = tuple(Member(founder) for founder in founders)
+        stored = bootstrap_state(Configuration(cluster_id, voters, founding_id(cluster_id, founders, store.store_id)))
         await loop.run_in_executor(thread, lambda: store.save(hard_state=stored.hard_state, entries=stored.entries))
     core = RaftCore(node_id, config, stored, now=loop.time(), random=random.random)
-    _check_store(core, cluster_id, is_joining=is_joining)
-    return core
-
-
-def _check_store(core: RaftCore, cluster_id: str, *, is_joining: bool) -> None:
     known = core.configuration
     if known.members and known.cluster_id != cluster_id:
         raise ClusterMismatch(
@@ -69,3 +64,4 @@ def _check_store(core: RaftCore, cluster_id: str, *, is_joining: bool) -> None:
             f"the store is of a cluster whose members are {names}: {core.node_id} is none of them. Start the node "
             "under the name that it had, or, if it was removed, with an empty data directory and --join HOST:PORT"
         )
+    return core

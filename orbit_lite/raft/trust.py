@@ -175,12 +175,8 @@ def introduce(
         said[FOUNDING] = founding
     if to_store is not None:
         said[TO_STORE] = to_store
-    return {name: _written(value) for name, value in said.items()}
-
-
-def _written(text: str) -> str:
-    """Percent-encode everything but printable ASCII: names are Unicode, but metadata is not."""
-    return percent_encoded(text, safe=_SAFE)
+    # Percent-encode everything but printable ASCII: names are Unicode, but metadata is not.
+    return {name: percent_encoded(value, safe=_SAFE) for name, value in said.items()}
 
 
 def _read(metadata: Said, name: str) -> str | None:

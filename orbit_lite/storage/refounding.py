@@ -16,10 +16,7 @@ __all__ = ["begun_anew", "last_term", "latest_configuration", "with_credible_ter
 
 def last_term(snapshot: SnapshotMeta | None, entries: Iterable[LogEntry]) -> int:
     """Return the term of the last entry, or 0 if there was none."""
-    last = 0 if snapshot is None else snapshot.term
-    for entry in entries:
-        last = max(last, entry.term)
-    return last
+    return max([0 if snapshot is None else snapshot.term, *(entry.term for entry in entries)])
 
 
 def latest_configuration(snapshot: SnapshotMeta | None, entries: Iterable[LogEntry]) -> Configuration | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
 from orbit_lite.errors import NodeNotFound, OrbitError
@@ -18,41 +19,34 @@ from orbit_lite.raft.trust import Introduction, check_founding, check_peer, is_n
 __all__ = ["Peers"]
 
 
+@dataclass(eq=False, repr=False)
 class Peers:
     """Tells the transport the members' addresses, remembers their stores, and decides which nodes to trust."""
 
-    def __init__(
-        self,
-        core: RaftCore,
-        cluster_id: str,
-        transport: RaftTransport,
-        store: LogStore,
-        *,
-        in_thread: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]],
-        spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]],
-        kinds: frozenset[str] = frozenset(LiteKind),
-    ) -> None:
-        """in_thread, spawn: as for `Replica`. kinds: the kinds of entries that this node can apply."""
-        self._core = core
-        self._node_id = core.node_id
-        self._cluster_id = cluster_id
-        self._transport = transport if isinstance(transport, LiteRaftTransport) else None
-        self._asking = transport if isinstance(transport, AskingTransport) else None
-        self._store = store
-        self._in_thread = in_thread
-        self._spawn = spawn
+    core: RaftCore
+    cluster_id: str
+    transport: RaftTransport
+    store: LogStore
+    _: KW_ONLY
+    in_thread: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]]  # this and the next: as for `Replica`
+    spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]
+    kinds: frozenset[str] = frozenset(LiteKind)  # the kinds of entries that this node can apply
+
+    def __post_init__(self) -> None:
+        self._node_id = self.core.node_id
+        self._lite = self.transport if isinstance(self.transport, LiteRaftTransport) else None
+        self._asking = self.transport if isinstance(self.transport, AskingTransport) else None
         self._configuration: Configuration | None = None
-        self._vouching = Vouching(cluster_id)
+        self._vouching = Vouching(self.cluster_id)
         self._meetings: dict[NodeId, asyncio.Task[OrbitError | None]] = {}
-        self._kinds = kinds
         self._surveys: dict[str, asyncio.Task[OrbitError | None]] = {}  # by kind, for the current members
 
     # ------------------------------------------------------------ addresses
 
     async def locate(self, node_id: NodeId, address: str) -> None:
         """Tell the transport a node's address, if it needs addresses."""
-        if address and node_id != self._node_id and self._transport is not None:
-            await self._transport.update_node_address(node_id, address)
+        if address and node_id != self._node_id and self._lite is not None:
+            await self._lite.update_node_address(node_id, address)
 
     def follow(self, configuration: Configuration) -> None:
         """Apply a new configuration: tell the transport the addresses that changed."""
@@ -60,31 +54,31 @@ class Peers:
         if configuration is before:
             return
         self._surveys.clear()
-        leader = self._core.leader
-        if leader is not None and leader not in self._store.peers() and (store := self._vouching.store_of(leader)):
+        leader = self.core.leader
+        if leader is not None and leader not in self.store.peers() and (store := self._vouching.store_of(leader)):
             # `admit` has checked it. `meet` would ask at the leader's address, and fail for good if that changes first.
-            self._spawn(self.remember(leader, store))
+            self.spawn(self.remember(leader, store))
         self._vouching.is_replaced_by(member.node_id for member in configuration.members)
         old = {member.node_id: member.address for member in before.members} if before is not None else {}
         for member in configuration.members:
             if member.address != old.get(member.node_id):
-                self._spawn(self.locate(member.node_id, member.address))
+                self.spawn(self.locate(member.node_id, member.address))
 
     # ------------------------------------------------------------ who counts
 
     def introduction(self) -> Introduction:
         """Return how this node introduces itself."""
-        core, stores = self._core, self._store.peers()
-        mine = store_name(self._store.store_id, self._store.life)
+        core, stores = self.core, self.store.peers()
+        mine = store_name(self.store.store_id, self.store.life)
         members = {str(member.node_id): stores.get(member.node_id, "") for member in core.configuration.members}
         if (name := str(self._node_id)) in members:
             members[name] = mine
         position = core.term, core.log.durable
-        return Introduction(self._cluster_id, name, mine, core.configuration.founding, position, members, self._kinds)
+        return Introduction(self.cluster_id, name, mine, core.configuration.founding, position, members, self.kinds)
 
     def admit(self, node_id: NodeId, store: str) -> None:
         """Return if this node trusts the other one. Otherwise ask the members about it, and raise ClusterMismatch."""
-        if self._core.is_member(node_id) or self._vouching.counts(node_id, store):
+        if self.core.is_member(node_id) or self._vouching.counts(node_id, store):
             return
         refusal = self._vouching.refusal(node_id, self._node_id)
         self.ask_around()
@@ -93,17 +87,17 @@ class Peers:
     def ask_around(self) -> None:
         """Ask who is in the cluster, unless this was done recently."""
         if self._vouching.begin(asyncio.get_running_loop().time()):
-            self._spawn(self._ask_around())
+            self.spawn(self._ask_around())
 
     def believe(self, said: Introduction) -> None:
         """Trust the member list from a node that the operator named."""
         now = asyncio.get_running_loop().time()
-        self._vouching.end((said,), self._store.peers(), self._core.configuration.founding, now)
+        self._vouching.end((said,), self.store.peers(), self.core.configuration.founding, now)
 
     async def _ask_around(self) -> None:
         answers = await self._asking.ask_around() if self._asking is not None else ()
-        founding = self._core.configuration.founding
-        self._vouching.end(answers, self._store.peers(), founding, asyncio.get_running_loop().time())
+        founding = self.core.configuration.founding
+        self._vouching.end(answers, self.store.peers(), founding, asyncio.get_running_loop().time())
 
     # ------------------------------------------------------------ what members can apply
 
@@ -115,7 +109,7 @@ class Peers:
         """
         survey = self._surveys.get(kind)
         if survey is None:
-            survey = self._surveys[kind] = self._spawn(self._survey(kind))
+            survey = self._surveys[kind] = self.spawn(self._survey(kind))
         await asyncio.wait([survey])  # cancelling this call does not interrupt the survey
         problem = NotLeader(f"{self._node_id} stops") if survey.cancelled() else survey.result()
         if problem is not None:
@@ -127,7 +121,7 @@ class Peers:
         """Return why entries of this kind cannot be proposed, or None."""
         if self._asking is None:
             return None
-        for member in self._core.configuration.members:
+        for member in self.core.configuration.members:
             if (node_id := member.node_id) == self._node_id:
                 continue
             try:
@@ -165,12 +159,12 @@ class Peers:
         trusted. If its store is known, only the store's life is new, and this call does not wait: it must not delay an
         election. Raises ClusterMismatch, WipedNode, and a NetworkError when the member cannot be asked.
         """
-        if not self._core.is_member(node_id):
+        if not self.core.is_member(node_id):
             return
-        is_known = node_id in self._store.peers()
+        is_known = node_id in self.store.peers()
         meeting = self._meetings.get(node_id)
         if meeting is None:
-            meeting = self._meetings[node_id] = self._spawn(self._meet(node_id, store))
+            meeting = self._meetings[node_id] = self.spawn(self._meet(node_id, store))
             meeting.add_done_callback(lambda _: self._meetings.pop(node_id))
         if not is_known and (problem := await asyncio.shield(meeting)) is not None:
             raise problem
@@ -180,8 +174,8 @@ class Peers:
         try:
             if self._asking is not None:
                 said = await self._asking.ask_who(node_id)
-                check_peer(said, self._cluster_id, node_id, self._store.peers().get(node_id))
-                check_founding(node_id, said.founding, self._core.configuration.founding)
+                check_peer(said, self.cluster_id, node_id, self.store.peers().get(node_id))
+                check_founding(node_id, said.founding, self.core.configuration.founding)
                 store = said.store
         except NodeNotFound:
             pass
@@ -197,13 +191,13 @@ class Peers:
         """
 
         def remember() -> None:
-            if is_news(self._store.peers().get(node_id), store):
-                self._store.remember_peer(node_id, store)
+            if is_news(self.store.peers().get(node_id), store):
+                self.store.remember_peer(node_id, store)
 
-        if not self._core.is_member(node_id):
+        if not self.core.is_member(node_id):
             return
-        writing = self._spawn(self._in_thread(remember))
-        if node_id not in self._store.peers() or store == without_future(store):
+        writing = self.spawn(self.in_thread(remember))
+        if node_id not in self.store.peers() or store == without_future(store):
             await asyncio.shield(writing)
 
     async def forget_strangers(self, *configurations: Configuration) -> None:
@@ -211,7 +205,7 @@ class Peers:
         members = {member.node_id for known in configurations for member in known.members}
 
         def forget() -> None:
-            for node_id in self._store.peers().keys() - members:
-                self._store.remember_peer(node_id, None)
+            for node_id in self.store.peers().keys() - members:
+                self.store.remember_peer(node_id, None)
 
-        await self._in_thread(forget)
+        await self.in_thread(forget)
