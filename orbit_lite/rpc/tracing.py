@@ -105,16 +105,16 @@ class CallTracing(Tracing):
             return bool(head.traceparent)
         return self.begins() and self._decided_by not in head.metadata
 
-    async def serve(self, head: RequestHead, handle: Callable[[], Awaitable[Status | None]]) -> None:
-        """Run a handler in a span, which continues the caller's trace. handle: returns None if the caller has left."""
-        api, path = self.api, head.path
+    async def serve(self, call: Any, head: RequestHead, handle: Callable[[], Awaitable[None]]) -> None:
+        """Run the handler of a ServerCall in a span, which continues the caller's trace."""
+        api, path = self.api, call.method.path
         carrier = {name: value for name, value in head.metadata.items() if isinstance(value, str)}
         carrier["traceparent"] = head.traceparent
         before = api.propagate.extract(carrier, api.context.Context())
         attributes: dict[str, Any] = {"rpc.system.name": "grpc", "rpc.method": path[1:]}
         with span(path[1:], attributes, context=before, kind=api.trace.SpanKind.SERVER) as made:
-            if (status := await handle()) is None:
-                status = Status.CANCELLED
+            await handle()
+            status = Status.CANCELLED if call.status is None else call.status
             _end(made, status, is_error=status in _SERVER_ERRORS)
 
 

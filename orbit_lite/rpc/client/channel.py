@@ -80,7 +80,7 @@ class Channel(CallMethods):
             raise ValueError("path: a channel has either a path or a host and port")
         if host is not None and "://" in host:
             raise ValueError(f"host: {host!r} is a URL; use Channel.from_url")
-        self.config = config or _DEFAULT
+        self._config = config or _DEFAULT
         if path is not None:
             self.endpoint = Endpoint(None, None, path=path, tls=bool(ssl))
         else:
@@ -165,6 +165,15 @@ class Channel(CallMethods):
         return await connection.open_stream(headers, end=end)
 
     # ---------------------------------------------------------------- state
+
+    @property
+    def config(self) -> TransportConfig:
+        """The settings. If you assign others, their `request_timeout` applies to later calls."""
+        return self._config
+
+    @config.setter
+    def config(self, config: TransportConfig) -> None:
+        self._config, self.target.request_timeout = config, config.request_timeout
 
     @property
     def is_connected(self) -> bool:

@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from orbit_lite import _compat
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
@@ -480,3 +481,11 @@ class Stream:
         except BaseException:  # this task was cancelled and waits no more
             self._waiters = [other for other in self._waiters if other is not waiter]
             raise
+
+    is_too_much = _compat.Moved("connection.backlog.is_too_much")
+    received_at = _compat.Moved("connection.last_received")
+    unpack = _compat.Moved("connection.unpacker.unpack")
+
+    @_compat.deprecated("use .connection.backlog.is_full")
+    def is_congested(self) -> bool:
+        return self.connection.backlog.is_full

@@ -92,42 +92,54 @@ class Expiry:
 
 
 class Timer:
-    """A deadline with a callback."""
+    """A deadline with a callback. key: its monotonic time. bucket: has the timer until it fires or is cancelled."""
 
-    __slots__ = ("_timers", "expires")
+    __slots__ = ("_bucket", "_callback", "_key", "_timers", "expires")
 
-    def __init__(self, timers: Timers, when: float) -> None:
+    def __init__(self, timers: Timers, key: float, bucket: set[Timer], callback: Callable[[], object]) -> None:
         self._timers = timers
-        self.expires: float | None = when
+        self._key = key
+        self._bucket = bucket
+        self._callback: Callable[[], object] | None = callback
+        self.expires: float | None = key
 
     def cancel(self) -> None:
         """Do not call the callback any more. Does nothing if the timer has fired."""
-        timers, self.expires = self._timers, None
-        timers.callbacks.pop(self, None)
-        if not timers.callbacks and timers.earliest > monotonic() + _SOON:
-            timers.stop()
+        self.expires = self._callback = None  # also breaks the usual cycle with the callback
+        self._bucket.discard(self)
+        if not self._bucket:
+            self._timers.forget(self._key)
 
-    def expire(self) -> None:
+    def fire(self) -> None:
         """Call the callback."""
-        self._timers.callbacks.pop(self)()
+        self._bucket.discard(self)
+        if self._callback is not None:
+            self._callback()
+
+    expire = fire
 
 
 class Timers(Expiry):
     """The expiry of calls that nothing else lists."""
 
-    __slots__ = ("callbacks",)
+    __slots__ = ("_bucket",)
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.callbacks: dict[Timer, Callable[[], object]] = {}
-        super().__init__(loop, self.callbacks.keys)
+        self._bucket: set[Timer] = set()
+        super().__init__(loop, self._bucket.__iter__)
 
     def __len__(self) -> int:
-        return len(self.callbacks)
+        return len(self._bucket)
 
     def start(self, when: float, callback: Callable[[], object]) -> Timer:
         """Call `callback` once, at the monotonic time `when` or up to TICK later. Returns the timer, to cancel it."""
-        timer = Timer(self, when)
-        self.callbacks[timer] = callback
+        timer = Timer(self, when, self._bucket, callback)
+        self._bucket.add(timer)
         if when < self.earliest:
             self._look_at(when)
         return timer
+
+    def forget(self, key: float) -> None:
+        """Cancel the loop's timer if nothing needs it and it is not due soon; timers call this."""
+        if not self._bucket and self.earliest > monotonic() + _SOON:
+            self.stop()

@@ -345,7 +345,7 @@ class Server:
             served = route.served = ServedMethod(route.method, self._max_size, packed=self._packed, stats=stats)
         call: ServerCall[Any, Any] = ServerCall(stream, served, head, self._cancel_call)
         if self._tracing is not None and self._tracing.serves(head):
-            work = self._tracing.serve(head, partial(self._serve_traced, call, route, stream))
+            work = self._tracing.serve(call, head, partial(self._serve, call, route, stream))
         else:
             work = self._serve(call, route, stream)
         idle = self._parked
@@ -374,10 +374,6 @@ class Server:
         self._parked.append(parked)
         return True
 
-    async def _serve_traced(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> Status | None:
-        await self._serve(call, route, stream)
-        return call.status
-
     async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
         """Run a call's handler, and end the call with the result."""
         call.has_begun = True
@@ -385,9 +381,7 @@ class Server:
             enter_call(call)
             for guard in route.guards:
                 guard(call)
-            if (
-                stream.connection.backlog.is_full
-            ):  # this answer would have to wait, too; the client may retry a refused stream
+            if stream.connection.backlog.is_full:  # this answer would wait, too; the client may retry a refused stream
                 await call.wait_for_room(ErrorCode.REFUSED_STREAM)
             if self._interceptors:
                 await self._intercepted(call, route)
