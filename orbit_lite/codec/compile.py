@@ -21,7 +21,6 @@ from orbit_lite.codec.encoder import encoder_source
 from orbit_lite.codec.plan import FieldPlan, Label, MessagePlan, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
-from orbit_lite.errors import InternalError
 
 __all__ = ["Codec", "codec_of", "constructor_of"]
 
@@ -38,8 +37,8 @@ class Codec:
     def __init__(self, cls: type[betterproto.Message]) -> None:
         plan = plan_of(cls)
         self.cls = cls
-        self.encode: Encoder = _compiled(*encoder_source(plan), _bind_encoder)["encode"]
-        self.decode: Reader = _compiled(*decoder_source(plan), _bind_reader)["decode"]
+        self.encode: Encoder = _compiled("encode", *encoder_source(plan))
+        self.decode: Reader = _compiled("decode", *decoder_source(plan))
 
 
 def codec_of(cls: type[betterproto.Message]) -> Codec:
@@ -54,7 +53,7 @@ def codec_of(cls: type[betterproto.Message]) -> Codec:
 def constructor_of(cls: type[betterproto.Message], plan: MessagePlan, *, hook: bool) -> Callable[..., None]:
     """Return an `__init__` for a class with this plan. hook: it calls `__post_init__`."""
     names = [item.name for item in dataclasses.fields(cls)]  # type: ignore[arg-type]  # each message class is one
-    construct: Callable[..., None] = _compiled(*constructor_source(plan, names, hook=hook), _bind_nothing)["construct"]
+    construct = _compiled("construct", *constructor_source(plan, names, hook=hook))
     code = construct.__code__
     others = code.co_varnames[1 + len(names) :]
     construct.__code__ = code.replace(co_varnames=("self", *names, *others), co_name="__init__")
@@ -62,56 +61,33 @@ def constructor_of(cls: type[betterproto.Message], plan: MessagePlan, *, hook: b
     return construct
 
 
-def _bind_nothing(names: Names, name: str, field: FieldPlan) -> None:
-    raise InternalError(f"a constructor needs no function for {field.name}")
-
-
-def _compiled(source: str, values: dict[str, object], bind: Callable[[Names, str, FieldPlan], None]) -> Names:
+def _compiled(function: str, source: str, values: dict[str, object]) -> Callable[..., Any]:
+    """Return the function of this name that the source defines. values: those of its free names."""
     # PyPy treats the values in a module's dictionary as constants, which makes the codec nine times as fast.
     names = vars(ModuleType("orbit_lite.codec.compiled"))
-    names |= values
-    for name, value in list(names.items()):
-        if isinstance(value, FieldPlan):
-            bind(names, name, value)
+    for name, value in values.items():
+        names[name] = _of_field(function, value, names, name) if isinstance(value, FieldPlan) else value
     exec(compile(source, "<orbit_lite.codec>", "exec"), names)  # noqa: S102  # see the module's docstring
-    return names
+    return names[function]  # type: ignore[no-any-return]
 
 
-def _bind_encoder(names: Names, name: str, field: FieldPlan) -> None:
-    """Bind the function that writes a sub-message: a stand-in until its first call, as messages may be recursive."""
-    cls = _class_of(field)
+def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Callable[..., Any]:
+    """Return the function `encode` for a sub-message, or `decode` for any non-scalar value.
 
-    def first(message: object) -> bytes:
-        names[name] = encode = codec_of(cls).encode
-        return encode(message)
+    Messages may be recursive. So a sub-message gets a stand-in, which replaces `names[name]` at its first call.
+    """
+    if field.label is Label.MAP and function == "decode":
+        return _entry_reader(field)
+    if field.kind == "wrapper":
+        return _wrapper_reader(field.wrapped or "")
+    if (cls := field.cls) is None:
+        return _read_timestamp if field.kind == "timestamp" else _read_duration
 
-    names[name] = first
+    def first(*arguments: object) -> object:
+        names[name] = compiled = getattr(codec_of(cls), function)
+        return compiled(*arguments)
 
-
-def _bind_reader(names: Names, name: str, field: FieldPlan) -> None:
-    """Bind the function that reads a non-scalar value; for a sub-message a stand-in until its first call."""
-    if field.label is Label.MAP:
-        names[name] = _entry_reader(field)
-    elif field.kind == "timestamp":
-        names[name] = _read_timestamp
-    elif field.kind == "duration":
-        names[name] = _read_duration
-    elif field.kind == "wrapper":
-        names[name] = _wrapper_reader(field.wrapped or "")
-    else:
-        cls = _class_of(field)
-
-        def first(*arguments: object) -> object:
-            names[name] = decode = codec_of(cls).decode
-            return decode(*arguments)
-
-        names[name] = first
-
-
-def _class_of(field: FieldPlan) -> type[betterproto.Message]:
-    if field.cls is None:
-        raise InternalError(f"the field {field.name} of kind {field.kind} has no class")
-    return field.cls
+    return first
 
 
 def _part(name: str, number: int, kind: str, cls: type[Any] | None = None) -> FieldPlan:
@@ -124,7 +100,7 @@ def _entry_reader(field: FieldPlan) -> Reader:
     default = field.cls.try_value(0) if field.kind == "enum" and field.cls else None
     if field.kind in SCALARS and field.kind != "enum":
         default = SCALARS[field.kind].default
-    read: Reader = _compiled(*tuple_source(parts, (SCALARS[parts[0].kind].default, default)), _bind_reader)["decode"]
+    read = _compiled("decode", *tuple_source(parts, (SCALARS[parts[0].kind].default, default)))
     return lambda buffer, pos, end, depth, _: read(buffer, pos, end, depth)
 
 
@@ -132,7 +108,7 @@ def _entry_reader(field: FieldPlan) -> Reader:
 def _wrapper_reader(kind: str) -> Reader:
     """Return a reader of wrappers such as google.protobuf.Int32Value."""
     default = SCALARS[kind].default
-    read: Reader = _compiled(*tuple_source((_part("value", 1, kind),), (default,)), _bind_reader)["decode"]
+    read = _compiled("decode", *tuple_source((_part("value", 1, kind),), (default,)))
 
     def read_wrapper(buffer: bytes, pos: int, end: int, depth: int, value: object) -> object:
         return read(buffer, pos, end, depth, default if value is None else value)[0]
@@ -140,9 +116,7 @@ def _wrapper_reader(kind: str) -> Reader:
     return read_wrapper
 
 
-_read_pair: Reader = _compiled(
-    *tuple_source((_part("seconds", 1, "int64"), _part("nanos", 2, "int32")), (0, 0)), _bind_reader
-)["decode"]
+_read_pair = _compiled("decode", *tuple_source((_part("seconds", 1, "int64"), _part("nanos", 2, "int32")), (0, 0)))
 
 
 def _read_timestamp(buffer: bytes, pos: int, end: int, depth: int, value: datetime | None) -> datetime:

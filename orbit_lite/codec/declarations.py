@@ -37,26 +37,7 @@ __all__ = [
 ]
 
 _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]*", re.ASCII)
-_KINDS: Final = {
-    1: "double",
-    2: "float",
-    3: "int64",
-    4: "uint64",
-    5: "int32",
-    6: "fixed64",
-    7: "fixed32",
-    8: "bool",
-    9: "string",
-    10: "group",
-    11: "message",
-    12: "bytes",
-    13: "uint32",
-    14: "enum",
-    15: "sfixed32",
-    16: "sfixed64",
-    17: "sint32",
-    18: "sint64",
-}
+_KINDS: Final = {int(kind): str(kind.name).removeprefix("TYPE_").lower() for kind in pb.FieldDescriptorProtoType}
 
 #: Feature → the attribute of Rules that it sets, and the value that turns it off.
 _FEATURES: Final = {
@@ -127,10 +108,15 @@ def given(message: Any) -> set[str]:
     return {name for name, value in raw_state(message).items() if value is not UNSET and value is not None}
 
 
+def option(descriptor: Any, name: str, default: Any) -> Any:
+    """Return one of a descriptor's options."""
+    options = get(descriptor, "options", None)
+    return default if options is None else get(options, name, default)
+
+
 def features_of(descriptor: Any) -> Any:
     """Return the FeatureSet in a descriptor's options, or None."""
-    options = get(descriptor, "options", None)
-    return None if options is None else get(options, "features", None)
+    return option(descriptor, "features", None)
 
 
 def kind_of(field: pb.FieldDescriptorProto) -> str:
@@ -150,8 +136,7 @@ def is_group(rules: Rules, field: pb.FieldDescriptorProto) -> bool:
 
 def is_map_entry(message: pb.DescriptorProto) -> bool:
     """Return whether the message describes the entries of a map field."""
-    options = get(message, "options", None)
-    return options is not None and bool(get(options, "map_entry", False))
+    return bool(option(message, "map_entry", False))
 
 
 def declared(file: pb.FileDescriptorProto) -> Iterator[tuple[str, Any]]:
@@ -224,11 +209,7 @@ def _check_fields(name: str, message: pb.DescriptorProto) -> None:
             raise DescriptorError(f"{name}.{field_name}: no such oneof")
         names.add(field_name)
         numbers.add(number)
-    if is_map_entry(message):
-        _check_map_entry(name, message)
-
-
-def _check_map_entry(name: str, message: pb.DescriptorProto) -> None:
-    fields = get(message, "field", ())
-    if [get(field, "number", 0) for field in fields] != [1, 2] or kind_of(fields[0]) in _NO_KEYS:
+    if is_map_entry(message) and (
+        [get(one, "number", 0) for one in fields] != [1, 2] or kind_of(fields[0]) in _NO_KEYS
+    ):
         raise DescriptorError(f"{name}: not a valid map entry")

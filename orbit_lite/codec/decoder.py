@@ -198,16 +198,12 @@ def _field(i: int, field: FieldPlan, plan: MessagePlan, following: str, names: d
     return f"if tag == {first}:\n{_inside(read)}\n{_inside(following)}"
 
 
-def _so_far(i: int, plan: MessagePlan) -> str:
-    """Return an expression for the field's current value."""
-    return f"d[n{i}] if n{i} in d else unset" if plan.lean else f"d[n{i}]"
-
-
 def _several(i: int, tag: int, read: str, following: str, plan: MessagePlan) -> str:
     """Return code that tests for the tag of a repeated field or map, and loops as long as the tag repeats."""
     empty = "{}" if plan.fields[i].label is Label.MAP else "[]"
     loop = f"{read}\n{following}\nif tag != {tag}: break"
-    start = f"items = {_so_far(i, plan)}\nif items is unset: items = d[n{i}] = {empty}\nwhile True:"
+    so_far = f"d[n{i}] if n{i} in d else unset" if plan.lean else f"d[n{i}]"
+    start = f"items = {so_far}\nif items is unset: items = d[n{i}] = {empty}\nwhile True:"
     return f"if tag == {tag}:\n{_inside(start)}\n{_inside(_inside(loop))}"
 
 

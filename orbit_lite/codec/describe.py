@@ -8,7 +8,7 @@ from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite.codec.declarations import Rules, features_of, get, given, is_map_entry, is_repeated, kind_of
+from orbit_lite.codec.declarations import Rules, features_of, get, given, is_map_entry, is_repeated, kind_of, option
 from orbit_lite.codec.plan import json_name
 from orbit_lite.errors import quote
 
@@ -42,7 +42,7 @@ def _method(scope: str, method: pb.MethodDescriptorProto) -> str:
         request = f"stream {request}"
     if get(method, "server_streaming", False):
         reply = f"stream {reply}"
-    deprecated = " { option deprecated = true; }" if _is_deprecated(method) else ";"
+    deprecated = " { option deprecated = true; }" if _deprecation(method) else ";"
     return f"rpc {get(method, 'name', '')}({request}) returns ({reply}){deprecated}"
 
 
@@ -88,7 +88,7 @@ def _is_member(field: pb.FieldDescriptorProto) -> bool:
 
 
 def _field(scope: str, field: pb.FieldDescriptorProto, rules: Rules, entries: dict[str, pb.DescriptorProto]) -> str:
-    kind, options = kind_of(field), get(field, "options", None)
+    kind = kind_of(field)
     type_name = _type(scope, get(field, "type_name", "")) if kind in ("enum", "message", "group") else kind
     label = ""
     if entry := entries.get(get(field, "type_name", "")):
@@ -102,8 +102,8 @@ def _field(scope: str, field: pb.FieldDescriptorProto, rules: Rules, entries: di
     elif get(field, "proto3_optional", False) or (rules.explicit and not _is_member(field)):
         label = "optional "
     notes = []
-    if options is not None and "packed" in given(options):
-        notes.append(f"packed = {str(get(options, 'packed', False)).lower()}")
+    if (packed := option(field, "packed", None)) is not None:
+        notes.append(f"packed = {str(packed).lower()}")
     name = get(field, "name", "")
     if get(field, "json_name", json_name(name)) != json_name(name):
         notes.append(f"json_name = {_literal(get(field, 'json_name', ''))}")
@@ -125,13 +125,8 @@ def _options(notes: list[str]) -> str:
     return f" [{', '.join(notes)}]" if notes else ""
 
 
-def _is_deprecated(descriptor: Any) -> bool:
-    options = get(descriptor, "options", None)
-    return options is not None and bool(get(options, "deprecated", False))
-
-
 def _deprecation(descriptor: Any) -> list[str]:
-    return ["deprecated = true"] if _is_deprecated(descriptor) else []
+    return ["deprecated = true"] if option(descriptor, "deprecated", False) else []
 
 
 def _reserved(descriptor: Any, *, last: int) -> Iterator[str]:

@@ -20,6 +20,7 @@ import difflib
 import keyword
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import cache, partial
 from typing import Any, ClassVar, Optional
 
 import betterproto
@@ -40,6 +41,7 @@ from orbit_lite.codec.declarations import (
     is_map_entry,
     is_repeated,
     kind_of,
+    option,
     rules_of,
 )
 from orbit_lite.codec.describe import describe
@@ -141,11 +143,7 @@ class DynamicMessage(betterproto.Message):
     @classmethod
     def _type_hints(cls) -> dict[str, Any]:
         """Return the types of the fields, for betterproto. It asks late, when all classes exist, this one included."""
-        hints: dict[str, Any] | None = vars(cls).get("_resolved_hints")
-        if hints is None:
-            hints = vars(cls)["_hints"]()
-            cls._resolved_hints = hints  # type: ignore[attr-defined]
-        return hints
+        return cls._hints()
 
 
 class DescriptorPool:
@@ -286,13 +284,13 @@ class DescriptorPool:
         members: list[tuple[str, object, Any]] = []
         for name, field in zip(_python_names(get(field, "name", "") for field in fields), fields, strict=True):
             metadata = self._metadata(full_name, symbol.rules, field, oneofs)
-            hints[name] = self._hint(full_name, field, metadata)
+            hints[name] = partial(self._hint, full_name, field, metadata)
             default = None if metadata.optional else UNSET
             members.append((name, Any, dataclasses.field(default=default, metadata={"betterproto": metadata})))
         namespace = {
             "__module__": __name__,
             "_full_name": full_name,
-            "_hints": staticmethod(lambda: {name: hint() for name, hint in hints.items()}),
+            "_hints": staticmethod(cache(lambda: {name: hint() for name, hint in hints.items()})),
         }
         simple_name = full_name.rpartition(".")[2]
         return dataclasses.make_dataclass(
@@ -310,7 +308,7 @@ class DescriptorPool:
         name, kind = get(field, "name", ""), kind_of(field)
         proto3_optional = get(field, "proto3_optional", False)
         group = oneofs[get(field, "oneof_index", 0)] if "oneof_index" in given(field) and not proto3_optional else None
-        options, rules = get(field, "options", None), rules.of(features_of(field))
+        rules = rules.of(features_of(field))
         single = group is None and not is_repeated(field)
         map_types = None
         if entry := self._map_entry(full_name, field):
@@ -322,7 +320,7 @@ class DescriptorPool:
             map_types=map_types,
             group=group,
             optional=single and (proto3_optional or (rules.explicit and kind != "message")),
-            packed=rules.packed if options is None else get(options, "packed", rules.packed),
+            packed=option(field, "packed", rules.packed),
             proto_name=name,
             json_name=get(field, "json_name", "") or json_name(name),
         )
@@ -336,19 +334,15 @@ class DescriptorPool:
             return None
         return symbol.descriptor if is_map_entry(symbol.descriptor) else None
 
-    def _hint(self, full_name: str, field: pb.FieldDescriptorProto, metadata: DescribedField) -> Callable[[], object]:
-        """Return a function that gives the type annotation which betterproto's generator would have written."""
-
-        def hint() -> object:
-            if entry := self._map_entry(full_name, field):
-                key, value = (self._item_type(full_name, part) for part in get(entry, "field", ()))
-                return dict[key, value]  # type: ignore[valid-type]  # made at run time
-            item = self._item_type(full_name, field)
-            if is_repeated(field):
-                return list[item]  # type: ignore[valid-type]
-            return Optional[item] if metadata.optional else item  # noqa: UP045  # no type that `|` knows
-
-        return hint
+    def _hint(self, full_name: str, field: pb.FieldDescriptorProto, metadata: DescribedField) -> object:
+        """Return the type annotation which betterproto's generator would have written."""
+        if entry := self._map_entry(full_name, field):
+            key, value = (self._item_type(full_name, part) for part in get(entry, "field", ()))
+            return dict[key, value]  # type: ignore[valid-type]  # made at run time
+        item = self._item_type(full_name, field)
+        if is_repeated(field):
+            return list[item]  # type: ignore[valid-type]
+        return Optional[item] if metadata.optional else item  # noqa: UP045  # no type that `|` knows
 
     def _item_type(self, full_name: str, field: pb.FieldDescriptorProto) -> Any:
         kind = kind_of(field)

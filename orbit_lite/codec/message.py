@@ -99,7 +99,7 @@ class Message(betterproto.Message):
         for field in plan.fields:
             setattr(cls, field.name, _attribute(field))
         cls._orbit_oneofs = {
-            field.name: (field.oneof, [name for name in _members(plan, field.oneof) if name != field.name])
+            field.name: (field.oneof, [one.name for one in plan.fields if one.oneof == field.oneof and one != field])
             for field in plan.fields
             if field.oneof is not None
         }
@@ -186,10 +186,6 @@ def _with_state(message: M, state: dict[str, Any]) -> M:
         state["_group_current"] = dict(state["_group_current"])
     raw_state(made).update(state)
     return made
-
-
-def _members(plan: MessagePlan, oneof: str) -> list[str]:
-    return [field.name for field in plan.fields if field.oneof == oneof]
 
 
 def _attribute(field: FieldPlan) -> object:

@@ -152,9 +152,8 @@ def _plan(cls: type[betterproto.Message]) -> MessagePlan:
     if metadata.meta_by_field_name.keys() != {item.name for item in fields(cls)}:  # type: ignore[arg-type]  # a dataclass
         # A subclass with fields of its own: betterproto would use its parent's metadata.
         cls._betterproto_meta = metadata = betterproto.ProtoClassMetadata(cls)
-    planned = tuple(
-        sorted((_field(cls, metadata, name, meta) for name, meta in metadata.meta_by_field_name.items()), key=_number)
-    )
+    declared = (_field(cls, metadata, name, meta) for name, meta in metadata.meta_by_field_name.items())
+    planned = tuple(sorted(declared, key=lambda field: field.number))
     oneofs = tuple(dict.fromkeys(field.oneof for field in planned if field.oneof is not None))
     unset: dict[str, object] = {
         item.name: None if metadata.meta_by_field_name[item.name].optional else UNSET
@@ -174,10 +173,6 @@ def _mark_read_defaults(metadata: betterproto.ProtoClassMetadata, planned: tuple
             metadata.default_gen[field.name] = lambda: READ_TIMESTAMP
         elif field.label is Label.IMPLICIT and field.kind == "duration":
             metadata.default_gen[field.name] = lambda: READ_DURATION
-
-
-def _number(field: FieldPlan) -> int:
-    return field.number
 
 
 def _field(

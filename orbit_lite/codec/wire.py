@@ -11,6 +11,7 @@ a length has at most five bytes, a varint ten, and bits above the 64th are dropp
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 
 __all__ = [
     "FIXED32",
@@ -219,15 +220,11 @@ def tag_of(number: int, wire_type: int) -> int:
     return number << 3 | wire_type
 
 
-_HEADS: dict[int, Sequence[bytes]] = {}
-
-
+@cache
 def head_table(tag: int) -> Sequence[bytes]:
     """Return the encoded tag joined with each byte below 128, which may follow it as a short length or a small number.
 
     All messages share one table per tag; it takes about 5 KB.
     """
-    if tag not in _HEADS:
-        encoded = varint(tag)
-        _HEADS[tag] = tuple(encoded + byte for byte in ONE_BYTE)
-    return _HEADS[tag]
+    encoded = varint(tag)
+    return tuple(encoded + byte for byte in ONE_BYTE)

@@ -9,7 +9,8 @@ from typing import Any, TypeAlias
 import betterproto
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite.codec.descriptors import DescriptorError
+from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError
+from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.errors import SerializationError, quote
 
 __all__ = [
@@ -36,17 +37,9 @@ Types = Callable[[str], type[betterproto.Message]]
 MAX_DEPTH = 100
 
 #: Messages that JSON shows as their single value, and the kind of that value.
-WRAPPERS: dict[type[betterproto.Message], str] = {
-    pb.BoolValue: "bool",
-    pb.BytesValue: "bytes",
-    pb.DoubleValue: "double",
-    pb.FloatValue: "float",
-    pb.Int32Value: "int32",
-    pb.Int64Value: "int64",
-    pb.StringValue: "string",
-    pb.UInt32Value: "uint32",
-    pb.UInt64Value: "uint64",
-}
+WRAPPERS = {cls: kind for cls in WELL_KNOWN.values() if (kind := cls.__name__.removesuffix("Value").lower()) in SCALARS}
+#: All messages that JSON shows as their only field.
+BARE = (*WRAPPERS, pb.ListValue, pb.Struct)
 
 
 class JsonError(SerializationError):

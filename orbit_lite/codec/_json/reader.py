@@ -12,7 +12,7 @@ import betterproto.lib.google.protobuf as pb
 from orbit_lite.codec import encode
 from orbit_lite.codec._json import values as leaves
 from orbit_lite.codec._json.common import (
-    WRAPPERS,
+    BARE,
     Json,
     JsonError,
     Types,
@@ -23,15 +23,12 @@ from orbit_lite.codec._json.common import (
     shown,
     too_deep,
 )
-from orbit_lite.codec.plan import UNSET, FieldPlan, Label, plan_of
+from orbit_lite.codec.plan import FieldPlan, Label, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp
 from orbit_lite.errors import quote
 
 __all__ = ["Reader"]
-
-#: Members of google.protobuf.Value.
-_VALUES = ("null_value", "number_value", "string_value", "bool_value", "struct_value", "list_value")
 
 
 class Reader:
@@ -44,11 +41,9 @@ class Reader:
             pb.Any: self._any,
             pb.Duration: lambda value, *_: _pair(leaves.read_duration(value)),
             pb.FieldMask: lambda value, *_: {"paths": leaves.mask_paths(value)},
-            pb.ListValue: self._list,
-            pb.Struct: self._struct,
             pb.Timestamp: lambda value, *_: _pair(leaves.read_timestamp(value)),
             pb.Value: self._value,
-            **{cls: partial(_read_wrapper, kind) for cls, kind in WRAPPERS.items()},
+            **{cls: partial(self._bare, cls) for cls in BARE},
         }
 
     def message(self, cls: type[Any], value: Json, path: str, depth: int) -> Any:
@@ -57,11 +52,12 @@ class Reader:
         message, state = plan_of(cls).new()
         if special := self._special.get(cls):
             try:
-                state |= special(value, path, depth)
+                fields = special(value, path, depth)
             except ValueError as error:
                 raise JsonError(path, str(error)) from None
+            state |= fields
             if cls is pb.Value:
-                [state["_group_current"]["kind"]] = (name for name in _VALUES if state[name] is not UNSET)
+                [state["_group_current"]["kind"]] = fields
         elif isinstance(value, dict):
             self._fields(cls, state, value, path, depth)
         else:
@@ -133,24 +129,11 @@ class Reader:
         except ValueError as error:
             raise JsonError(path, str(error)) from None
 
-    def _list(self, value: Json, path: str, depth: int) -> dict[str, Any]:
-        if not isinstance(value, list):
-            raise leaves.unexpected("a list", value)
-        items = enumerate(value)
-        return {"values": [self.message(pb.Value, item, f"{path}[{index}]", depth - 1) for index, item in items]}
-
-    def _struct(self, value: Json, path: str, depth: int) -> dict[str, Any]:
-        if not isinstance(value, dict):
+    def _bare(self, cls: type[Any], value: Json, path: str, depth: int) -> dict[str, Any]:
+        if cls is pb.Struct and not isinstance(value, dict):
             raise leaves.unexpected("an object", value)
-        fields = {}
-        for name, item in value.items():
-            place = member(path, name)
-            try:
-                key = leaves.read_key("string", name)
-            except ValueError as error:
-                raise JsonError(place, f"the key: {error}") from None
-            fields[key] = self.message(pb.Value, item, place, depth - 1)
-        return {"fields": fields}
+        [field] = plan_of(cls).fields
+        return {field.name: self._field(field, value, path, depth)}
 
     def _value(self, value: Json, path: str, depth: int) -> dict[str, Any]:
         match value:
@@ -193,10 +176,6 @@ class Reader:
 
 def _pair(parts: tuple[int, int]) -> dict[str, Any]:
     return {"seconds": parts[0], "nanos": parts[1]}
-
-
-def _read_wrapper(kind: str, value: Json, *_: object) -> dict[str, Any]:
-    return {"value": leaves.read_scalar(kind, value)}
 
 
 def _takes_null(field: FieldPlan) -> bool:

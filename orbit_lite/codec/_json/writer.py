@@ -11,7 +11,7 @@ import betterproto.lib.google.protobuf as pb
 
 from orbit_lite.codec import CodecLimits, DecodeError, decode
 from orbit_lite.codec._json import values as leaves
-from orbit_lite.codec._json.common import MAX_DEPTH, WRAPPERS, Json, JsonError, Types, class_of_url, member, too_deep
+from orbit_lite.codec._json.common import BARE, MAX_DEPTH, Json, JsonError, Types, class_of_url, member, too_deep
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, field_states, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import split_duration, split_timestamp
@@ -32,11 +32,9 @@ class Writer:
             pb.Any: self._any,
             pb.Duration: lambda state, *_: leaves.duration_text(_or(state, "seconds", 0), _or(state, "nanos", 0)),
             pb.FieldMask: lambda state, *_: leaves.mask_text(_or(state, "paths", [])),
-            pb.ListValue: self._list,
-            pb.Struct: self._struct,
             pb.Timestamp: lambda state, *_: leaves.timestamp_text(_or(state, "seconds", 0), _or(state, "nanos", 0)),
             pb.Value: self._value,
-            **{cls: partial(_show_wrapper, kind) for cls, kind in WRAPPERS.items()},
+            **{cls: partial(self._bare, cls) for cls in BARE},
         }
 
     def read(self, cls: type[Any], body: bytes, path: str) -> betterproto.Message:
@@ -61,10 +59,8 @@ class Writer:
             place = f"{path}.{field.json_name}"
             if value is not UNSET and value is not None:
                 shown[field.json_name] = self._field(field, value, place, depth)
-            elif self._defaults and field.label in (Label.REPEATED, Label.MAP):
-                shown[field.json_name] = [] if field.label is Label.REPEATED else {}
-            elif self._defaults and field.label is Label.IMPLICIT and field.kind in SCALARS:
-                shown[field.json_name] = self._single(field, _default(field), place, depth)
+            elif self._defaults and (default := _default(field)) is not None:
+                shown[field.json_name] = self._field(field, default, place, depth)
         return shown
 
     def _field(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:
@@ -91,13 +87,9 @@ class Writer:
             raise JsonError(path, str(error)) from None
         return leaves.show_scalar(field.wrapped or field.kind, value)
 
-    def _list(self, state: Mapping[str, Any], path: str, depth: int) -> Json:
-        values = enumerate(_or(state, "values", []))
-        return [self.message(item, f"{path}[{index}]", depth - 1) for index, item in values]
-
-    def _struct(self, state: Mapping[str, Any], path: str, depth: int) -> Json:
-        members = _or(state, "fields", {}).items()
-        return {name: self.message(item, member(path, name), depth - 1) for name, item in members}
+    def _bare(self, cls: type[Any], state: Mapping[str, Any], path: str, depth: int) -> Json:
+        [field] = plan_of(cls).fields
+        return self._field(field, _or(state, field.name, _default(field)), path, depth)
 
     def _value(self, state: Mapping[str, Any], path: str, depth: int) -> Json:
         chosen = state["_group_current"]["kind"]
@@ -126,10 +118,11 @@ def _or(state: Mapping[str, Any], name: str, default: Any) -> Any:
     return default if value is UNSET else value
 
 
-def _show_wrapper(kind: str, state: Mapping[str, Any], *_: object) -> Json:
-    return leaves.show_scalar(kind, _or(state, "value", SCALARS[kind].default))
-
-
 def _default(field: FieldPlan) -> Any:
+    """Return the value of a field that is not set; None if the field has presence."""
+    if field.label in (Label.REPEATED, Label.MAP):
+        return [] if field.label is Label.REPEATED else {}
+    if field.label is not Label.IMPLICIT or field.kind not in SCALARS:
+        return None
     cls: Any = field.cls
     return cls.try_value(0) if field.kind == "enum" else SCALARS[field.kind].default
