@@ -100,18 +100,15 @@ class Budgets:
     def _settle(self) -> None:
         """Add what finished streams and sent frames give back."""
         finished, self.finished = self.finished, 0
+        frames, self.frames_sent = self.frames_sent, 0
         if finished:
             self._resets.give(_RESETS_PER_STREAM * finished)
             self._faults.give(_FAULTS_PER_STREAM * finished)
             self.refused = max(0, self.refused - finished)
-            if self._updates < _MOST_UPDATES:
-                self._updates = min(_MOST_UPDATES, self._updates + finished * _UPDATES_PER_FRAME)
-        frames, self.frames_sent = self.frames_sent, 0
-        if frames:
-            if self._updates < _MOST_UPDATES:
-                self._updates = min(_MOST_UPDATES, self._updates + frames * _UPDATES_PER_FRAME)
-            self.useful += frames * _USEFUL_PER_FRAME
         if frames or finished:  # an error is an answer without DATA
+            if self._updates < _MOST_UPDATES:
+                self._updates = min(_MOST_UPDATES, self._updates + (finished + frames) * _UPDATES_PER_FRAME)
+            self.useful += frames * _USEFUL_PER_FRAME
             self._strikes = 0
             self._last_ping = None
 

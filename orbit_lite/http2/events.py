@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TypeAlias
 
 from orbit_lite.http2.errors import ErrorCode
@@ -26,18 +27,16 @@ __all__ = [
 
 Run: TypeAlias = list[tuple[int, bytes]]
 
-# Plain classes with slots, since each call creates two or three: frozen dataclasses would take three times as long.
+# They are not frozen, since each call creates two or three: frozen dataclasses would take three times as long.
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class HeadersReceived:
     """A header block, except those of interim responses. ends: the peer sends nothing after it."""
 
-    __slots__ = ("block", "ends", "stream")
-
-    def __init__(self, stream: Stream, block: HeaderBlock, ends: bool) -> None:
-        self.stream = stream
-        self.block = block
-        self.ends = ends
+    stream: Stream
+    block: HeaderBlock
+    ends: bool
 
 
 class RequestReceived(HeadersReceived):
@@ -56,54 +55,46 @@ class RequestReceived(HeadersReceived):
         self.size = 0
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class RequestsReceived:
     """A run of small, complete requests with the same header block: the stream id and the DATA of each.
 
     The streams are bare, see `Connection.streams`. The windows have that DATA back already.
     """
 
-    __slots__ = ("head", "run")
-
-    def __init__(self, head: HeaderBlock, run: Run) -> None:
-        self.head = head
-        self.run = run
+    head: HeaderBlock
+    run: Run
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class ResponsesReceived:
     """The same for responses, which also have the same trailers. Their streams are closed."""
 
-    __slots__ = ("head", "run", "tail")
-
-    def __init__(self, head: HeaderBlock, run: Run, tail: HeaderBlock) -> None:
-        self.head = head
-        self.run = run
-        self.tail = tail
+    head: HeaderBlock
+    run: Run
+    tail: HeaderBlock
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class DataReceived:
     """DATA. size: the bytes that it takes from the windows, including padding; return them by `Connection.consumed`.
 
     Windows limit the waiting bytes, not the number of pieces. So join small pieces if you keep them.
     """
 
-    __slots__ = ("data", "ends", "size", "stream")
-
-    def __init__(self, stream: Stream, data: bytes, size: int, ends: bool) -> None:
-        self.stream = stream
-        self.data = data
-        self.size = size
-        self.ends = ends
+    stream: Stream
+    data: bytes
+    size: int
+    ends: bool
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class StreamReset:
     """The stream was reset. fault: the rule that the peer broke, if this side has reset it; None if the peer has."""
 
-    __slots__ = ("code", "fault", "stream")
-
-    def __init__(self, stream: Stream, code: int, fault: str | None = None) -> None:
-        self.stream = stream
-        self.code = code
-        self.fault = fault
+    stream: Stream
+    code: int
+    fault: str | None = None
 
     @property
     def by_peer(self) -> bool:
@@ -111,13 +102,11 @@ class StreamReset:
         return self.fault is None
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class WindowOpened:
     """A stream whose user waits (`is_blocked`) may send again. None: this may apply to any stream."""
 
-    __slots__ = ("stream",)
-
-    def __init__(self, stream: Stream | None) -> None:
-        self.stream = stream
+    stream: Stream | None
 
 
 class SettingsReceived:
@@ -126,34 +115,28 @@ class SettingsReceived:
     __slots__ = ()
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class PingAcknowledged:
     """One of our PINGs was answered."""
 
-    __slots__ = ("data",)
-
-    def __init__(self, data: bytes) -> None:
-        self.data = data
+    data: bytes
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class GoAwayReceived:
     """The peer accepts no streams above `last_stream_id`. Lower ones continue."""
 
-    __slots__ = ("code", "debug", "last_stream_id")
-
-    def __init__(self, last_stream_id: int, code: int, debug: bytes) -> None:
-        self.last_stream_id = last_stream_id
-        self.code = code
-        self.debug = debug
+    last_stream_id: int
+    code: int
+    debug: bytes
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class ConnectionFailed:
     """The peer broke a rule or was too slow. GOAWAY is in the output; no event follows."""
 
-    __slots__ = ("code", "reason")
-
-    def __init__(self, code: ErrorCode, reason: str) -> None:
-        self.code = code
-        self.reason = reason
+    code: ErrorCode
+    reason: str
 
 
 Event: TypeAlias = (

@@ -7,6 +7,7 @@ allows remembering decoded blocks, and sharing them between connections whose pe
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TypeAlias
 
 from hpack import Decoder, Encoder
@@ -51,14 +52,12 @@ class ListTooLarge(HpackFault):
 # ---------------------------------------------------------------- reading
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class ReadTable:
     """The peer's dynamic table. entries: newest first. limit: bytes as §4.1 counts them."""
 
-    __slots__ = ("entries", "limit")
-
-    def __init__(self, entries: tuple[tuple[bytes, bytes], ...] = (), limit: int = TABLE_SIZE) -> None:
-        self.entries = entries
-        self.limit = limit
+    entries: tuple[tuple[bytes, bytes], ...] = ()
+    limit: int = TABLE_SIZE
 
 
 class Reader:
@@ -115,6 +114,7 @@ def _check_size_updates(block: bytes) -> bool:
 # ---------------------------------------------------------------- writing
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class WriteTable:
     """Our dynamic table in the peer's decoder. It only grows: a field that would push out an entry is not added.
 
@@ -122,15 +122,10 @@ class WriteTable:
     announce first.
     """
 
-    __slots__ = ("entries", "limit", "room", "updates")
-
-    def __init__(
-        self, entries: Fields = (), limit: int = TABLE_SIZE, room: int = TABLE_SIZE, updates: tuple[int, ...] = ()
-    ) -> None:
-        self.entries = entries
-        self.limit = limit
-        self.room = room
-        self.updates = updates
+    entries: Fields = ()
+    limit: int = TABLE_SIZE
+    room: int = TABLE_SIZE
+    updates: tuple[int, ...] = ()
 
     @classmethod
     def limited(cls, limit: int) -> WriteTable:

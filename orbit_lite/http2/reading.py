@@ -249,6 +249,8 @@ class FrameReader:
                     self._read_rare(kind, stream_id, flags, data[begin:end])
             except StreamFault as fault:
                 self._fault(stream_id, fault)
+            except Malformed as error:
+                self._fault(stream_id, StreamFault(ErrorCode.PROTOCOL_ERROR, str(error)))
             if at >= last_turn and size - at >= 9:
                 self.has_more = True
                 break
@@ -277,7 +279,10 @@ class FrameReader:
             raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the connection's window")
         h2.receive_window -= size
         if stream is None or not stream.can_receive:
-            self._unwanted(stream, stream_id, size)
+            h2.took(size)
+            if stream is not None:
+                raise StreamFault(ErrorCode.STREAM_CLOSED, "DATA after the end of the stream")
+            self._check_not_open(stream_id, "DATA")
             return
         if size > stream.receive_window:
             h2.took(size)
@@ -332,14 +337,6 @@ class FrameReader:
         else:
             events.append(DataReceived(stream, data, size, ends))
             self._requests.pop(stream.id, None)  # later DATA must come after this event
-
-    def _unwanted(self, stream: Stream | None, stream_id: int, size: int) -> None:
-        """Handle DATA for a stream that accepts none."""
-        h2 = self.connection
-        h2.took(size)
-        if stream is not None:
-            raise StreamFault(ErrorCode.STREAM_CLOSED, "DATA after the end of the stream")
-        self._check_not_open(stream_id, "DATA")
 
     def _check_not_open(self, stream_id: int, what: str) -> None:
         """Raise ConnectionFault for a frame on a stream that is not open, unless we reset it shortly before."""
@@ -404,22 +401,19 @@ class FrameReader:
         if not stream.can_receive:
             raise StreamFault(ErrorCode.STREAM_CLOSED, "HEADERS after the end of the stream")
         ends = bool(flags & END_STREAM)
-        try:
-            if stream.got_head:
-                block.check("trailers")
-                if not ends:
-                    raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
-            else:
-                block.check("response")
-                if block.is_interim:
-                    if ends:
-                        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "interim response with END_STREAM")
-                    h2.budgets.empty()
-                    return
-                stream.got_head = True
-                stream.content_left = block.content_length
-        except Malformed as error:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, str(error)) from error
+        if stream.got_head:
+            block.check("trailers")
+            if not ends:
+                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
+        else:
+            block.check("response")
+            if block.is_interim:
+                if ends:
+                    raise StreamFault(ErrorCode.PROTOCOL_ERROR, "interim response with END_STREAM")
+                h2.budgets.empty()
+                return
+            stream.got_head = True
+            stream.content_left = block.content_length
         if ends:
             if stream.content_left:
                 raise StreamFault(ErrorCode.PROTOCOL_ERROR, "DATA is not as long as content-length says")
@@ -445,10 +439,7 @@ class FrameReader:
         stream = Stream(stream_id, h2.peer.initial_window_size, h2.stream_window)
         stream.got_head = True
         h2.streams[stream_id] = stream
-        try:
-            block.check("request")
-        except Malformed as error:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, str(error)) from error
+        block.check("request")
         ends = bool(flags & END_STREAM)
         stream.content_left = block.content_length
         if ends:

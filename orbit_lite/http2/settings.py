@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.frames import SETTING
@@ -30,23 +31,15 @@ LARGEST_WINDOW = (1 << 31) - 1
 NO_LIMIT = (1 << 32) - 1
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class PeerSettings:
     """The peer's settings, with the defaults that apply until it sends its own."""
 
-    __slots__ = (
-        "header_table_size",
-        "initial_window_size",
-        "max_concurrent_streams",
-        "max_frame_size",
-        "max_header_list_size",
-    )
-
-    def __init__(self) -> None:
-        self.header_table_size = 4096
-        self.initial_window_size = 65_535
-        self.max_concurrent_streams = NO_LIMIT
-        self.max_frame_size = 1 << 14
-        self.max_header_list_size = NO_LIMIT
+    header_table_size: int = 4096
+    initial_window_size: int = 65_535
+    max_concurrent_streams: int = NO_LIMIT
+    max_frame_size: int = 1 << 14
+    max_header_list_size: int = NO_LIMIT
 
 
 def read_settings(payload: bytes, *, from_server: bool) -> Iterator[tuple[int, int]]:

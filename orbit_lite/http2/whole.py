@@ -10,6 +10,7 @@ holds what they have in common. The next read usually begins with the same, so t
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import lru_cache
 from struct import Struct
 from typing import Any, TypeAlias
@@ -54,15 +55,13 @@ class _Frame:
 _frame = lru_cache(256)(_Frame)
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Requests:
     """The pattern of requests. It is valid while the decoder has the same `recall`."""
 
-    __slots__ = ("_head", "first", "recall")
-
-    def __init__(self, recall: Recall, head: HeaderBlock, first: _Frame) -> None:
-        self.recall = recall
-        self.first = first
-        self._head = head
+    recall: Recall
+    head: HeaderBlock
+    first: _Frame
 
     def read(self, h2: Connection, events: list[Event], data: bytes, begin: int, most: int) -> int:
         """Read at most `most` requests from `begin` on, and return where they end."""
@@ -85,28 +84,26 @@ class Requests:
             run.append((stream_id, data[start:stop]))
             at, expected = stop, expected + 2
         if count := len(run):
-            events.append(RequestsReceived(self._head, run))
+            events.append(RequestsReceived(self.head, run))
             h2.highest_inbound = expected - 2
             h2.held += count
             _settle(h2, at - begin - 18 * count, at - begin - step * count)
         return at
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Responses:
     """The pattern of responses, with the same interface."""
 
-    __slots__ = ("_head", "_last", "_tail", "first", "recall")
-
-    def __init__(self, recall: Recall, head: HeaderBlock, first: _Frame, tail: HeaderBlock, last: _Frame) -> None:
-        self.recall = recall
-        self.first = first
-        self._head = head
-        self._tail = tail
-        self._last = last
+    recall: Recall
+    head: HeaderBlock
+    first: _Frame
+    tail: HeaderBlock
+    last: _Frame
 
     def read(self, h2: Connection, events: list[Event], data: bytes, begin: int, most: int) -> int:
         """Read responses from `begin` on, and return where they end. `most` does not apply: we have asked for each."""
-        first, last, at, streams = self.first, self._last, begin, h2.streams
+        first, last, at, streams = self.first, self.last, begin, h2.streams
         step, rest, read, read_last = first.size, last.size, first.read, last.read
         size = len(data) - rest
         if size - at > h2.receive_window:
@@ -130,7 +127,7 @@ class Responses:
             run.append((stream_id, data[start:stop]))
             at = stop + rest
         if count := len(run):
-            events.append(ResponsesReceived(self._head, run, self._tail))
+            events.append(ResponsesReceived(self.head, run, self.tail))
             h2.budgets.finished += count
             _settle(h2, at - begin - 27 * count, at - begin - (step + rest) * count)
         return at

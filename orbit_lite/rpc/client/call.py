@@ -285,7 +285,7 @@ class ClientCall(Generic[Q, R]):
         """Complete the error of a message that was not sent, though earlier ones may have been."""
         if self._sent:
             error.executed = Executed.MAYBE
-        return error.at(peer=self._caller.target.url, method=self.method.path)
+        return self._here(error)
 
     async def _open(self, *, end: bool = False) -> None:
         self._raise_if_failed()
@@ -442,7 +442,10 @@ class ClientCall(Generic[Q, R]):
         self._received += 1
         if self._received > 1 and not self.method.server_streaming:
             raise Internal("the server sent more than one reply")
-        return self._read(message)
+        try:
+            return self._decode(message)
+        except OrbitError as error:
+            raise undecodable(error) from error
 
     def _take_ready(self) -> R:
         """Return a message that is ready, whatever has happened to the call since it arrived."""
@@ -451,12 +454,6 @@ class ClientCall(Generic[Q, R]):
             return self._decode(self._reader.ready.popleft())
         except OrbitError as error:
             self._fail(undecodable(error))
-
-    def _read(self, message: bytes) -> R:
-        try:
-            return self._decode(message)
-        except OrbitError as error:
-            raise undecodable(error) from error
 
     def _read_whole(self) -> R | None:
         """Return the reply of a unary call in the usual case: everything arrived in one piece, with status OK.

@@ -160,7 +160,7 @@ class Channel(CallMethods):
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream:
         """Open a stream; dial if necessary. For calls only. Raises ConnectError and ConnectionEnded."""
         if self._connection is not None and self._connection.has_left:  # it belongs to the parent of this process
-            self._look_back(self._connection)
+            self._left(self._connection)
         connection = self._connection or await self._next_connection()
         return await connection.open_stream(headers, end=end)
 
@@ -252,19 +252,15 @@ class Channel(CallMethods):
         self._is_reachable = True
         self._has_to_last = self._redial.opened(asyncio.get_running_loop().time(), random.random())
         if connection.has_left:  # it ended before any call could use it
-            self._look_back(connection)
+            self._left(connection)
         return connection
 
     def _left(self, connection: Connection) -> None:
-        """Handle a connection that takes no more calls."""
-        if connection is self._connection:  # otherwise `_dial` will handle it
-            self._look_back(connection)
-
-    def _look_back(self, connection: Connection) -> None:
         """Drop a connection that takes no more calls, and decide when to dial the next one."""
-        self._connection = None
-        self._failure = connection.departure().reason
-        self._redial.ended(asyncio.get_running_loop().time(), self._has_to_last, well=connection.ended_well)
+        if connection is self._connection:  # otherwise `_dial` will handle it
+            self._connection = None
+            self._failure = connection.departure().reason
+            self._redial.ended(asyncio.get_running_loop().time(), self._has_to_last, well=connection.ended_well)
 
     # ---------------------------------------------------------------- closing
 

@@ -7,7 +7,6 @@ and a connection that the caller has just got goes to the next in line.
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 import random
 from collections.abc import Callable, Iterator, Sequence
@@ -15,6 +14,7 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import TYPE_CHECKING
 
+from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
 from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.assignment import Assignment, Postponed, Slot, Waiter
@@ -98,7 +98,7 @@ class PoolEndpoint:
         self.calls = CallStats()
         self._requests = self._errors = self._dials = self._dial_failures = 0
         self._line: dict[Waiter, asyncio.Future[None]] = {}
-        self._dialling: set[asyncio.Task[None]] = set()
+        self._dialling = Tasks()
         self._last_failure = "cannot connect"
         self._gone = ""  # why the peer was given up; empty once it is reached again
         self._is_closed = False
@@ -230,11 +230,7 @@ class PoolEndpoint:
         while not self._is_closed and (delay := self.assignment.dial_due(monotonic())) is not None:
             self.assignment.dialling()
             # The dial runs in its own context: neither the connection nor its dial belongs to the first caller.
-            task = asyncio.get_running_loop().create_task(
-                self._run_dial(delay), name=f"pool dial {self.endpoint.url}", context=contextvars.Context()
-            )
-            self._dialling.add(task)
-            task.add_done_callback(self._dialling.discard)
+            self._dialling.spawn(self._run_dial(delay), f"pool dial {self.endpoint.url}")
 
     async def _run_dial(self, delay: float) -> None:
         if delay:
@@ -288,10 +284,7 @@ class PoolEndpoint:
         self._is_closed = True
         for waiter in self.assignment.abandon():
             _settle(self._line[waiter], self._closed_error())
-        for task in self._dialling:
-            task.cancel()
-        if self._dialling:
-            await asyncio.wait(self._dialling)
+        await self._dialling.cancel()
         self.assignment.slots.clear()
         self.dialer.close("the pool was closed")
         await self.dialer.wait_closed()

@@ -373,8 +373,8 @@ class Connection(asyncio.BufferedProtocol):
         exchange = self.streams[stream_id] = Exchange(self, stream_id, expires, max_size)
         if self._expiry is not None and expires < self._expiry.earliest:
             self._expiry.add(exchange, expires)
-        if not self.is_hurried:
-            self._hurry()
+        if not self.is_hurried and self._keep_alive is not None:
+            self._keep_alive.hurry(self)
         if not outbox.is_answering and len(self.streams) == 1 and outbox.turn is None and not outbox.is_busy:
             outbox.flush()  # nothing else is in flight, and this call sends nothing more
         else:
@@ -405,8 +405,8 @@ class Connection(asyncio.BufferedProtocol):
             raise
         opened = self.h2.open(fields, end=end)
         stream = self.streams[opened.id] = Stream(self, opened)
-        if not self.is_hurried:
-            self._hurry()
+        if not self.is_hurried and self._keep_alive is not None:
+            self._keep_alive.hurry(self)
         self.outbox.sent()
         return stream
 
@@ -546,7 +546,7 @@ class Connection(asyncio.BufferedProtocol):
             case events.GoAwayReceived():
                 self._goaway(event)
             case events.ConnectionFailed(reason=reason):
-                self._end(self._explain(reason))
+                self._end(f"the peer broke the HTTP/2 protocol: {quote(reason)}" if self.h2.is_ready else reason)
             case _:  # an answered PING: `last_received` has noted the sign of life already
                 pass
 
@@ -610,10 +610,6 @@ class Connection(asyncio.BufferedProtocol):
 
     # ---------------------------------------------------------------- keep-alive
 
-    def _hurry(self) -> None:
-        if self._keep_alive is not None:
-            self._keep_alive.hurry(self)
-
     @property
     def may_be_asked_early(self) -> bool:
         """Whether a PING now would be the first one, or the first since the peer answered something."""
@@ -636,6 +632,3 @@ class Connection(asyncio.BufferedProtocol):
     def give_up(self, reason: str) -> None:
         """Drop the connection without waiting for the peer."""
         self._end(reason, abort=True)
-
-    def _explain(self, reason: str) -> str:
-        return f"the peer broke the HTTP/2 protocol: {quote(reason)}" if self.h2.is_ready else reason

@@ -301,29 +301,27 @@ class Handshakes:
     def __init__(self, timeout: float, most: int) -> None:
         self._timeout = timeout
         self._most = most
-        self._open: dict[SecureTransport, float] = {}  # with the time when each must have ended; sorted by that
+        self._open: dict[SecureTransport, asyncio.TimerHandle] = {}  # with their time limits, the oldest first
         self._hosts = Counter[str]()  # how many of `_open` each has
         self._waiting: dict[str, deque[SecureTransport]] = {}  # by host; one of each takes its turn
         self._turn: asyncio.Handle | None = None
-        self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return len(self._open)
 
     def begin(self, one: SecureTransport) -> None:
         """Note a new connection. If there are too many, drop the oldest of the host with the most."""
-        loop = asyncio.get_running_loop()
-        self._open[one] = loop.time() + self._timeout
+        reason = f"the handshake took longer than {self._timeout:g} s"
+        self._open[one] = asyncio.get_running_loop().call_later(self._timeout, one.give_up, reason)
         self._hosts[one.host] += 1
         if len(self._open) > self._most:
             greediest = max(self._hosts, key=self._hosts.__getitem__)
             next(other for other in self._open if other.host == greediest).give_up("too many handshakes are open")
-        if self._timer is None:
-            self._timer = loop.call_later(self._timeout, self._end_late)
 
     def end(self, one: SecureTransport) -> None:
         """Forget a handshake, which has succeeded or failed."""
-        if self._open.pop(one, None) is not None:
+        if (timer := self._open.pop(one, None)) is not None:
+            timer.cancel()
             self._hosts[one.host] -= 1
             if not self._hosts[one.host]:
                 del self._hosts[one.host]
@@ -350,20 +348,9 @@ class Handshakes:
                 self._turn = loop.call_soon(self._take_turn)
                 return
 
-    def _end_late(self) -> None:
-        self._timer = None
-        loop = asyncio.get_running_loop()
-        while self._open:
-            one, due = next(iter(self._open.items()))
-            if due > loop.time():
-                self._timer = loop.call_at(due, self._end_late)
-                return
-            one.give_up(f"the handshake took longer than {self._timeout:g} s")
-
     def close(self) -> None:
         """Abort all handshakes."""
-        for handle in (self._turn, self._timer):
-            if handle is not None:
-                handle.cancel()
+        if self._turn is not None:
+            self._turn.cancel()
         for one in list(self._open):
             one.give_up("the server was closed")

@@ -269,7 +269,11 @@ class ServerCall(Generic[Q, R]):
         if message is None:
             return None
         self._received += 1
-        return self._read(message)
+        try:
+            decoded: Q = self._served.decode(message)
+        except OrbitError as error:
+            raise _undecodable(error) from error
+        return decoded
 
     def _take_ready(self) -> Q:
         """Return a stream's message that has been found already."""
@@ -290,13 +294,6 @@ class ServerCall(Generic[Q, R]):
         self._received = 1
         try:
             message: Q = self._served.decode(whole)
-        except OrbitError as error:
-            raise _undecodable(error) from error
-        return message
-
-    def _read(self, data: bytes) -> Q:
-        try:
-            message: Q = self._served.decode(data)
         except OrbitError as error:
             raise _undecodable(error) from error
         return message
@@ -422,8 +419,7 @@ class ServerCall(Generic[Q, R]):
 
         Raises MetadataError.
         """
-        pairs = metadata if isinstance(metadata, Metadata) else Metadata(metadata)
-        pairs.encode()
+        pairs = as_metadata(metadata)
         details = tuple(status_details) if isinstance(status_details, list | tuple) else ()
         code = Status(status.value)
         if code is Status.OK:

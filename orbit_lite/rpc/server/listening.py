@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 
 from orbit_lite.errors import IoError
+from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
 from orbit_lite.rpc.tls import TlsLike, tls_credentials
 
@@ -39,16 +40,8 @@ class Listeners:
     @property
     def addresses(self) -> tuple[str, ...]:
         """Addresses as `host:port` and `unix:path`."""
-        found = []
-        for bound in self.sockets:
-            name = bound.getsockname()
-            if bound.family == socket.AF_INET:
-                found.append(f"{name[0]}:{name[1]}")
-            elif bound.family == socket.AF_INET6:
-                found.append(f"[{name[0]}]:{name[1]}")
-            else:
-                found.append(f"unix:{name}")
-        return tuple(found)
+        names = (bound.getsockname() for bound in self.sockets)
+        return tuple(str(Peer(*name[:2])) if isinstance(name, tuple) else f"unix:{name}" for name in names)
 
     @property
     def port(self) -> int | None:

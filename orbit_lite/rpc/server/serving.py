@@ -130,7 +130,6 @@ class Server:
         self._closing = False
         self._closed = asyncio.Event()
         self._expiry: Expiry | None = None
-        self._max_size = self.config.max_message_size
         self._packed = self.config.compression is not None
         # Interceptors, spans, load reports and compression need the `ServerCall` of each call.
         sees_each = self._interceptors or self._tracing or self._reporter or self._packed
@@ -342,7 +341,8 @@ class Server:
         served = route.served
         if served is None:
             stats = self.stats.method(head.path) if self._counts else None
-            served = route.served = ServedMethod(route.method, self._max_size, packed=self._packed, stats=stats)
+            largest = self.config.max_message_size
+            served = route.served = ServedMethod(route.method, largest, packed=self._packed, stats=stats)
         call: ServerCall[Any, Any] = ServerCall(stream, served, head, self._cancel_call)
         if self._tracing is not None and self._tracing.serves(head):
             work = self._tracing.serve(call, head, partial(self._serve, call, route, stream))
@@ -453,12 +453,13 @@ class Server:
             self._reporter.stop()
         standing = [task for task, call in self._calls.items() if call._is_standing]
         running = set(self._calls).difference(standing)
-        self._end_calls(standing, "the server is shutting down")
+        self._end_calls(standing)
         if running:
             _, late = await asyncio.wait(running, timeout=grace)
         else:
             late = set()
-        await self._cancel(late, "the server is shutting down")
+        self._end_calls(late)
+        await self._wait_for(late)
         for connection in list(self._connections):
             connection.go_away(final=True)
         return DrainResult(len(running) - len(late), len(late))
@@ -466,7 +467,7 @@ class Server:
     def _end_streams(self) -> None:
         """End all calls that are not unary, for an owner whose drain must not wait for them."""
         streams = [task for task, call in self._calls.items() if not call.method.is_unary]
-        self._end_calls(streams, "the server is shutting down")
+        self._end_calls(streams)
 
     def close(self) -> None:
         """Stop at once: end running calls with UNAVAILABLE, cancel their handlers, and close all connections."""
@@ -478,7 +479,7 @@ class Server:
                 timer.cancel()
         self.queue.close()
         self._listeners.stop()
-        self._end_calls(list(self._calls), "the server is shutting down")
+        self._end_calls(list(self._calls))
         if self._expiry is not None:
             self._expiry.stop()
         for connection in list(self._connections):
@@ -510,15 +511,10 @@ class Server:
             self.close()
             await self.wait_closed()
 
-    async def _cancel(self, tasks: Iterable[asyncio.Task[None]], reason: str) -> None:
-        tasks = set(tasks)
-        self._end_calls(tasks, reason)
-        await self._wait_for(tasks)
-
-    def _end_calls(self, tasks: Iterable[asyncio.Task[None]], reason: str) -> None:
+    def _end_calls(self, tasks: Iterable[asyncio.Task[None]]) -> None:
         for task in tasks:
             if (call := self._calls.get(task)) is not None:
-                call.finish(StatusReply(Status.UNAVAILABLE, reason))
+                call.finish(StatusReply(Status.UNAVAILABLE, "the server is shutting down"))
                 self._cancel_call(call)
 
     async def _wait_for(self, tasks: set[asyncio.Task[None]]) -> None:

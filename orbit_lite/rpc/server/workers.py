@@ -17,8 +17,8 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from multiprocessing.connection import Connection, wait
 from multiprocessing.context import BaseContext
 from multiprocessing.process import BaseProcess
@@ -174,33 +174,25 @@ class _Supervisor:
 
     def run(self) -> None:
         """Keep the workers running until a signal arrives, then end them."""
+        before = {kind: signal.signal(kind, self._signalled) for kind in (signal.SIGTERM, signal.SIGINT)}
         try:
-            with self._signals():
-                while self._stop is None:
-                    self._start_due()
-                    self._wait(min((place.next_start for place in self._places if not place.process), default=None))
-                    self._bury()
-                log.info("%s: stopping the workers", signal.Signals(self._stop).name)
-                self._end_all()
+            while self._stop is None:
+                self._start_due()
+                self._wait(min((place.next_start for place in self._places if not place.process), default=None))
+                self._bury()
+            log.info("%s: stopping the workers", signal.Signals(self._stop).name)
+            self._end_all()
         finally:
+            for kind, handler in before.items():
+                signal.signal(kind, handler if handler is not None else signal.SIG_DFL)
             self._kill_all()
             self._wake.close()
             self._waker.close()
 
-    @contextmanager
-    def _signals(self) -> Iterator[None]:
-        def handle(number: int, frame: FrameType | None) -> None:
-            if self._stop is None:
-                self._stop = number
-                self._waker.send_bytes(b"signal")
-
-        kinds = [signal.SIGTERM, signal.SIGINT]
-        before = {kind: signal.signal(kind, handle) for kind in kinds}
-        try:
-            yield
-        finally:
-            for kind, handler in before.items():
-                signal.signal(kind, handler if handler is not None else signal.SIG_DFL)
+    def _signalled(self, number: int, frame: FrameType | None) -> None:
+        if self._stop is None:
+            self._stop = number
+            self._waker.send_bytes(b"signal")
 
     def _wait(self, until: float | None) -> None:
         """Wait until a worker ends, a signal arrives, or the given time."""

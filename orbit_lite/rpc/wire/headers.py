@@ -22,6 +22,7 @@ from orbit_lite.rpc.wire.metadata import (
     Metadata,
     MetadataError,
     MetadataLike,
+    as_metadata,
     decode_message,
     encode_message,
 )
@@ -63,6 +64,7 @@ DETAILS = "grpc-status-details-bin"
 _HEADS = 1024
 
 _NOT_RECENT: tuple[float, float, Headers] = (0.0, 0.0, ())
+_OVERSIZED = "the response's headers are too many or too large"
 _STATUS = re.compile(r"0|[1-9][0-9]?")
 
 OK_REPLY = StatusReply(OK, "")
@@ -183,7 +185,7 @@ def trailer_headers(reply: StatusReply) -> Headers:
             headers.append((DETAILS, value))
     for pair in reply.metadata:
         try:
-            headers += _encode([pair])
+            headers += Metadata([pair]).encode()
         except MetadataError:
             continue
     return tuple(headers)
@@ -204,7 +206,7 @@ def request_headers(
 ) -> Headers:
     """Return a request's headers in the specified order. Raises MetadataError, and ValueError if no time is left."""
     text = None if timeout is None else encode_timeout(timeout)
-    return _request_head(path, scheme, authority, text, user_agent) + _encode(metadata)
+    return _request_head(path, scheme, authority, text, user_agent) + as_metadata(metadata).encode()
 
 
 @lru_cache(_HEADS)  # channels to one server share the object, and with it the results kept for it
@@ -293,13 +295,9 @@ def _read_response(block: HeaderBlock) -> Metadata:
     encoding = fields.get("grpc-encoding", IDENTITY)
     if not accepts(ACCEPTED, encoding):
         raise rpc_error(Status.INTERNAL, f"grpc-encoding {quote(encoding)!r}, which was not offered")
-    _check_size(block)
-    return Metadata.decode(block.fields)
-
-
-def _check_size(block: HeaderBlock) -> None:
     if block.is_oversized:
-        raise rpc_error(Status.RESOURCE_EXHAUSTED, "the response's headers are too many or too large")
+        raise rpc_error(Status.RESOURCE_EXHAUSTED, _OVERSIZED)
+    return Metadata.decode(block.fields)
 
 
 def encoding_of(block: HeaderBlock) -> str:
@@ -330,10 +328,8 @@ def _read_outcome(block: HeaderBlock) -> Outcome:
             except OrbitError as error:
                 return Outcome(error.code, error.message, (), metadata)
         return Outcome(Status.UNKNOWN, "the response ended without grpc-status", (), metadata)
-    try:
-        _check_size(block)
-    except OrbitError as error:
-        return Outcome(error.code, error.message, (), metadata)
+    if block.is_oversized:
+        return Outcome(Status.RESOURCE_EXHAUSTED, _OVERSIZED, (), metadata)
     message = decode_message(fields.get("grpc-message", ""))
     if not _STATUS.fullmatch(text) or int(text) > max(Status):
         message = f"grpc-status {quote(text)!r} is invalid" + (f": {message}" if message else "")
@@ -344,7 +340,3 @@ def _read_outcome(block: HeaderBlock) -> Outcome:
 
 def _is_grpc(content_type: str) -> bool:
     return content_type == CONTENT_TYPE or content_type.startswith((CONTENT_TYPE + "+", CONTENT_TYPE + ";"))
-
-
-def _encode(metadata: MetadataLike | Metadata | None) -> Headers:
-    return (metadata if isinstance(metadata, Metadata) else Metadata(metadata)).encode()
