@@ -1,6 +1,7 @@
-"""Channels, pools, guards, HTTP/2 and statistics, as f0ac31c had them."""
+"""Channels, pools, guards, HTTP/2 and statistics, as earlier releases had them."""
 
 import asyncio
+import gzip
 import logging.config
 import time
 
@@ -11,6 +12,8 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.http2 import Connection, Http2Config
 from orbit_lite.http2.events import DataReceived, HeadersReceived
 from orbit_lite.rpc import Cardinality, Deadline, PermissionDenied, RetryPolicy, deadline_scope
+from orbit_lite.rpc.link.timers import Timer, Timers
+from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.metadata import NOTHING
 from orbit_lite.telemetry import CallStats, Histogram, MethodStats, TextFormatter
 from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
@@ -168,3 +171,40 @@ def test_the_text_formatter_takes_the_arguments_of_loggings_own(deprecated):
     record = logging.makeLogRecord({"name": "a", "msg": "hello", "levelname": "INFO"})
     with deprecated("leave it out"):
         assert TextFormatter("%(message)s", style="%").format(record) == formatter.format(record)
+
+
+async def test_new_settings_of_a_channel_change_its_default_timeout():
+    calls = []
+    async with Server([Health()], guard=calls.append) as server:
+        await server.start("127.0.0.1", 0)
+        async with Channel("127.0.0.1", server.port) as channel:
+            channel.config = TransportConfig(request_timeout=5000.0)
+            await HealthStub(channel).check(HealthCheckRequest())
+    assert calls[0].deadline.remaining() > 4000
+
+
+async def test_tracing_gets_the_served_call_and_its_stream_has_its_old_members(deprecated):
+    class Tracing(CallTracing):
+        async def serve(self, call, head, handle):
+            streams.append(call.stream)
+            await super().serve(call, head, handle)
+
+    streams = []
+    async with Server([Health()], tracing=Tracing(1.0)) as server:
+        await server.start("127.0.0.1", 0)
+        async with Channel("127.0.0.1", server.port) as channel:
+            await HealthStub(channel).check(HealthCheckRequest())
+    [stream] = streams
+    with deprecated("received_at", "is_congested", "is_too_much", "unpack"):
+        assert 0 < stream.received_at <= stream.loop.time()
+        assert (stream.is_congested(), stream.is_too_much(1), stream.is_too_much(1 << 40)) == (False, False, True)
+        assert await stream.unpack(gzip.compress(b"text"), 100) == b"text"
+
+
+async def test_a_timer_can_be_made_and_fired_by_hand():
+    fired = []
+    timer = Timer(Timers(asyncio.get_running_loop()), key=1, bucket=set(), callback=lambda: fired.append(True))
+    timer.fire()
+    timer.cancel()
+    timer.fire()
+    assert fired == [True]
