@@ -2,23 +2,25 @@
 
 This module has the only `exec` of the package. The source it runs contains only generated identifiers and integers.
 Names from a schema, which a peer may have sent by reflection, are values in the functions' globals, never source.
+
+Classes that derive from codec.Message also get an `__init__`. It takes the arguments of a dataclass's, in the same
+order, and writes the instance's `__dict__` directly. Fields that are not given stay out of it.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from types import ModuleType
 from typing import Any
 
 import betterproto
 
-from orbit_lite.codec.constructor import constructor_source
 from orbit_lite.codec.decoder import decoder_source, tuple_source
 from orbit_lite.codec.encoder import encoder_source
-from orbit_lite.codec.plan import FieldPlan, Label, MessagePlan, plan_of
+from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
 
@@ -129,3 +131,30 @@ def _read_duration(buffer: bytes, pos: int, end: int, depth: int, value: timedel
     so_far = (0, 0) if value is None else split_duration(value)
     seconds, nanos = _read_pair(buffer, pos, end, depth, *so_far)
     return join_duration(seconds, nanos, pos)
+
+
+def constructor_source(plan: MessagePlan, names: Sequence[str], *, hook: bool) -> tuple[str, dict[str, object]]:
+    """Return the source of `construct(self, a0=unset …)`, one argument per name, and the values of its free names.
+
+    hook: call `__post_init__` at the end.
+    """
+    fields = {field.name: field for field in plan.fields}
+    free: dict[str, object] = {"unset": UNSET}
+    free |= {f"k{group}": oneof for group, oneof in enumerate(plan.oneofs)}
+    lines = ["d = self.__dict__"]
+    if plan.oneofs:
+        lines.append(" = ".join(f"g{group}" for group in range(len(plan.oneofs))) + " = None")
+    absences = ["None" if plan.unset[name] is None else "unset" for name in names]
+    for index, (name, absent) in enumerate(zip(names, absences, strict=True)):
+        free[f"n{index}"] = name
+        put = f"d[n{index}] = a{index}"
+        if (oneof := fields[name].oneof) is not None:
+            put += f"; g{plan.oneofs.index(oneof)} = n{index}"
+        lines.append(f"if a{index} is not {absent}: {put}")
+    if plan.oneofs:
+        chosen = ", ".join(f"k{group}: g{group}" for group in range(len(plan.oneofs)))
+        lines.append(f"d['_group_current'] = {{{chosen}}}")
+    if hook:
+        lines.append("self.__post_init__()")
+    arguments = "".join(f", a{index}={absent}" for index, absent in enumerate(absences))
+    return f"def construct(self, /{arguments}):\n" + "".join(f"  {line}\n" for line in lines), free

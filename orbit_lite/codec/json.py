@@ -16,9 +16,7 @@ from typing import TypeVar
 import betterproto
 
 from orbit_lite.codec import encode
-from orbit_lite.codec._json.common import MAX_DEPTH, Json, JsonError, Types
-from orbit_lite.codec._json.reader import Reader
-from orbit_lite.codec._json.writer import Writer
+from orbit_lite.codec._json.messages import MAX_DEPTH, Json, JsonError, Reader, Types, Writer
 from orbit_lite.codec.descriptors import WELL_KNOWN
 
 __all__ = ["Json", "JsonError", "Types", "from_json", "to_json"]

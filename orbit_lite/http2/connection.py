@@ -17,9 +17,8 @@ from orbit_lite.fast import FAST
 from orbit_lite.http2 import frames as wire
 from orbit_lite.http2 import settings as names
 from orbit_lite.http2.abuse import Budgets
-from orbit_lite.http2.blocks import ReadyBlock
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode, LocalProtocolError
-from orbit_lite.http2.fields import Fields, HeaderEncoder, HeaderMemory
+from orbit_lite.http2.fields import Fields, HeaderEncoder, HeaderMemory, ReadyBlock
 from orbit_lite.http2.frames import END_HEADERS, END_STREAM, HEAD
 from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
 from orbit_lite.http2.lending import Lending, first_window

@@ -8,16 +8,22 @@ The context of a trace differs in each block. So we send it last: such a block i
 
 A server's connections share one memory. Clients of the same kind send the same first blocks, so their connections share
 the tables and what was learned with them, and an idle connection holds no table of its own.
+
+Nearly all calls of a connection pass the same objects as their fields as earlier calls did. So a `ReadyBlock` is found
+by identity, without hashing ten pairs of text for each request, and a single `pack` writes it.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import lru_cache
+from struct import Struct
 from typing import Any, Generic, TypeVar
 
 from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
+from orbit_lite.http2.frames import HEADERS
 from orbit_lite.http2.hpack import (
     TABLE_SIZE,
     Fields,
@@ -55,6 +61,8 @@ _CONNECTION = frozenset({"connection", "keep-alive", "proxy-connection", "transf
 _REQUEST = frozenset({":method", ":scheme", ":path", ":authority", ":protocol"})
 _RESPONSE = frozenset({":status"})
 _NONE: frozenset[str] = frozenset()
+#: Every peer accepts frames of this size (RFC 9113 §4.2).
+_FITS = 1 << 14
 
 
 class Malformed(Exception):
@@ -310,3 +318,29 @@ class HeaderEncoder:
         block = writer.encode(fields)
         self.lexicon = self._memory.learn(here, fields, len(block), block, writer.table)
         return block
+
+
+class ReadyBlock:
+    """The encoded block of `fields`, valid while the encoder has the same `lexicon`.
+
+    word: length and type of its HEADERS frame. write: returns that frame for `(word, flags, stream, block)`; if DATA
+    follows, it also takes `(…, size << 8, flags, stream)` and adds the head of the DATA frame. None if the block may
+    need more than one frame.
+    """
+
+    __slots__ = ("block", "fields", "lexicon", "word", "write")
+
+    def __init__(self, encoder: HeaderEncoder, fields: Fields, *, before_data: bool) -> None:
+        before = encoder.lexicon
+        self.block = block = encoder.encode(fields)
+        self.fields = fields
+        # A block that changed the table would be decoded differently the next time.
+        self.lexicon = before if encoder.lexicon is before else None
+        size = len(block)
+        self.word = size << 8 | HEADERS
+        self.write = _writer(size, before_data) if size <= _FITS else None
+
+
+@lru_cache(512)
+def _writer(size: int, before_data: bool) -> Callable[..., bytes]:
+    return Struct(f">IBI{size}sIBI" if before_data else f">IBI{size}s").pack

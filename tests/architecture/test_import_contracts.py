@@ -138,7 +138,6 @@ SHELLS = {
     "orbit_lite.rpc.client.balance.hedging",
     "orbit_lite.rpc.client.balance.member",
     "orbit_lite.rpc.client.balance.resolve",
-    "orbit_lite.rpc.client.balance.watches",
     "orbit_lite.rpc.client.blocking",
     "orbit_lite.rpc.client.call",
     "orbit_lite.rpc.client.channel",

@@ -6,8 +6,7 @@ import hpack
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.http2.blocks import ReadyBlock
-from orbit_lite.http2.fields import Fields, HeaderEncoder, HeaderMemory
+from orbit_lite.http2.fields import Fields, HeaderEncoder, HeaderMemory, ReadyBlock
 from orbit_lite.http2.frames import END_HEADERS, END_STREAM, HEAD, HEADERS
 
 HEADS: list[Fields] = [

@@ -15,8 +15,7 @@ from orbit_lite.rpc.link.timers import Timers
 from orbit_lite.rpc.method import UNARY, Method, method_of
 from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE, TransportConfig, check_compression
 from orbit_lite.rpc.tracing import CallTracing
-from orbit_lite.rpc.wire._results import RESULT_PATHS
-from orbit_lite.rpc.wire.framing import framer
+from orbit_lite.rpc.wire.framing import RESULT_PATHS, framer
 from orbit_lite.rpc.wire.headers import RequestHeads
 from orbit_lite.rpc.wire.serialization import decoder, encoder
 from orbit_lite.telemetry.metrics import MethodStats

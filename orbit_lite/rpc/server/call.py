@@ -25,7 +25,6 @@ from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE
 from orbit_lite.rpc.server.intake import Intake
 from orbit_lite.rpc.tls import Caller
-from orbit_lite.rpc.wire._results import RESULT_PATHS
 from orbit_lite.rpc.wire.errors import (
     EXECUTED_METADATA,
     RETRYABLE_METADATA,
@@ -34,7 +33,7 @@ from orbit_lite.rpc.wire.errors import (
     ResourceExhausted,
     StatusReply,
 )
-from orbit_lite.rpc.wire.framing import MessageReader, framer
+from orbit_lite.rpc.wire.framing import RESULT_PATHS, MessageReader, framer
 from orbit_lite.rpc.wire.headers import (
     OK,
     OK_REPLY,

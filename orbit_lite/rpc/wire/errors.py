@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from functools import cache
 from typing import NamedTuple
 
 from orbit_lite.errors import (
@@ -54,6 +53,8 @@ CODE_METADATA = "orbit-code"
 EXECUTED_METADATA = "orbit-executed"
 RETRYABLE_METADATA = "orbit-retryable"
 
+#: Classes created by `_both`: at most one for each pair of a declared class and a status.
+_COMBINED: dict[tuple[type[OrbitError], type[RpcError]], type[RpcError]] = {}
 _EXECUTED = {executed.value: executed for executed in Executed}
 _RETRYABLE = {"true": True, "false": False}
 _ORB_CODE = re.compile(r"ORB-[0-9]{4}")
@@ -260,7 +261,6 @@ def rpc_error(
     return error
 
 
-@cache  # one class for each pair of a declared class and a status
 def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]:
     """Return a class that derives from both, or `by_status` if the other adds nothing.
 
@@ -268,10 +268,13 @@ def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]
     """
     if issubclass(raised, RpcError | NetworkError) or issubclass(by_status, raised):
         return by_status
-    # Some classes take other arguments, but the peer sent only a message.
-    members = {"__init__": OrbitError.__init__, "__str__": OrbitError.__str__, "__module__": raised.__module__}
-    members["__reduce__"] = lambda error: (_blank, (raised, by_status, error.args), vars(error))
-    return type(raised.__name__, (raised, by_status), members)
+    both = _COMBINED.get((raised, by_status))
+    if both is None:
+        # Some classes take other arguments, but the peer sent only a message.
+        members = {"__init__": OrbitError.__init__, "__str__": OrbitError.__str__, "__module__": raised.__module__}
+        members["__reduce__"] = lambda error: (_blank, (raised, by_status, error.args), vars(error))
+        both = _COMBINED[raised, by_status] = type(raised.__name__, (raised, by_status), members)
+    return both
 
 
 def _blank(raised: type[OrbitError], by_status: type[RpcError], args: tuple[object, ...]) -> RpcError:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import struct
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from orbit_lite.errors import Executed
 from orbit_lite.rpc.wire.compression import IDENTITY, compress
@@ -21,6 +22,18 @@ PREFIX = struct.Struct(">BI")
 SHORT = 256
 SHORT_PREFIXES = tuple(PREFIX.pack(0, size) for size in range(SHORT))
 _PREFIX_SIZE = PREFIX.size
+#: The replies that `max_message_size` does not limit: those with the result of an actor's method. The actor's state has
+#: changed by then. So a limit would fail a call that has taken effect, and only for callers in another process.
+RESULT_PATHS: Final = frozenset(
+    {
+        "/orbit.lite.Actors/Invoke",
+        "/orbit.lite.Actors/Stream",
+        "/orbit.lite.Subscriptions/Events",
+        "/orbit.lite.Subscriptions/Watch",
+        "/orbit.lite.TransactionPeer/TakePart",
+        "/orbit.lite.Transactions/Invoke",
+    }
+)
 
 
 def frame_message(message: bytes, max_size: int, *, packed: bool = False) -> bytes:

@@ -3,20 +3,26 @@
 An endpoint gets no calls while it is down or unhealthy, or its breaker is open. One that is at its concurrency limit,
 is ejected, or was tried by the call, gets the call only if no other can take it. An endpoint that returns gets a
 growing share.
+
+A policy picks among endpoints that are equally near. It asks only those that it considers whether they are usable, so a
+pick costs about the same among a thousand endpoints as among three.
 """
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable, Container, Sequence
+from math import inf
 from typing import Generic, TypeVar
 
 from orbit_lite.rpc.client.balance.backend import Backend, Locality
-from orbit_lite.rpc.client.balance.policies import Policy, make_policy
 from orbit_lite.rpc.client.balance.rules import Balancing
 
 __all__ = ["Balancer"]
 
 B = TypeVar("B", bound=Backend)
+#: Minimum weight as a fraction of the mean, so that every endpoint keeps reporting.
+_LEAST_WEIGHT = 0.01
 
 
 class Balancer(Generic[B]):
@@ -63,3 +69,113 @@ class Balancer(Generic[B]):
                     backend.ejection.admit(now)
                 return backend
         return None
+
+
+class Policy(Generic[B]):
+    """round_robin: the endpoints take turns. draw: returns random numbers from 0 to below 1."""
+
+    def __init__(self, rules: Balancing, draw: Callable[[], float]) -> None:
+        self.backends: Sequence[B] = ()
+        self._rules = rules
+        self._draw = draw
+        self._turn = 0
+
+    def update(self, backends: Sequence[B]) -> None:
+        """Replace the endpoints."""
+        self.backends = backends
+
+    def pick(self, is_usable: Callable[[B], bool], now: float) -> B | None:
+        """Return a usable endpoint, or None if there is none."""
+        backends = self.backends
+        for _ in backends:
+            backend = backends[self._turn % len(backends)]
+            self._turn += 1
+            if is_usable(backend):
+                return backend
+        return None
+
+
+class PickFirst(Policy[B]):
+    """All calls go to one endpoint until it fails, then to the first usable one of the list."""
+
+    _current: B | None = None
+
+    def update(self, backends: Sequence[B]) -> None:
+        self.backends = sorted(backends, key=lambda _: self._draw()) if self._rules.shuffle else backends
+        if self._current not in backends:
+            self._current = None
+
+    def pick(self, is_usable: Callable[[B], bool], now: float) -> B | None:
+        if self._current is None or not is_usable(self._current):
+            self._current = next(filter(is_usable, self.backends), None)
+        return self._current
+
+
+class LeastRequest(Policy[B]):
+    """Compares a few endpoints, and picks the one with the fewest calls in flight (gRFC A48).
+
+    Three things differ from the gRFC. The first candidate rotates, so idle endpoints get equal shares. It is never
+    compared with itself. And between endpoints of very different latency the expected wait decides, since a caller
+    with few calls in flight could not notice a slow endpoint otherwise.
+    """
+
+    def pick(self, is_usable: Callable[[B], bool], now: float) -> B | None:
+        best, backends = super().pick(is_usable, now), self.backends
+        others = len(backends) - 1
+        if best is None or not others:
+            return best
+        for _ in range(self._rules.choices - 1):
+            first = int(self._draw() * others)
+            for step in range(first, first + others):
+                rival = backends[(self._turn + step % others) % len(backends)]
+                if is_usable(rival):
+                    best = rival if _is_better(rival, best, now) else best
+                    break
+        return best
+
+
+def _is_better(one: Backend, other: Backend, now: float) -> bool:
+    if one.is_slow_beside(other, now) or other.is_slow_beside(one, now):
+        return (one.link.open_calls + 1) * one.latency < (other.link.open_calls + 1) * other.latency
+    return one.link.open_calls < other.link.open_calls
+
+
+class Weighted(Policy[B]):
+    """Endpoints take turns in proportion to their weights: earliest deadline first (gRFC A58)."""
+
+    def update(self, backends: Sequence[B]) -> None:
+        self.backends = backends
+        self._queue: list[tuple[float, int, float]] = []  # deadline, index, period
+        self._stale_at = -inf
+
+    def pick(self, is_usable: Callable[[B], bool], now: float) -> B | None:
+        if now >= self._stale_at:
+            self._schedule(now)
+        queue, taken, found = self._queue, [], None
+        while queue and found is None:
+            taken.append(heapq.heappop(queue))
+            if is_usable(backend := self.backends[taken[-1][1]]):
+                found = backend
+        for _, index, period in taken:  # endpoints that were skipped must not save up their turns
+            heapq.heappush(queue, (taken[-1][0] + period, index, period))
+        return found
+
+    def _schedule(self, now: float) -> None:
+        rules = self._rules.weighting
+        weights = [backend.weight(now, rules) for backend in self.backends]
+        known = [weight for weight in weights if weight]
+        mean = sum(known) / len(known) if known else 1.0
+        periods = (1 / max(_LEAST_WEIGHT, weight / mean) if weight else 1.0 for weight in weights)
+        self._queue = sorted((self._draw() * period, index, period) for index, period in enumerate(periods))
+        self._stale_at = now + rules.update_period
+
+
+def make_policy(rules: Balancing, draw: Callable[[], float]) -> Policy[B]:
+    """Return the policy that the rules name. Give it endpoints by `update`."""
+    kinds: dict[str, type[Policy[B]]] = {
+        "pick_first": PickFirst,
+        "round_robin": Policy,
+        "least_request": LeastRequest,
+        "weighted": Weighted,
+    }
+    return kinds[rules.policy](rules, draw)
