@@ -96,7 +96,17 @@ class ManualLoop(asyncio.SelectorEventLoop):
     def _write_to_self(self) -> None:
         """Do nothing: a loop that never sleeps needs no pipe that wakes it."""
 
-    _make_self_pipe = _close_self_pipe = _write_to_self
+    _make_self_pipe = _write_to_self
+
+    def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:
+        """Make that pipe after all, since signals arrive through it."""
+        if not hasattr(self, "_csock"):
+            super()._make_self_pipe()  # type: ignore[misc]
+        super().add_signal_handler(sig, callback, *args)
+
+    def _close_self_pipe(self) -> None:
+        if hasattr(self, "_csock"):
+            super()._close_self_pipe()  # type: ignore[misc]
 
 
 def next_timer(loop: asyncio.BaseEventLoop) -> float | None:

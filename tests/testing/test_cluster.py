@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from dataclasses import dataclass
 
 import pytest
@@ -125,3 +126,17 @@ def test_an_unknown_node_is_named_and_so_are_the_known_ones(cluster: MemoryClust
     with pytest.raises(ConfigurationError, match="only once"):
         cluster.play(again := scene())
     again.close()
+
+
+@pytest.mark.skipif(not hasattr(signal, "SIGUSR1"), reason="asyncio handles signals only on Unix")
+def test_an_application_under_test_can_handle_signals():
+    seen = []
+
+    async def application():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, seen.append, "signal")
+        signal.raise_signal(signal.SIGUSR1)
+        await asyncio.sleep(1)
+
+    MemoryCluster().play(application())
+    assert seen == ["signal"]
+    assert signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL

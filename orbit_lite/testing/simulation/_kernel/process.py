@@ -149,7 +149,7 @@ class Process(ManualLoop, VirtualTimeLoop):
         self.set_clock(jump=seconds)
 
     def _new_selector(self) -> selectors.BaseSelector:
-        return selectors.SelectSelector()  # it takes no file descriptor
+        return getattr(selectors, "PollSelector", selectors.SelectSelector)()  # these take no file descriptor
 
     def call_soon(
         self, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
