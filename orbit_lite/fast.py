@@ -20,7 +20,7 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `_actors.state` learns from `_values.snapshot` that a large state has not changed, and from `_values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
 | `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
 | `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON |
-| `_actors.workflows.activation` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
+| `_actors.workflows.service` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
 | `_actors.subscriptions.feed` gives updates directly to a subscriber that waits for them | wakes the subscription's task, which passes them on |
 | `etcd.methods` reads only the revision of a put's response | the codec |
 | `cli._node.quick` checks a node's health on a plain socket, without importing the client | the whole client |

@@ -82,7 +82,6 @@ SHELLS = {
     "orbit_lite._actors.turns.working_rows",
     "orbit_lite._actors.turns.working_state",
     "orbit_lite._actors.turns.writers",
-    "orbit_lite._actors.workflows.activation",
     "orbit_lite._actors.workflows.attempts",
     "orbit_lite._actors.workflows.execution",
     "orbit_lite._actors.workflows.handle",

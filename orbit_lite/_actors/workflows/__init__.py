@@ -2,9 +2,8 @@
 
     handle      a caller's side of a run
     declaring   `@workflow`, and the calls that it adds to an actor
-    service     serves those calls in ordinary turns, and starts executions
+    service     serves those calls in ordinary turns, starts executions, and gives them turns and scheduled calls
     execution   one run while it is in memory: decides what happens next, and saves it
-    activation  gives executions their turns and scheduled calls
     attempts    runs steps
     replay      runs the workflow's own code against the saved steps. It does no I/O.
     requests    what that code can wait for

@@ -208,7 +208,7 @@ class StepAttempt:
             call.id, call.attempt = "", Attempt.FIRST  # the row is its answer
 
     async def _beside_turn(self, limit: asyncio.Timeout) -> None:
-        activation, savers = self._activation, self._owner.savers
+        activation, savers = self._activation, self._activation.savers
         token = f"{self._key}/{activation.turns.activation.epoch}/{id(self)}"
 
         async def save(result: str) -> None:

@@ -20,17 +20,14 @@ from typing import TYPE_CHECKING, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
-from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.scheduled.schedule import first_time
-from orbit_lite._actors.workflows.activation import CANCEL, RunHost
 from orbit_lite._actors.workflows.attempts import StepAttempt, texts_of
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.handle import failure_of
 from orbit_lite._actors.workflows.loop import workflow_context
 from orbit_lite._actors.workflows.replay import Replay, Request
 from orbit_lite._actors.workflows.requests import check_size
-from orbit_lite._actors.workflows.runs import CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
-from orbit_lite._actors.workflows.telemetry import Telemetry
+from orbit_lite._actors.workflows.runs import CANCEL, CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
 from orbit_lite._values.arguments import render_json
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import Json
@@ -75,15 +72,11 @@ class Execution:
     run: RunRow
     _replay: Replay
 
-    def __init__(
-        self, activation: RunHost, siblings: Runs, observer: Telemetry, id: str, *, is_new: bool, was_lost: bool
-    ) -> None:
+    def __init__(self, activation: Runs, id: str, *, is_new: bool, was_lost: bool) -> None:
         self.activation = activation
-        self.observer = observer
-        self.savers = siblings.savers
+        self.observer = activation.workflows.observer
         self.since = activation.now()
         self.is_parked = False
-        self._siblings = siblings
         self._id = id
         self._is_new, self._was_lost = is_new, was_lost
         #: The steps that an earlier execution may have begun.
@@ -114,7 +107,7 @@ class Execution:
             await work(*arguments)
         except Exception as error:  # noqa: BLE001  # nobody awaits the task
             self.stop()
-            if isinstance(error, OrbitError | Moved):
+            if isinstance(error, OrbitError):
                 _log.debug("= run %s of %s is left to its recovery: %s", quote(self._id), self._actor, error)
             else:
                 _log.exception("run %s of %s is left to its recovery", quote(self._id), self._actor)
@@ -143,12 +136,12 @@ class Execution:
         for task in self._tasks:
             if task is not asyncio.current_task():
                 task.cancel()
-        if not self._siblings.is_draining:
+        if not self.activation.workflows.is_draining:
             self._leave()
 
     def _leave(self) -> None:
-        if self._siblings.executions.get(self._id) is self:
-            del self._siblings.executions[self._id]
+        if self.activation.executions.get(self._id) is self:
+            del self.activation.executions[self._id]
 
     # ------------------------------------------------------------ its life
 
@@ -169,7 +162,7 @@ class Execution:
             in_flight.remove(presence)
             del presence.stop
             self.stop()
-        self._siblings.rest()
+        self.activation.rest()
 
     async def _load(self, _: object) -> None:
         rows = self.activation.rows
@@ -239,7 +232,7 @@ class Execution:
                     due = min(due or one.due, one.due or due)
                     if one.kind == "step" and one.due <= now:
                         ready.append(one)
-            if self._siblings.is_draining:
+            if self.activation.workflows.is_draining:
                 if not self._attempts:
                     break
                 await self._wait(None)
@@ -368,7 +361,7 @@ class Execution:
             activation.guard(run.id, self.since)
         self._save_requests()
         if rows.inbox:
-            await self._siblings.distribute()
+            await self.activation.distribute()
         expired = None if rows.inbox else self._expired(activation.now())
         found = await self._first_signal()
         if found is not None and (expired is None or found[0] is None or found[2].at <= expired.due):
@@ -455,25 +448,23 @@ class Execution:
                 self._leave()
 
         await self.activation.save(park)
-        if not self.is_parked or self._siblings.executions.get(run.id) is not self:
+        if not self.is_parked or self.activation.executions.get(run.id) is not self:
             return not self.is_parked
-        return bool(self._unread) or self._siblings.is_draining or await self._wait(steps * _STAY_PER_STEP)
+        return bool(self._unread) or self.activation.workflows.is_draining or await self._wait(steps * _STAY_PER_STEP)
 
     async def _pause(self, problem: str) -> None:
         run, activation = self.run, self.activation
-        is_cancelled = False
 
-        async def pause(_: object) -> None:
-            nonlocal is_cancelled
-            is_cancelled = self._was_paused and await activation.rows.first_signal(run, CANCEL) is not None
-            if not is_cancelled:
-                run.status, run.problem, run.due, run.waits = "paused", quote(problem, 1000), 0, []
-                activation.rows.save(run)
-                activation.park(run.id)
-                self._leave()
+        async def pause(_: object) -> bool:
+            if self._was_paused and await activation.rows.first_signal(run, CANCEL) is not None:
+                return False
+            run.status, run.problem, run.due, run.waits = "paused", quote(problem, 1000), 0, []
+            activation.rows.save(run)
+            activation.park(run.id)
+            self._leave()
+            return True
 
-        await activation.turn(pause, is_durable=True)
-        if is_cancelled:
+        if not await activation.turn(pause, is_durable=True):
             self._note_cancellation(" while it was paused, so its `finally` blocks have not run")
             await self._finish()
         else:
@@ -484,22 +475,17 @@ class Execution:
 
     async def _start_over(self, arguments: str) -> None:
         run, rows = self.run, self.activation.rows
-        is_purged = False
 
-        async def start_over(_: object) -> None:
+        async def start_over(_: object) -> bool:
             self._save_requests()
             self._next += 1  # the keys of steps must differ, also after a round without any
             run.arguments, run.first, run.began = arguments, self._next, self.activation.now()
             rows.save(run)
-            await purge(_)
+            return await rows.purge(run)
 
-        async def purge(_: object) -> None:
-            nonlocal is_purged
-            is_purged = await rows.purge(run)
-
-        await self.activation.turn(start_over, is_durable=True)
+        is_purged = await self.activation.turn(start_over, is_durable=True)
         while not is_purged:
-            await self.activation.turn(purge, is_durable=True)
+            is_purged = await self.activation.turn(lambda _: rows.purge(run), is_durable=True)
         self._history, self._unread[CANCEL], self._is_new = [], None, True
 
     def _note_cancellation(self, how: str = "") -> None:
@@ -541,7 +527,7 @@ class Execution:
             self._leave()
 
         await activation.save(finish, is_durable=True)
-        self._siblings.announce(run)
+        self.activation.announce(run)
         self.observer.run_changed(activation.cell.reference, run)
 
 

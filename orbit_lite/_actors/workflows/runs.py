@@ -32,6 +32,7 @@ from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
 
 __all__ = [
+    "CANCEL",
     "CHILD",
     "ENDED",
     "MOST_WAITS",
@@ -54,6 +55,8 @@ SIGNALS: Final = "workflow signals"
 ENDED: Final = ("completed", "failed", "cancelled")
 #: Names in `RunRow.waits`. With so many, the run may wait for others, too.
 MOST_WAITS: Final = 100
+#: The name of the signal that cancels a run. Users' names have no NUL.
+CANCEL: Final = "\0cancel"
 #: Begins the name of the signal that tells of a child's end. Users' names have no NUL.
 CHILD: Final = "\0child "
 

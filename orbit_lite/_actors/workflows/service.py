@@ -1,9 +1,19 @@
-"""Serves the calls about runs, and keeps track of the executions in memory."""
+"""Serves the calls about runs, and keeps track of the executions in memory.
+
+Each open run that is not waiting for ever has one scheduled call, and so has each ended run:
+
+    running     `recover`, in a few seconds. It finds the execution at work, and schedules itself again; or the
+                execution is lost, and it begins another. So a step needs no scheduled call of its own.
+    waiting     `wake`, when its time is up
+    paused      `resume`, which is parked, so that operators can count such runs without reading any others
+    ended       `expire`
+"""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context
@@ -16,18 +26,20 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.turns.writers import Turns, open_runs
-from orbit_lite._actors.workflows.activation import CANCEL, RunHost
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite._actors.workflows.handle import Target, failure_of, run_id
 from orbit_lite._actors.workflows.requests import check_size
-from orbit_lite._actors.workflows.runs import ENDED, MOST_WAITS, RunRow, Signal
+from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
 from orbit_lite._actors.workflows.telemetry import Telemetry
-from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
+from orbit_lite._runtime.wakeup import Wakeup
+from orbit_lite._values.arguments import json_copy, parse_arguments, parse_result, render_arguments
 from orbit_lite._values.methods import refusal
 from orbit_lite.background import Tasks
-from orbit_lite.errors import DrainingError, InvocationFailed, OrbitError, Status, quote
-from orbit_lite.model import Attempt, Json
+from orbit_lite.errors import DrainingError, InvocationFailed, OrbitError, OverloadedError, Status, quote
+from orbit_lite.fast import FAST
+from orbit_lite.model import AddressableReference, Attempt, Json, LaterCall
+from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
 
@@ -44,6 +56,10 @@ _AT_ONCE = 200
 _MOST_WOKEN = 200
 #: Most seconds for which a call waits for the end of a run. Unlike a `wait`, a `start` cannot be repeated for ever.
 _PATIENCE = {"start": 1.0, "wait": 43_200.0}
+#: Milliseconds until a running run is looked at, at first and at most: half of the time that it has been running.
+_FIRST_LOOK, _LONGEST_LOOK = 2_000, 15_000
+#: Seconds before a turn asks again for a place in a full mailbox.
+_PAUSE = 0.05
 
 
 class Workflows:
@@ -60,7 +76,7 @@ class Workflows:
         """Return the runs of an activation, to any thread."""
         with turns.activation.buffer.lock:
             if turns.runs is None:
-                turns.runs = Runs(self, RunHost(self._system, turns.host, turns))
+                turns.runs = Runs(self, self._system, turns)
         return cast(Runs, turns.runs)
 
     def _active(self) -> Iterator[Runs]:
@@ -181,20 +197,120 @@ class Runs:
     executions, waiters: by the id of their run. savers: by token, what a step's transaction does as its last call.
     """
 
-    def __init__(self, workflows: Workflows, activation: RunHost) -> None:
-        self.activation = activation
+    def __init__(self, workflows: Workflows, system: Any, turns: Turns) -> None:
+        self.system = system
+        self.now = turns.records.now
+        self.is_closed = False  # the activation has ended, or ends now
         self.executions: dict[str, Execution] = {}
         self.waiters: dict[str, dict[asyncio.Future[_View | None], None]] = {}
         self.savers: dict[str, Callable[[], Awaitable[None]]] = {}
-        self._workflows = workflows
-        self._cell, self._turns, self._rows = activation.cell, activation.turns, activation.rows
+        self.workflows = workflows
+        self.cell, self.turns, self.rows = turns.host, turns, RunRows(turns)
         self._tasks = Tasks()
         self._is_called = False  # a turn that empties the inbox will follow
+        self._is_saving = False  # `save` runs its function without a turn
 
-    @property
-    def is_draining(self) -> bool:
-        """Whether the node drains."""
-        return self._workflows.is_draining
+    # ------------------------------------------------------------ turns for executions
+
+    async def turn(self, work: Callable[[ActorCall], Awaitable[Json]], *, is_durable: bool = False) -> Json:
+        """Do work in a turn of this activation, and return its result. Raises OrbitError, or Moved.
+
+        is_durable: also wait for its commit, and run it again if a transaction of it must yield.
+        """
+        cell, in_flight = self.cell, self.cell.around.in_flight
+        has_begun = False
+
+        def begin() -> Awaitable[Json]:
+            nonlocal has_begun
+            has_begun = True
+            if self.is_closed:  # the cell has another activation by now
+                call.refused = Moved("the actor was deactivated")
+                raise call.refused
+            return work(call)
+
+        while True:
+            self.turns.check_alive()
+            call = ActorCall(self.system, cell.reference, WORKFLOW)
+            call.arguments, call.loop, call.deadline = (begin,), cell.loop, math.inf  # type: ignore[assignment]
+            try:
+                in_flight.add(call)
+                try:
+                    cell.workflow_calls += 1
+                    return await (cell.run_saved if is_durable else cell.run_turn)(call, json_copy, None)
+                finally:
+                    in_flight.remove(call)
+            except OverloadedError:
+                if has_begun:
+                    raise
+            await asyncio.sleep(_PAUSE)
+
+    async def save(self, write: Callable[[], None], *, is_durable: bool = False) -> None:
+        """Like `turn`, for work that reads no rows and never waits. That needs no turn while the actor is idle."""
+        turns, activation = self.turns, self.turns.activation
+
+        async def in_turn(_: object) -> None:
+            write()
+
+        is_idle = self.cell.mailbox.is_idle
+        if not (FAST and is_idle and turns.is_alive and turns.may_commit_alone()) or turns.is_congested:
+            await self.turn(in_turn, is_durable=is_durable)
+            return
+        self._is_saving = True
+        try:
+            write()
+        except BaseException:
+            activation.roll_back()
+            raise
+        finally:
+            self._is_saving = False
+        if activation.has_written():
+            activation.keep(activation.state)
+            turns.commit(activation.change())
+        if is_durable:
+            await self.saved()
+
+    async def saved(self) -> None:
+        """Wait until all commits up to now are durable, and go on in the last one's callback. Raises OrbitError."""
+        if (commit := self.turns.last_commit) is None:
+            self.turns.check_alive()  # it may have failed already
+            return
+        done = Wakeup(self.cell.loop)
+        commit.add_done_callback(lambda _: done.fire())
+        await done
+        commit.result()
+
+    # ------------------------------------------------------------ scheduled calls, in a turn
+
+    def schedule(self, name: str, due: int, *arguments: Json, to: AddressableReference | None = None) -> None:
+        """Schedule a call of WORKFLOW. It replaces the one of the same name."""
+        self._record(LaterCall(name, to or self.cell.reference, WORKFLOW, render_arguments(arguments), due))
+
+    def _record(self, call: LaterCall | str) -> None:
+        (self.turns.activation.record if self._is_saving else self.turns.schedule)(call)
+
+    def schedule_run(self, operation: str, id: str, due: int) -> None:
+        """Set the scheduled call of a run. due: 0 for none."""
+        if due:
+            self.schedule(f"workflow {id}", due, operation, id)
+        else:
+            self._record(f"workflow {id}")
+
+    def park(self, id: str) -> None:
+        """Set the scheduled call of a paused run; see `is_paused_run`."""
+        self.schedule(f"workflow {id}", 0, "resume", id)
+
+    def guard(self, id: str, since: int) -> None:
+        """Schedule the recovery of a run. since: when it began to run."""
+        now = self.now()
+        self.schedule_run("recover", id, now + min(max((now - since) // 2, _FIRST_LOOK), _LONGEST_LOOK))
+
+    def tell_parent(self, run: RunRow) -> None:
+        """Send the end of a child run to its parent."""
+        if run.parent:
+            actor, id, signal = run.parent
+            self.schedule(
+                f"parent of {run.uid}", run.ended, "signal", id, signal, run.view(), to=actor_from_text(actor)
+            )
 
     # ------------------------------------------------------------ calls, each in its turn
 
@@ -203,14 +319,14 @@ class Runs:
     ) -> _View:
         """Serve one of the calls that a workflow adds to its actor."""
         call = cast(ActorCall, current_call.get())
-        with _for_caller(method, self._cell.actor_type.name):
+        with _for_caller(method, self.cell.actor_type.name):
             if operation == "start":
                 run = await self.start(method, None if id is None else run_id(id), arguments)
                 # A repeated call may be on probation, which must end soon.
                 waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
             else:
                 run, waits = await self._find(run_id(id), method), operation == "wait"
-        if waits and run.status not in ENDED and not self.is_draining:
+        if waits and run.status not in ENDED and not self.workflows.is_draining:
             self._add_waiter(call, run.id)
         elif operation in ("cancel", "resume"):
             self._steer(operation, run)
@@ -222,7 +338,7 @@ class Runs:
             return await operation()
         match operation, *arguments:
             case "cancel" | "resume", str(id):
-                with _for_caller(WORKFLOW, self._cell.actor_type.name):
+                with _for_caller(WORKFLOW, self.cell.actor_type.name):
                     self._steer(operation, run := await self._find(id, None))
                 return run.view()
             case "wake" | "recover" | "expire", str(id):
@@ -236,38 +352,38 @@ class Runs:
                 if is_cancelled:
                     self._steer("cancel", run)
                 elif run.status in ENDED:
-                    self.activation.tell_parent(run)
+                    self.tell_parent(run)
             case "save", str(token) if token in self.savers:
                 await self.savers[token]()
             case _:
                 raise InvocationFailed.because(f"this activation cannot do {quote(repr(operation))}")
-        if not self._turns.activation.version and not open_runs(self._turns):
-            del self._cell.instance.state  # else the call's answer would bring a deleted actor back
+        if not self.turns.activation.version and not open_runs(self.turns):
+            del self.cell.instance.state  # else the call's answer would bring a deleted actor back
         return None
 
     async def _find(self, id: str, method: str | None) -> RunRow:
-        if (run := await self._rows.run(id)) is None:
-            problem = f"{quote(str(self._cell.reference))} has no run {quote(id)!r}, or it has expired"
+        if (run := await self.rows.run(id)) is None:
+            problem = f"{quote(str(self.cell.reference))} has no run {quote(id)!r}, or it has expired"
             raise InvocationFailed(problem, code=Status.NOT_FOUND)
         return _of_method(run, method)
 
     async def start(self, method: str, id: str | None, arguments: str, parent: list[str] | None = None) -> RunRow:
         """Return the run of this id, and create it if there is none. Raises OrbitError."""
-        activation, reference = self._turns.activation, self._cell.reference
-        if id is not None and (run := await self._rows.run(id)) is not None:
+        activation, reference = self.turns.activation, self.cell.reference
+        if id is not None and (run := await self.rows.run(id)) is not None:
             return _of_method(run, method)
-        called = self._cell.actor_type.method(method)
+        called = self.cell.actor_type.method(method)
         if not is_workflow(called.function) or not isinstance(arguments, str):
             raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
         called.take(values := parse_arguments(check_size(arguments, "the arguments of a run")))
-        now = self.activation.now()
+        now = self.now()
         uid = _digest(reference, id, activation.new_name(), now)
         text = render_arguments(values) if "\n" in arguments else arguments
         run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [])
-        self.activation.guard(run.id, now)
-        self._rows.add(run)
+        self.guard(run.id, now)
+        self.rows.add(run)
         self._begin(run.id, is_new=True)
-        self._workflows.observer.run_changed(reference, run)
+        self.workflows.observer.run_changed(reference, run)
         return run
 
     def _steer(self, operation: str, run: RunRow) -> None:
@@ -277,79 +393,78 @@ class Runs:
             self.send(Signal(CANCEL, "null", run=run.id))
         elif run.id not in self.executions:
             run.status, run.problem, run.losses = "running", "", 0
-            self._rows.save(run)
+            self.rows.save(run)
             self._wake(run.id)
 
     async def _when_due(self, id: str, *, was_lost: bool) -> None:
         """Serve a run's scheduled call. What it is for follows from the run, since the call may be outdated."""
         if id in self.executions:
             self._wake(id)
-        elif (run := await self._rows.run(id)) is None or run.status == "paused":
+        elif (run := await self.rows.run(id)) is None or run.status == "paused":
             pass
         elif run.status not in ENDED:
             self._wake(id, was_lost=was_lost and run.status == "running")
-        elif run.due > self.activation.now() + _INBOX_DELAY or not await self._rows.purge(run):
-            self.activation.schedule_run("expire", id, run.due)
-        elif isinstance(self._turns.state.value, NoState) and await self._rows.is_all_gone():
-            del self._cell.instance.state
+        elif run.due > self.now() + _INBOX_DELAY or not await self.rows.purge(run):
+            self.schedule_run("expire", id, run.due)
+        elif isinstance(self.turns.state.value, NoState) and await self.rows.is_all_gone():
+            del self.cell.instance.state
 
     def _wake(self, id: str, *, was_lost: bool = False) -> None:
         if (execution := self.executions.get(id)) is None:
-            self.activation.guard(id, self.activation.now())
+            self.guard(id, self.now())
             self._begin(id, was_lost=was_lost)
         else:
-            self.activation.guard(id, execution.since)
+            self.guard(id, execution.since)
             execution.poke(CANCEL if execution.is_parked else None)
 
     def _begin(self, id: str, *, is_new: bool = False, was_lost: bool = False) -> None:
         """Begin an execution. Its first turn follows this one, and so sees whether this one has taken effect."""
-        if get_ident() != self._turns.thread:
-            self._cell.loop.call_soon_threadsafe(self._begin, id, context=Context())
-        elif id not in self.executions and not self.activation.is_closed:
-            observer = self._workflows.observer
-            self.executions[id] = Execution(self.activation, self, observer, id, is_new=is_new, was_lost=was_lost)
+        if get_ident() != self.turns.thread:
+            self.cell.loop.call_soon_threadsafe(self._begin, id, context=Context())
+        elif id not in self.executions and not self.is_closed:
+            self.executions[id] = Execution(self, id, is_new=is_new, was_lost=was_lost)
 
     # ------------------------------------------------------------ signals
 
     def send(self, signal: Signal) -> None:
         """Send a signal if the running method succeeds, from any thread. Raises OrbitError."""
-        signal.at = self.activation.now()
-        if not open_runs(self._turns):
-            self._turns.admit()
+        signal.at = self.now()
+        if not open_runs(self.turns):
+            self.turns.admit()
             return
-        self.activation.schedule(_INBOX, signal.at + _INBOX_DELAY, "inbox")
-        self._rows.send(signal)
-        self._cell.loop.call_soon_threadsafe(self._call_for_inbox, context=Context())
+        self.schedule(_INBOX, signal.at + _INBOX_DELAY, "inbox")
+        self.rows.send(signal)
+        self.cell.loop.call_soon_threadsafe(self._call_for_inbox, context=Context())
 
     def _call_for_inbox(self) -> None:
         async def empty() -> None:
-            with suppress(OrbitError, Moved):  # the scheduled call does it then
-                await self.activation.turn(lambda _: self.distribute())
+            with suppress(OrbitError):  # the scheduled call does it then
+                await self.turn(lambda _: self.distribute())
 
-        if not self._is_called and not self.activation.is_closed and not self.is_draining:
+        if not self._is_called and not self.is_closed and not self.workflows.is_draining:
             self._is_called = True
-            Context().run(self._tasks.spawn, empty(), f"signals of {self._cell.reference}")
+            Context().run(self._tasks.spawn, empty(), f"signals of {self.cell.reference}")
 
     async def distribute(self) -> None:
         """Give signals of the inbox to their runs, and wake those that wait for them."""
         self._is_called = False
-        if not self._rows.inbox:
+        if not self.rows.inbox:
             return
-        async for id, name in self._rows.distribute(_AT_ONCE):
+        async for id, name in self.rows.distribute(_AT_ONCE):
             if id in self.executions:
                 if self.executions[id].is_parked:
                     self._wake(id)
                 self.executions[id].poke(name)
-            elif (run := await self._rows.run(id)) is not None and _is_woken(run, name):
+            elif (run := await self.rows.run(id)) is not None and _is_woken(run, name):
                 if len(self.executions) < _MOST_WOKEN or run.status == "paused":
                     self._wake(id)
                 else:
-                    self.activation.schedule_run("wake", id, self.activation.now())
-        if self._rows.inbox:
-            self.activation.schedule(_INBOX, self.activation.now() + _INBOX_DELAY, "inbox")
+                    self.schedule_run("wake", id, self.now())
+        if self.rows.inbox:
+            self.schedule(_INBOX, self.now() + _INBOX_DELAY, "inbox")
             self._call_for_inbox()
         else:
-            self._turns.schedule(_INBOX)
+            self.turns.schedule(_INBOX)
 
     # ------------------------------------------------------------ callers that wait
 
@@ -359,7 +474,7 @@ class Runs:
             if not self.waiters[id]:
                 del self.waiters[id]
 
-        end = self._workflows.waits[call] = self._cell.loop.create_future()
+        end = self.workflows.waits[call] = self.cell.loop.create_future()
         self.waiters.setdefault(id, {})[end] = None
         end.add_done_callback(remove, context=Context())
 
@@ -378,22 +493,28 @@ class Runs:
 
     def rest(self) -> None:
         """Deactivate an actor that has nothing to do, and that only its workflows have used."""
-        cell = self._cell
-        if self.executions or self.waiters or self._is_called or self.activation.is_closed or cell.has_subscribers:
+        cell = self.cell
+        if self.executions or self.waiters or self._is_called or self.is_closed or cell.has_subscribers:
             return
         if cell.calls <= cell.workflow_calls and cell in cell.around.places.idle and cell.may_run():
             cell.retire()
 
     def close(self) -> None:
         """End all executions. If the actor can still save, their runs go on at once, wherever it lives next."""
-        self.activation.is_closed = True
+        self.is_closed = True
         self.release_waiters()
         self._tasks.cancel()
         for id, execution in list(self.executions.items()):
             execution.stop()
-            if self._turns.is_alive and not execution.is_parked:
-                self.activation.hand_over(id)
+            if self.turns.is_alive and not execution.is_parked:
+                self.hand_over(id)
         self.executions.clear()
+
+    def hand_over(self, id: str) -> None:
+        """Have a run woken at once. The actor's last commit saves that."""
+        wake = LaterCall(f"workflow {id}", self.cell.reference, WORKFLOW, render_arguments(["wake", id]), self.now())
+        with suppress(InvocationFailed):  # there are too many, and its recovery does it
+            self.turns.activation.record(wake)
 
 
 def _of_method(run: RunRow, method: str | None) -> RunRow:
