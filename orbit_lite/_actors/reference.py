@@ -15,7 +15,6 @@ from orbit_lite._actors.queries.query import IndexStatus, ListIndexes, Query, Se
 from orbit_lite._actors.registry import ActorRegistry, ActorType, actor_type_of, check_names
 from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of
 from orbit_lite._actors.subscriptions.events import check_cursor
-from orbit_lite._actors.subscriptions.publishing import draft, publish
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows import requests
@@ -474,11 +473,11 @@ class ActorContext(ActorAccess):
         """
         turns = self._publisher()
         actor_type = cast(ActorType, cast(ActorRegistry, self._registry).get(self.reference.addressable_type))
-        publish(turns, event, actor_type._events, actor_type._keep_events)
+        turns.publish(event, actor_type._events, actor_type._keep_events)
 
     def draft(self, value: Json) -> None:
         """Send a JSON value at once to the subscribers that ask for drafts. It is not saved, and may be lost."""
-        draft(self._publisher(), value)
+        self._publisher().draft(value)
 
     def _publisher(self) -> Turns:
         if self.recorder is None:

@@ -62,7 +62,6 @@ SHELLS = {
     "orbit_lite._actors.calls.probation",
     "orbit_lite._actors.threads",
     "orbit_lite._actors.subscriptions.feed",
-    "orbit_lite._actors.subscriptions.publishing",
     "orbit_lite._actors.subscriptions.relays",
     "orbit_lite._actors.subscriptions.subscribers",
     "orbit_lite._actors.subscriptions.subscription",

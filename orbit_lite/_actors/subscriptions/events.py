@@ -15,11 +15,11 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from orbit_lite.errors import ClusterError, CursorExpired, InvocationFailed, ParseError, Status, quote
+from orbit_lite.errors import ClusterError, InvocationFailed, ParseError, quote
 from orbit_lite.model._limits import LARGEST_EVENT
 from orbit_lite.model._rows import SpaceChange
 
-__all__ = ["EVENTS", "NOW", "START", "Event", "Head", "check_cursor", "deleted", "key_after", "number_of", "too_old"]
+__all__ = ["EVENTS", "NOW", "START", "Event", "Head", "check_cursor", "key_after", "number_of"]
 
 #: The space. No collection has such a name.
 EVENTS: Final = "published events"
@@ -94,14 +94,3 @@ def check_cursor(after: object) -> str:
     if not isinstance(after, str) or not (after in ("", NOW) or _CURSOR.fullmatch(after)):
         raise ParseError(f'after={quote(repr(after))}: must be a cursor that the actor has sent, or "now"')
     return after
-
-
-def too_old(cursor: str) -> CursorExpired:
-    """Return the error for a cursor whose next event was dropped."""
-    return CursorExpired(f"the cursor {cursor} is too old: the actor no longer keeps the next event. Start again")
-
-
-def deleted(cursor: str) -> CursorExpired:
-    """Return the error for a cursor that names none of the actor's events."""
-    problem = f"the cursor {cursor} is of another history: the actor was deleted or restored, or is another one"
-    return CursorExpired(f"{problem}. Start again", code=Status.NOT_FOUND)

@@ -14,19 +14,9 @@ from contextvars import Context
 from functools import partial
 from typing import Final, TypeAlias, cast
 
-from orbit_lite._actors.subscriptions.events import (
-    EVENTS,
-    NOW,
-    START,
-    Event,
-    Head,
-    deleted,
-    key_after,
-    number_of,
-    too_old,
-)
+from orbit_lite._actors.subscriptions.events import EVENTS, NOW, START, Event, Head, key_after, number_of
 from orbit_lite._actors.turns.activation import Activation
-from orbit_lite.errors import CommitRefused, OrbitError, quote
+from orbit_lite.errors import CommitRefused, CursorExpired, OrbitError, Status, quote
 from orbit_lite.fast import FAST
 from orbit_lite.model import Change, Records
 from orbit_lite.model._limits import LARGEST_INBOX
@@ -276,3 +266,14 @@ class Feed:
         if cursor and events[0].previous != cursor:
             raise deleted(cursor)
         return [Update(Kind.EVENT, event.cursor, event.text) for event in events]
+
+
+def too_old(cursor: str) -> CursorExpired:
+    """Return the error for a cursor whose next event was dropped."""
+    return CursorExpired(f"the cursor {cursor} is too old: the actor no longer keeps the next event. Start again")
+
+
+def deleted(cursor: str) -> CursorExpired:
+    """Return the error for a cursor that names none of the actor's events."""
+    problem = f"the cursor {cursor} is of another history: the actor was deleted or restored, or is another one"
+    return CursorExpired(f"{problem}. Start again", code=Status.NOT_FOUND)

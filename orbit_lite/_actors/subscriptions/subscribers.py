@@ -35,15 +35,19 @@ __all__ = ["Subscribers"]
 
 
 class Subscribers:
-    """attached: how many subscribers the actors of this node have."""
+    """The subscribers that have reached one actor system."""
 
     def __init__(self, system: Dispatcher) -> None:
-        self.attached = 0
         self._system = system
-        self._inboxes: dict[Inbox, None] = {}
+        self._inboxes: dict[Inbox, bool] = {}  # whether each is attached to an actor here
         self._watches: dict[Hashable, _Watch] = {}
         self._relays = Relays()
         self._is_closed = False
+
+    @property
+    def attached(self) -> int:
+        """How many subscribers the actors of this node have."""
+        return sum(self._inboxes.values())
 
     async def subscribe(self, topic: Topic, *, forwards: int = 0, caller: Hashable = None) -> Attempt:
         """Make one attempt of a subscription, and try until the actor's time limit to begin it. Raises OrbitError.
@@ -57,7 +61,7 @@ class Subscribers:
         refuse_stream(system, topic.actor, topic.method or "events")
         deadline, failures, has_begun = system._loop.time() + system._time_limit(topic.actor), 0, False
         while True:
-            self._inboxes[inbox := Inbox()] = None
+            self._inboxes[inbox := Inbox()] = False
             try:
                 async with aclosing(await self._open(topic, inbox, forwards, caller)) as attempt:
                     async for updates in attempt:
@@ -101,8 +105,9 @@ class Subscribers:
             source = system._invoker._subscribe(place.node_id, topic, forwards=place.attempts)
             # A forwarded subscription must not share a stream: that may lead back to the node that it came from.
             return (Relays() if forwards else self._relays).relay(topic, source, inbox)
-        feed = await place.feed()
-        return self._attach(place, feed, replace(topic, actor=place.reference), inbox, caller)
+        feed, topic = await place.feed(), replace(topic, actor=place.reference)
+        self._inboxes[inbox] = True
+        return self._watch(place, feed, topic, inbox, caller) if topic.method else feed.events(topic, inbox)
 
     def _check(self, topic: Topic) -> None:
         """Raise InvocationFailed if the type is known here, and has no such topic."""
@@ -115,17 +120,6 @@ class Subscribers:
             problem = "only a method that is `@read_only` and returns one value can be watched"
         if problem:
             raise refusal(topic.method or "events", actor_type.name, problem, Status.FAILED_PRECONDITION)
-
-    async def _attach(self, cell: Cell, feed: Feed, topic: Topic, inbox: Inbox, caller: Hashable) -> Attempt:
-        self.attached += 1
-        try:
-            async with aclosing(
-                self._watch(cell, feed, topic, inbox, caller) if topic.method else feed.events(topic, inbox)
-            ) as attempt:
-                async for updates in attempt:
-                    yield updates
-        finally:
-            self.attached -= 1
 
     async def _watch(self, cell: Cell, feed: Feed, topic: Topic, inbox: Inbox, caller: Hashable) -> Attempt:
         key = feed, topic.method, topic.arguments, caller

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from contextvars import Context, ContextVar
@@ -23,16 +24,29 @@ from typing import TYPE_CHECKING, Any
 from weakref import ref
 
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.state import BadState
+from orbit_lite._actors.subscriptions.events import EVENTS, Head
 from orbit_lite._actors.subscriptions.feed import Feed
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import freeze, refuse_change
 from orbit_lite._actors.turns.scope import current_scope, scope_of
 from orbit_lite._actors.turns.working_state import Savepoint, WorkingState
 from orbit_lite._store.prepared import prepared_state
+from orbit_lite._values.arguments import render_json
+from orbit_lite._values.forms import Form
 from orbit_lite._values.methods import Method
-from orbit_lite.errors import CommitRefused, Executed, IndexNotReady, OrbitError, quote
+from orbit_lite.errors import (
+    CommitRefused,
+    Executed,
+    IndexNotReady,
+    InvocationFailed,
+    OrbitError,
+    OverloadedError,
+    SerializationError,
+    quote,
+)
 from orbit_lite.model import Change, ChangeSet, LaterCall, RecordedCall, Records
-from orbit_lite.model._limits import LARGEST_ROWS
+from orbit_lite.model._limits import LARGEST_EVENT, LARGEST_IN_FLIGHT, LARGEST_ROWS
 
 if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
@@ -453,6 +467,40 @@ class Turns:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+    # ------------------------------------------------------------ events
+
+    def publish(self, event: object, form: Form | None, keep: int) -> None:
+        """Add an event to the running turn. form: that of the actor's events. Raises OrbitError."""
+        if not self.admit() or not self.is_alive:
+            refuse_change()
+        if (turn := current_turn.get()) is not None and turn.turns is self and turn.is_read_only:
+            raise InvocationFailed.because("a read-only method cannot publish an event")
+        try:
+            text = render_json(event if form is None else form.dump(event, "the event"), "the event")
+        except SerializationError as error:
+            hint = "" if form is not None else f": declare its type, as in `@actor(…, events={type(event).__name__})`"
+            raise BadState(error.message + hint) from error
+        rows = self.state.rows or self.state.open_rows(())
+        if rows.buffer.bytes_in_flight > LARGEST_IN_FLIGHT:
+            raise OverloadedError("too many events wait to be saved: publish in a method, which waits for that")
+        with rows.buffer.lock:
+            rows.write(EVENTS, Head.of(rows.buffer.header(EVENTS)).append(text, secrets.token_hex(6), keep))
+
+    def draft(self, value: object) -> None:
+        """Send a draft to the present subscribers, from any thread. Raises OrbitError if it is no JSON, or too large."""
+        try:
+            text = render_json(value, "the draft")
+        except SerializationError as error:
+            raise BadState(error.message) from error
+        if (size := len(text.encode())) > LARGEST_EVENT:
+            raise InvocationFailed.because(f"{size:,} bytes in a draft are past the limit of {LARGEST_EVENT:,}")
+        if (feed := self.feed) is None or feed.is_closed:
+            return
+        if get_ident() == self.thread:
+            feed.draft(text)
+        else:
+            self.host.loop.call_soon_threadsafe(feed.draft, text, context=Context())
 
     # ------------------------------------------------------------ scheduled calls
 
