@@ -601,10 +601,9 @@ class Cell:
             self._make()
             if claimed is not None:
                 self.instance.context._registry = around.registry
-                keys = around.queries.keys_of(actor_type.name, claimed[1].state)
-                self.durable = DurableTurn(self, actor_type.cls, *claimed, keys=keys, owner=around.caller)
+                self.durable = DurableTurn(self, *claimed)
                 hook.hold = partial(_hold, self.durable.turns)
-                if keys is not None:
+                if self.durable.turns.activation.keys is not None:
                     await self.durable.turns.saved()  # the defaults of a new state may violate a unique index
             if actor_type.activates:
                 async with asyncio.timeout(around.config.activation_timeout):

@@ -54,7 +54,7 @@ class Activation:
         #: The state of the last accepted change.
         self.saved: bytes | None = state
         #: The changes to its rows, which take the same steps.
-        self.buffer = WriteBuffer(claimed.spaces)
+        self.buffer = WriteBuffer({name: space.header for name, space in claimed.spaces.items()})
         #: What the calls since the last accepted change have scheduled, and the names of the cancelled calls.
         self._later: list[LaterCall | str] = []
         self._totals = [(0, 0)]  # for each length of that list: its calls, and the bytes of their arguments

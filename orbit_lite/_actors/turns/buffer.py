@@ -21,7 +21,7 @@ from threading import RLock
 from typing import Final, TypeAlias
 
 from orbit_lite.model._limits import rows_problem
-from orbit_lite.model._rows import PAGE_ITEMS, RowPage, Space, SpaceChange, size_of
+from orbit_lite.model._rows import PAGE_ITEMS, RowPage, SpaceChange, size_of
 
 __all__ = ["IN_STORE", "NO_CHANGES", "Changes", "Tally", "View", "WriteBuffer"]
 
@@ -168,8 +168,9 @@ class Tally:
             self.unknown[key] = exists
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class WriteBuffer:
-    """spaces: as the claim has found them.
+    """Begins with the header of each space, as the claim has found it.
 
     Attributes:
         lock: held by code that may run beside the thread of a blocking method.
@@ -178,30 +179,18 @@ class WriteBuffer:
         bytes_in_flight: about the memory that the changes in flight take.
     """
 
-    __slots__ = (
-        "_dropped",
-        "_headers",
-        "_in_flight",
-        "_merged",
-        "_pending",
-        "_savepoint",
-        "bytes_in_flight",
-        "kept",
-        "lock",
-        "tallies",
-    )
-
-    def __init__(self, spaces: Mapping[str, Space]) -> None:
-        self.lock = RLock()
-        self.kept = NO_CHANGES
-        self.tallies: dict[str, Tally] = {}
-        self.bytes_in_flight = 0
-        self._headers = {name: space.header for name, space in spaces.items()}
-        self._pending: dict[str, _Layer] = {}
-        self._savepoint: Changes | None = NO_CHANGES  # `_pending` as changes; None after a write
-        self._in_flight: list[tuple[int, Changes, int]] = []  # version, changes, bytes
-        self._merged: dict[str, _Layer | None] = {}  # `_in_flight`, for the spaces that were read since it shrank
-        self._dropped: dict[str, int] = {}  # by space: the version of the last change that has left the buffer
+    _headers: dict[str, bytes]
+    lock: RLock = field(default_factory=RLock)
+    kept: Changes = field(default_factory=lambda: NO_CHANGES)
+    tallies: dict[str, Tally] = field(default_factory=dict)
+    bytes_in_flight: int = 0
+    _pending: dict[str, _Layer] = field(default_factory=dict)
+    _savepoint: Changes | None = field(default_factory=lambda: NO_CHANGES)  # `_pending` as changes; None after a write
+    _in_flight: list[tuple[int, Changes, int]] = field(default_factory=list)  # version, changes, bytes
+    #: `_in_flight`, for the spaces that were read since it shrank.
+    _merged: dict[str, _Layer | None] = field(default_factory=dict)
+    #: By space: the version of the last change that has left the buffer.
+    _dropped: dict[str, int] = field(default_factory=dict)
 
     # ------------------------------------------------------------ reading
 

@@ -15,6 +15,7 @@ import gc
 import sys
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import cache
 from itertools import islice
 from typing import Any, TypeAlias, cast
@@ -41,18 +42,16 @@ _WATCHED = 64
 _CONTAINERS = (list, dict, set, deque, bytearray, Mapping, StateCodec, Run)
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Tracked:
     """The value of a row. written: its bytes when it was last compared. may_be_in_state: or a part of it."""
 
-    __slots__ = ("codec", "declared", "key", "may_be_in_state", "value", "written")
-
-    def __init__(self, declared: Declared, key: bytes, value: Any, codec: StateCodec, written: bytes = b"") -> None:
-        self.declared = declared
-        self.key = key
-        self.value = value
-        self.codec = codec
-        self.written = written
-        self.may_be_in_state = False
+    declared: Declared
+    key: bytes
+    value: Any
+    codec: StateCodec
+    written: bytes = b""
+    may_be_in_state: bool = False
 
     def __str__(self) -> str:
         return self.declared.row_name(self.key)

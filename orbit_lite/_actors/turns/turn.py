@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import is_from_key, key_mark
-from orbit_lite._actors.queries.indexes import ActorKeys
 from orbit_lite._actors.state import StateType
 from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.working_state import WorkingState
@@ -48,28 +47,15 @@ _NO_VALUE = object()
 
 
 class DurableTurn:
-    """The durable side of one activation. It gives the host's new instance the claimed state, or raises OrbitError.
-
-    cls: the actor's class. owner: the actor system, whose transactions the actor takes part in.
-    """
+    """The durable side of one activation. It gives the host's new instance the claimed state, or raises OrbitError."""
 
     __slots__ = ("_activation", "_state", "turns")
 
-    def __init__(
-        self,
-        host: Cell,
-        cls: type,
-        states: StateType,
-        claimed: Life,
-        records: Records,
-        *,
-        keys: ActorKeys | None,
-        owner: object,
-    ) -> None:
-        state = self._state = WorkingState(host, StateAttribute.of(cls), states, claimed)
+    def __init__(self, host: Cell, states: StateType, claimed: Life, records: Records) -> None:
+        state = self._state = WorkingState(host, StateAttribute.of(host.actor_type.cls), states, claimed)
         self._activation = state.activation
-        self._activation.keys = keys
-        self.turns = host.instance.context.recorder = Turns(host, state, records, owner)
+        self._activation.keys = host.around.queries.keys_of(host.actor_type.name, claimed.state)
+        self.turns = host.instance.context.recorder = Turns(host, state, state.activation, records)
         if state.must_save:
             self._activation.keep(state.written())
             self.turns.commit(self._activation.change())

@@ -18,6 +18,7 @@ import secrets
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from dataclasses import dataclass, field
 from functools import partial
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
@@ -27,6 +28,7 @@ from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.state import BadState
 from orbit_lite._actors.subscriptions.events import EVENTS, Head
 from orbit_lite._actors.subscriptions.feed import Feed
+from orbit_lite._actors.turns.activation import Activation
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import freeze, refuse_change
 from orbit_lite._actors.turns.scope import current_scope, scope_of
@@ -114,8 +116,9 @@ current_turn: ContextVar[Turn | None] = ContextVar("orbit_lite.turn", default=No
 current_workflow: ContextVar[Turns | None] = ContextVar("orbit_lite.workflow", default=None)
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Turns:
-    """The turns of one activation, and its commits. owner: the actor system.
+    """The turns of one activation, and its commits.
 
     is_alive: the activation lasts. last_commit: the last one, until it is durable. undecided: a commit that the store
     may yet refuse for a unique key. running: the turns in progress; several only if they read. enlistment: the
@@ -123,54 +126,27 @@ class Turns:
     runs: those of its workflows, once they are used.
     """
 
-    __slots__ = (
-        "_ended",
-        "_frozen",
-        "_has_thread",
-        "_is_touched",
-        "_may_differ",
-        "_owner",
-        "_replaced",
-        "_timer",
-        "_waiting",
-        "activation",
-        "enlistment",
-        "feed",
-        "host",
-        "is_alive",
-        "is_shared",
-        "last_commit",
-        "records",
-        "running",
-        "runs",
-        "state",
-        "thread",
-        "undecided",
-    )
-
-    def __init__(self, host: Cell, state: WorkingState, records: Records, owner: object) -> None:
-        self.host = host
-        self.state = state
-        self.activation = state.activation
-        self.records = records
-        self._owner = owner
-        self.is_alive = True
-        self.last_commit: asyncio.Future[None] | None = None
-        self.undecided: asyncio.Future[None] | None = None
-        self.running: list[Turn] = []
-        self.enlistment: Enlistment | None = None
-        self.feed: Feed | None = None  # from the first subscriber on
-        self.runs: Any = None
-        self.is_shared = False
-        self._is_touched = False  # by a task outside the running turns, since the last `save`
-        self._may_differ = False  # a task may have used a kept reference since the last `compare`
-        self._has_thread = False  # one without a turn has used the state since the last look
-        self.thread = get_ident()
-        self._ended: set[ref[Turn]] = set()  # a WeakSet would cost each call three Python calls
-        self._timer: asyncio.TimerHandle | None = None
-        self._waiting: asyncio.Future[None] | None = None
-        self._frozen: tuple[bytes | None, Any] | None = None
-        self._replaced: tuple[object, bytes | None] | None = None
+    host: Cell
+    state: WorkingState
+    activation: Activation
+    records: Records
+    is_alive: bool = True
+    last_commit: asyncio.Future[None] | None = None
+    undecided: asyncio.Future[None] | None = None
+    running: list[Turn] = field(default_factory=list)
+    enlistment: Enlistment | None = None
+    feed: Feed | None = None  # from the first subscriber on
+    runs: Any = None
+    is_shared: bool = False
+    thread: int = field(default_factory=get_ident)
+    _is_touched: bool = False  # by a task outside the running turns, since the last `save`
+    _may_differ: bool = False  # a task may have used a kept reference since the last `compare`
+    _has_thread: bool = False  # one without a turn has used the state since the last look
+    _ended: set[ref[Turn]] = field(default_factory=set)  # a WeakSet would cost each call three Python calls
+    _timer: asyncio.TimerHandle | None = None
+    _waiting: asyncio.Future[None] | None = None
+    _frozen: tuple[bytes | None, Any] | None = None
+    _replaced: tuple[object, bytes | None] | None = None
 
     # ------------------------------------------------------------ turns
 
@@ -332,7 +308,7 @@ class Turns:
             if current_workflow.get() is self:
                 raise Misuse(_NOT_IN_WORKFLOW)
             turn = self.running[0] if self.running else None
-        scope = scope_of(self._owner)
+        scope = scope_of(self.host.around.caller)
         if scope is not None and scope.has_ended:
             return False
         if turn is None or turn.instance is None:
