@@ -18,14 +18,13 @@ from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.collections.discovery import check_collections, construct, declare_collections, empty_state
 from orbit_lite._actors.queries.indexes import Indexes, check_marks
 from orbit_lite._actors.state import StateType, Upgrade, state_type
-from orbit_lite._actors.transactions.operations import prepare_method
 from orbit_lite._actors.workflows.declaring import is_workflow, workflow_calls
 from orbit_lite._compat import old_calls
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite._values.methods import Method, refusal
 from orbit_lite.config import Duration
-from orbit_lite.errors import ConfigurationError, ParseError, Status, quote
-from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
+from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, Status, quote
+from orbit_lite.model import AddressableReference, Int32Key, Int64Key, Json, KeyKind
 from orbit_lite.model._limits import EVENTS_KEPT, LONGEST_KEY, LONGEST_NAME
 from orbit_lite.model.messages import PREPARE
 
@@ -93,7 +92,7 @@ class ActorType:
             make = partial(construct, make)
         if (state := self._state_type(given)) is None:
             return replace(self, methods=methods, make=make)
-        methods[PREPARE] = prepare_method(self.name, dict(methods))
+        methods[PREPARE] = _prepare_method(self.name, dict(methods))
         added = {method.name: method for method in workflow_calls(self.name, methods)}
         calls = frozenset([*added, *(name for name, method in methods.items() if is_workflow(method.function))])
         return replace(self, methods=methods | added, state=state, make=make, _workflow_calls=calls)
@@ -346,3 +345,44 @@ def check_names(reference: AddressableReference, method: str) -> None:
         if len(text) > limit:
             reason = f"{what} have at most {limit} characters, got {len(text)}"
             raise refusal(method, reference.addressable_type, reason, Status.INVALID_ARGUMENT)
+
+
+def _prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
+    """Return the method that runs an actor's operations of a two-phase commit, and leaves it in a prepared state.
+
+    It takes the transaction's name and a list of [method, data].
+    """
+
+    async def prepare(instance: Any, transaction: str, operations: Sequence[tuple[str, Json]]) -> None:
+        turns = instance.context.recorder
+        [turn], state = turns.running, turns.state
+        turn.prepares = transaction
+        for name, data in operations:
+            if (method := methods.get(name)) is None or method.gives_many:
+                raise refusal(name, owner, "no such method takes part in transactions", Status.UNIMPLEMENTED)
+            before = state.try_savepoint() if method.is_read_only else None
+            await method.function(instance, *method.take(_arguments(method, data)))
+            if method.is_read_only and state.try_savepoint() != before:
+                raise InvocationFailed.because("a read-only method has changed the state")
+
+    return Method(owner, PREPARE, prepare, "transaction, operations", 2, 2)
+
+
+def _arguments(method: Method, data: Json) -> Sequence[Json]:
+    """Return the arguments for an operation's data: a list has them in order, an object by name."""
+    if data is None:
+        return ()
+    if isinstance(data, list):
+        return data
+    if not isinstance(data, dict):
+        return (data,)
+    given = dict(data)
+    arguments = []
+    for name, _ in method.takes:
+        if name not in given:
+            break
+        arguments.append(given.pop(name))
+    if given:
+        reason = f"takes ({method.parameters}), got {', '.join(sorted(data))}"
+        raise refusal(method.name, method.owner, reason, Status.INVALID_ARGUMENT)
+    return arguments

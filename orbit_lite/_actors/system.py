@@ -11,6 +11,7 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import islice
 from types import TracebackType
 from typing import Self
@@ -26,7 +27,7 @@ from orbit_lite._actors.calls.in_flight import InFlight
 from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite._actors.calls.places import Places
 from orbit_lite._actors.calls.population import HOOKS_AT_ONCE, Population
-from orbit_lite._actors.ports import OtherNodes
+from orbit_lite._actors.ports import OtherCoordinators, OtherNodes
 from orbit_lite._actors.queries.answering import Queries
 from orbit_lite._actors.reference import ActorRef
 from orbit_lite._actors.registry import ActorRegistry
@@ -35,8 +36,6 @@ from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
-from orbit_lite._actors.transactions.ports import OtherCoordinators
-from orbit_lite._actors.views import ActorsDrained, ActorView
 from orbit_lite._actors.workflows.service import Workflows
 from orbit_lite._compat import old_calls
 from orbit_lite.background import Tasks
@@ -48,7 +47,7 @@ from orbit_lite.model._updates import Topic
 from orbit_lite.model.shards import split_shard
 from orbit_lite.telemetry import Sample
 
-__all__ = ["ActorSystem"]
+__all__ = ["ActorSystem", "ActorView", "ActorsDrained"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -56,6 +55,34 @@ _log = logging.getLogger("orbit_lite.actors")
 _CUT_GRACE = 0.1
 #: Seconds for which `move` waits for busy actors.
 _MOVE_PATIENCE = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class ActorView:
+    """An actor as operators see it.
+
+    state: a MailboxState's value. mailbox_depth: calls that wait. idle: seconds since the last call ended, 0 while one
+    runs. method: the one that runs. transaction: id of the one that holds the actor. waited: seconds that the next call
+    has waited.
+    """
+
+    reference: AddressableReference
+    state: str
+    mailbox_depth: int
+    calls: int
+    idle: float
+    method: str = ""
+    transaction: str = ""
+    waited: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class ActorsDrained:
+    """What a drain did: calls that ended by themselves, calls that were cut off, actors deactivated."""
+
+    finished: int = 0
+    cancelled: int = 0
+    deactivated: int = 0
 
 
 class ActorSystem(Dispatcher):

@@ -6,8 +6,7 @@ from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.reference import ActorAccess, ActorContext, ActorRef
 from orbit_lite._actors.registry import ActorOptions, ActorRegistry, ActorType, actor, actor_type_of
 from orbit_lite._actors.stalls.blocking import blocking
-from orbit_lite._actors.system import ActorSystem
-from orbit_lite._actors.views import ActorsDrained, ActorView
+from orbit_lite._actors.system import ActorsDrained, ActorSystem, ActorView
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite._values.methods import read_only
 

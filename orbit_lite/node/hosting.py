@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from orbit_lite._actors.calls.probation import Probation
+from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite._actors.tracing import traced
-from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._admin.status.diagnosis import judge_attempt
 from orbit_lite.actors import ActorRegistry, ActorSystem

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.in_flight import Forwarded, InFlight
-from orbit_lite._actors.transactions.ports import OtherCoordinators
+from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite.errors import DeadlockError, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId, Trail, TransactionContext, Wait
 

@@ -14,9 +14,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, is_abandoned
 from orbit_lite._actors.transactions.locks import Locks
-from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.transactions.running import Run, run_transaction
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._values.arguments import parse_result, render_arguments

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.dispatch import is_new_work
-from orbit_lite._actors.views import ActorsDrained
+from orbit_lite._actors.system import ActorsDrained
 from orbit_lite.actors import ActorSystem
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, Json, NodeId
