@@ -24,16 +24,10 @@ class TracedActorSystem(ActorSystem):
         super().__init__(*arguments, **options)
 
     def invoke(
-        self,
-        reference: AddressableReference,
-        method: str,
-        args: Sequence[Json],
-        *,
-        timeout: float | None = None,
-        keyed_id: str = "",
+        self, reference: AddressableReference, method: str, args: Sequence[Json], **options: Any
     ) -> Coroutine[Any, Any, Json]:
         """Call an actor, here or on another node. See `ActorCaller`."""
-        work = super().invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id)
+        work = super().invoke(reference, method, args, **options)
         return in_span(reference, method, work) if self._wants_span() else work
 
     def run_transaction(

@@ -73,20 +73,20 @@ def shortened(key: bytes) -> bytes:
 class Indexes:
     """The fields of an actor class's state. Raises ConfigurationError for a marked field that cannot be indexed.
 
-    fields: those with an index.
+    annotations: those of all fields, by name. fields: those with an index.
     """
 
     def __init__(self, actor: type, states: StateType) -> None:
         self.states = states
         is_message = not isinstance(states.form, Conversion)
-        self._annotations = {} if is_message else dict(_annotations(hint_of(actor, "state", states.cls)))
+        self.annotations = {} if is_message else dict(_annotations(hint_of(actor, "state", states.cls)))
         self.fields = tuple(self._indexed())
         self.has_unique = any(field.is_unique for field in self.fields)
 
     def _indexed(self) -> Iterator[Field]:
         cls = self.states.cls
-        defaults = {field.name: field.default for field in fields_of(cls)} if self._annotations else {}
-        for name, annotation in self._annotations.items():
+        defaults = {field.name: field.default for field in fields_of(cls)} if self.annotations else {}
+        for name, annotation in self.annotations.items():
             try:
                 if not (marks := list(_marks(annotation, [cls]))):
                     continue
@@ -98,21 +98,16 @@ class Indexes:
             index = f"{name}/{hashlib.sha256(meaning.encode()).hexdigest()[:8]}"
             yield Field(name, annotation, keys, index, is_unique)
 
-    @property
-    def names(self) -> Sequence[str]:
-        """The names of all fields."""
-        return list(self._annotations)
-
     def field(self, name: str) -> Field:
         """Return a field, with or without an index. Raises InvalidQuery."""
         for field in self.fields:
             if field.name == name:
                 return field
         owner = self.states.cls.__name__
-        if name not in self._annotations:
-            raise InvalidQuery(f"{owner} has no field {quote(name)!r}{suggestion(name, self._annotations)}")
+        if name not in self.annotations:
+            raise InvalidQuery(f"{owner} has no field {quote(name)!r}{suggestion(name, self.annotations)}")
         try:
-            return Field(name, self._annotations[name], keys_of(self._annotations[name]))
+            return Field(name, self.annotations[name], keys_of(self.annotations[name]))
         except ConfigurationError as error:
             raise InvalidQuery(f"{owner}.{name} cannot be compared: {error.message}") from error
 

@@ -166,7 +166,7 @@ class Query(Generic[_State]):
         return self._with(conditions=found, as_saved=self._indexes is not None)
 
     def _condition(self, name: str, value: object) -> Condition:
-        names = () if self._indexes is None else self._indexes.names
+        names = () if self._indexes is None else self._indexes.annotations
         field, _, comparison = name.rpartition("__")
         if name in names or (comparison not in COMPARISONS and field not in names) or not field:
             field, comparison = name, "eq"

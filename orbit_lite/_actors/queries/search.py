@@ -97,6 +97,7 @@ class PageSearch:
         self._indexes = indexes
         self._search = search
         self._wanted = min(PAGE_ITEMS, PAGE_ITEMS if search.limit is None else search.limit)
+        self._room = math.inf if search.only_counts else PAGE_BYTES
         self._ranges = _ranges(indexes, search.conditions)
         self._order = indexes.field(search.order_by) if search.order_by else None
         if search.is_descending and self._order is None:
@@ -280,10 +281,6 @@ class PageSearch:
     def _settled(self, walk: _Walk) -> list[tuple[_Position, SavedActor]]:
         """Return the hits before which the walk cannot find more."""
         return [hit for hit in walk.hits if walk.settled is not None and not self._precedes(walk.settled, hit[0])]
-
-    @property
-    def _room(self) -> float:
-        return math.inf if self._search.only_counts else PAGE_BYTES
 
     def _is_full(self, hits: Sequence[tuple[_Position, SavedActor]]) -> bool:
         return len(hits) == self._wanted or sum(len(saved.state) for _, saved in hits) >= self._room

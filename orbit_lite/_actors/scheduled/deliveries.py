@@ -17,7 +17,7 @@ from typing import Final
 from orbit_lite._actors.scheduled.schedule import next_time
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
-from orbit_lite.background import spawn
+from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
@@ -78,7 +78,7 @@ class Deliveries:
         self._news = asyncio.Event()
         self._under_way: dict[int, asyncio.Task[None]] = {}
         self._quick: dict[int, float] = {}  # recently started calls, oldest first
-        self._worker: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
         # Calls that turn up although they were due before this time were another node's, which had `_MOST` at most.
         self._missed: int | None = None
         self._doubts = _MOST
@@ -87,15 +87,12 @@ class Deliveries:
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
         self._store.on_recorded = self._news.set
-        self._worker = spawn(self._work(calls), "scheduled calls")
+        self._tasks.spawn(self._work(calls), "scheduled calls")
 
     async def close(self) -> None:
         """Make no more calls, and cancel those in flight: another node retries them."""
         self._store.on_recorded = None
-        tasks = [*self._under_way.values(), *([] if self._worker is None else [self._worker])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.cancel()
 
     async def _work(self, calls: InvocationHandler) -> None:
         loop = asyncio.get_running_loop()
@@ -144,7 +141,7 @@ class Deliveries:
             self._doubts -= call.at_ms < missed
             had_no_answer = bool(call.problem) and not call.problem.startswith(InvocationFailed.prefix)
             was_lost = had_no_answer or (call.at_ms < missed and self._doubts >= 0)
-            task = self._under_way[call.number] = spawn(
+            task = self._under_way[call.number] = self._tasks.spawn(
                 self._deliver(calls, actor, call, was_lost=was_lost), f"scheduled call {call.number}"
             )
             task.add_done_callback(partial(self._ended, call.number))

@@ -16,7 +16,7 @@ import contextvars
 import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall, Stage
@@ -63,6 +63,7 @@ class _Look:
     is_searched: bool = False
 
 
+@dataclass(eq=False, repr=False)
 class DeadlockDetector:
     """The searches of one node.
 
@@ -70,25 +71,15 @@ class DeadlockDetector:
     and logs its failure.
     """
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        cells: Mapping[AddressableReference, Cell],
-        in_flight: InFlight,
-        others: OtherCoordinators | None,
-        *,
-        wound: Callable[[TransactionContext], Awaitable[object]],
-        spawn: Callable[[Coroutine[Any, Any, None], str], object],
-    ) -> None:
-        self._node_id = node_id
-        self._cells = cells
-        self._in_flight = in_flight
-        self._others = others
-        self._wound = wound
-        self._spawn = spawn
-        self._looks: dict[Cell, _Look] = {}
-        self._timer: asyncio.TimerHandle | None = None
-        self._known: dict[object, list[ActorCall | Forwarded]] | None = None
+    node_id: NodeId
+    cells: Mapping[AddressableReference, Cell]
+    in_flight: InFlight
+    others: OtherCoordinators | None
+    wound: Callable[[TransactionContext], Awaitable[object]]
+    spawn: Callable[[Coroutine[Any, Any, None], str], object]
+    _looks: dict[Cell, _Look] = field(default_factory=dict)
+    _timer: asyncio.TimerHandle | None = None
+    _known: dict[object, list[ActorCall | Forwarded]] | None = None
 
     # ------------------------------------------------------------ actors that may be stuck
 
@@ -119,7 +110,7 @@ class DeadlockDetector:
             if last.count >= last.next and not last.is_searched and mailbox.has_plain_calls:
                 last.is_searched = True
                 last.next = last.count + min(last.count, _MOST_LOOKS)
-                self._spawn(self._search(actor, last), f"search for a cycle at {actor.reference}")
+                self.spawn(self._search(actor, last), f"search for a cycle at {actor.reference}")
         if self._looks:
             self._look_later()
 
@@ -130,7 +121,7 @@ class DeadlockDetector:
                 return
             victim = victim_of(cycle)
             if victim.transaction is not None:
-                await self._wound(victim.transaction)
+                await self.wound(victim.transaction)
             self.end_victim(cycle)
         except OrbitError as error:
             _log.info("the search for a cycle at %s failed: %s", quote(str(actor.reference)), error)
@@ -140,9 +131,9 @@ class DeadlockDetector:
     def end_victim(self, cycle: Trail) -> None:
         """End the call that has to fail, if it waits on this node and belongs to no transaction."""
         victim = victim_of(cycle)
-        if victim.node_id != self._node_id or victim.transaction is not None:
+        if victim.node_id != self.node_id or victim.transaction is not None:
             return
-        for call in self._in_flight:
+        for call in self.in_flight:
             if id(call) == victim.number and call.stage is Stage.WAITING:
                 call.cut(f"it would wait in a cycle: {cycle}", DeadlockError)
 
@@ -164,7 +155,7 @@ class DeadlockDetector:
         """
         if self._known is None:
             self._known = {}
-            for call in self._in_flight.all_calls():
+            for call in self.in_flight.all_calls():
                 for key in (call.parent, call.transaction, call.id):
                     if key:
                         self._known.setdefault(key, []).append(call)
@@ -174,21 +165,21 @@ class DeadlockDetector:
     def _forget(self) -> None:
         self._known = None
 
-    async def _after(self, call: ActorCall, trail: Trail) -> Trail | None:
-        """Follow the calls that a running method awaits."""
-        for nested in self._calls_of(call):
+    async def _after(self, whom: ActorCall | TransactionContext | str, trail: Trail) -> Trail | None:
+        """Follow each call that `_calls_of` returns, up to the first cycle."""
+        for nested in self._calls_of(whom):
             if (cycle := await self._follow(nested, trail)) is not None:
                 return cycle
         return None
 
     async def _follow(self, call: ActorCall | Forwarded, trail: Trail) -> Trail | None:
         if call.away is not None:
-            return None if self._others is None else await self._others.follow(call.away, call.id, trail)
+            return None if self.others is None else await self.others.follow(call.away, call.id, trail)
         if call.stage is Stage.WAITING:
-            wait = Wait(call.reference, call.waits_since, self._node_id, id(call), call.transaction)
+            wait = Wait(call.reference, call.waits_since, self.node_id, id(call), call.transaction)
             if wait in trail.waits or len(trail.waits) >= _LONGEST:
                 return None  # a cycle without the actor where the search began
-            actor = self._cells.get(call.reference)
+            actor = self.cells.get(call.reference)
             if call.is_reading and actor is not None and actor.mailbox.holds_readers:
                 return None  # this wait may end by itself; else a later search finds the cycle
             if call.reference == trail.goal:
@@ -203,21 +194,17 @@ class DeadlockDetector:
 
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
         """Follow a call that another node has sent here. Return the cycle, if there is one. Raises OrbitError."""
-        for call in self._calls_of(call_id):
-            if (cycle := await self._follow(call, trail)) is not None:
-                self.end_victim(cycle)
-                return cycle
-        return None
+        if (cycle := await self._after(call_id, trail)) is not None:
+            self.end_victim(cycle)
+        return cycle
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
         """Follow what a transaction waits for. Raises OrbitError."""
-        if transaction.coordinator != self._node_id:
-            return None if self._others is None else await self._others.follow_transaction(transaction, trail)
-        for call in self._calls_of(transaction):
-            if (cycle := await self._follow(call, trail)) is not None:
-                self.end_victim(cycle)
-                return cycle
-        return None
+        if transaction.coordinator != self.node_id:
+            return None if self.others is None else await self.others.follow_transaction(transaction, trail)
+        if (cycle := await self._after(transaction, trail)) is not None:
+            self.end_victim(cycle)
+        return cycle
 
     def close(self) -> None:
         """Stop checking."""

@@ -13,6 +13,7 @@ import itertools
 import logging
 import secrets
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.transactions.coordinator import State
@@ -40,6 +41,7 @@ _SILENCE = 0.25
 _REMEMBERED = ANSWERS_KEPT / 2
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class _Holding:
     """The actors that one attempt has locked here.
 
@@ -47,16 +49,14 @@ class _Holding:
     at which we stop waiting for its silent coordinator; None: it answered the last question.
     """
 
-    __slots__ = ("asked", "began", "cells", "is_asked", "is_in_doubt", "lost", "number", "patience")
-
-    def __init__(self, number: int, began: float, patience: float) -> None:
-        self.number = number
-        self.cells: dict[Cell, None] = {}
-        self.began = began
-        self.patience = patience
-        self.asked = 0.0
-        self.lost: float | None = None
-        self.is_asked = self.is_in_doubt = False
+    number: int
+    began: float
+    patience: float
+    cells: dict[Cell, None] = field(default_factory=dict)
+    asked: float = 0.0
+    lost: float | None = None
+    is_asked: bool = False
+    is_in_doubt: bool = False
 
 
 class Locks:
