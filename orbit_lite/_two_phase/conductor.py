@@ -8,14 +8,15 @@ import logging
 import random
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from orbit_lite._two_phase.coordinator import DUTIES, FINAL, Coordinator, Duty
 from orbit_lite._two_phase.entries import Begin, Decide, End, Refused
 from orbit_lite._two_phase.ledger import Ledger, insist
 from orbit_lite._two_phase.participant import branch_name
+from orbit_lite._two_phase.participants import attempt
 from orbit_lite._two_phase.ports import Resource
-from orbit_lite._two_phase.resources import attempt
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
@@ -105,23 +106,16 @@ class _Run:
         self.news.set()
 
 
+@dataclass(eq=False, repr=False)
 class Conductor:
     """The coordinator's side of a node. resources: the resources that take part without messages, by actor type."""
 
-    def __init__(
-        self,
-        ledger: Ledger,
-        sender: TransactionSender,
-        resources: Mapping[str, Resource],
-        records: Records | None,
-        tasks: Tasks,
-    ) -> None:
-        self._ledger = ledger
-        self._sender = sender
-        self._resources = resources
-        self._records = records
-        self._spawn = tasks.spawn
-        self._runs: dict[str, _Run] = {}
+    ledger: Ledger
+    sender: TransactionSender
+    resources: Mapping[str, Resource]
+    records: Records | None
+    tasks: Tasks
+    _runs: dict[str, _Run] = field(default_factory=dict)
 
     async def commit(
         self,
@@ -138,7 +132,7 @@ class Conductor:
         run.operations = operations
         run.deadline = asyncio.get_running_loop().time() + timeout
         run.own = own
-        self._spawn(self._conduct(run), f"transaction {begin.transaction.id}")
+        self.tasks.spawn(self._conduct(run), f"transaction {begin.transaction.id}")
         try:
             async with asyncio.timeout(timeout + DECISION_TIME):
                 await asyncio.shield(run.outcome)
@@ -158,12 +152,12 @@ class Conductor:
         """Finish a transaction that another node or an earlier life of this one began. False: not now."""
         if len(self._runs) >= MAX_RUNS:
             return False
-        decision = self._ledger.machine.decision(begin.transaction.id)
+        decision = self.ledger.machine.decision(begin.transaction.id)
         state = StateType.PREPARING
         if decision is not None:
             state = StateType.COMMITTING if decision.is_commit else StateType.ABORTING
         run = self._runs[begin.transaction.id] = _Run(begin, Coordinator(begin.participants, state))
-        self._spawn(self._conduct(run, is_resumed=True), f"transaction {begin.transaction.id}")
+        self.tasks.spawn(self._conduct(run, is_resumed=True), f"transaction {begin.transaction.id}")
         return True
 
     def take(self, message: Vote | Acknowledge) -> None:
@@ -244,11 +238,11 @@ class Conductor:
                 await self._decide(run)
             case Duty.TELL:
                 for participant in run.begin.participants:
-                    self._spawn(self._tell(run, participant), f"transaction {run.begin.transaction.id}")
+                    self.tasks.spawn(self._tell(run, participant), f"transaction {run.begin.transaction.id}")
             case Duty.END:
                 if run.begin.marker is not None:
                     await self._drop_marker(run.begin.marker)
-                await self._ledger.write(End(run.begin.transaction.id))
+                await self.ledger.write(End(run.begin.transaction.id))
 
     async def _begin(self, run: _Run) -> None:
         marker = run.begin.marker
@@ -258,7 +252,7 @@ class Conductor:
                     run.change = Change(
                         marker, (await self._claim(marker)).epoch, read=0, version=1, state=b"committed"
                     )
-                reply = await self._ledger.write(run.begin)
+                reply = await self.ledger.write(run.begin)
         except builtins.TimeoutError:
             run.core.drop("the log did not take it in time")
         except OrbitError as error:
@@ -277,7 +271,7 @@ class Conductor:
                 if not (await self._claim(run.change.actor)).version:
                     core.overrule(error.message)
                     return
-        reply = await self._ledger.write(Decide(id, is_commit, core.reason))
+        reply = await self.ledger.write(Decide(id, is_commit, core.reason))
         if isinstance(reply, Decide):
             if reply.is_commit is not is_commit:
                 core.overrule(reply.reason)
@@ -305,7 +299,7 @@ class Conductor:
 
     async def _send(self, run: _Run, state: StateType, participant: AddressableReference) -> None:
         transaction = run.begin.transaction
-        if (resource := self._resources.get(participant.addressable_type)) is not None:
+        if (resource := self.resources.get(participant.addressable_type)) is not None:
             async with run.turns[participant]:  # else it could abort before it has prepared
                 await self._ask_resource(run, state, participant, resource)
             return
@@ -316,7 +310,7 @@ class Conductor:
             message = Commit(transaction)
         else:
             message = Abort(transaction, run.core.reason)
-        await self._sender.send_message(participant, message)
+        await self.sender.send_message(participant, message)
 
     async def _ask_resource(
         self, run: _Run, state: StateType, participant: AddressableReference, resource: Resource
@@ -346,6 +340,6 @@ class Conductor:
         await insist(drop)
 
     def _records_or_fail(self) -> Records:
-        if self._records is None:
+        if self.records is None:
             raise ConfigurationError("this node keeps no records of actors")
-        return self._records
+        return self.records

@@ -1,4 +1,4 @@
-"""Actors that take part in transactions of coordinators outside the cluster.
+"""Connects two-phase commit to a cluster, whose actors take part in the transactions of coordinators outside it.
 
 `HoldingJournal` lets no actor be activated while it is prepared for such a transaction; see `_store.prepared`.
 """
@@ -12,13 +12,28 @@ from typing import Any, cast
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.prepared import PREPARED, PreparedState, aborted, committed, prepared_state
+from orbit_lite._two_phase.conductor import CommitOwn
+from orbit_lite._two_phase.driver import TwoPhaseCommit
+from orbit_lite._two_phase.machine import DecisionMachine
+from orbit_lite._two_phase.ports import TransactionLog
+from orbit_lite.actors import ActorSystem
 from orbit_lite.converters.records import actor_to_text
-from orbit_lite.errors import CommitRefused, IndexNotReady, InvocationFailed, UniqueViolation
-from orbit_lite.model import AddressableReference, ChangeSet, Json, Life, TransactionOperation
+from orbit_lite.errors import ClusterError, CommitRefused, IndexNotReady, InvocationFailed, UniqueViolation, quote
+from orbit_lite.model import (
+    AddressableReference,
+    ChangeSet,
+    Directory,
+    Json,
+    Life,
+    NodeId,
+    TransactionId,
+    TransactionOperation,
+    TransactionSender,
+)
 from orbit_lite.model._rows import RowPage, ScanRows
 from orbit_lite.model.messages import PREPARE
 
-__all__ = ["ActorResource", "HoldingJournal"]
+__all__ = ["ActorResource", "HoldingJournal", "connect_two_phase"]
 
 #: Seconds between polls for the end of a transaction that holds an actor. They double: it may last for days.
 _LOOK, _LONGEST_LOOK = 0.05, 1.0
@@ -129,3 +144,40 @@ class ActorResource:
             self._records.refused.remove((self._actor, transaction))
             return  # releasing the actor would end its activation
         await self._records.release(self._actor, transaction, is_commit=False)
+
+
+def connect_two_phase(
+    actors: ActorSystem,
+    records: HoldingJournal,
+    directory: Directory,
+    log: TransactionLog,
+    machine: DecisionMachine,
+    *,
+    sender: TransactionSender,
+    is_member: Callable[[NodeId], bool],
+) -> TwoPhaseCommit:
+    """Return a node's two-phase commit: its actors take part in others' transactions, and others in theirs."""
+
+    def is_alive(node_id: NodeId) -> bool:
+        return any(view.node.id == node_id and view.is_active for view in directory.members())
+
+    def resource_of(actor: AddressableReference) -> ActorResource | None:
+        return ActorResource(actor, actors, records) if directory.hosts_of(actor.addressable_type) else None
+
+    async def check(transaction: TransactionId) -> None:
+        """Raise OrbitError for a transaction that would hold an actor forever: its coordinator does not know it."""
+        coordinator = transaction.coordinator
+        await directory.resolve_node(coordinator)
+        if is_member(coordinator):
+            await log.read()
+            if transaction.id not in machine.begun:
+                raise ClusterError(f"{coordinator} has begun no transaction {quote(transaction.id)}")
+
+    async def commit_outside(operations: Sequence[TransactionOperation], own: CommitOwn) -> None:
+        await driver.commit(operations, own=own)
+
+    driver = TwoPhaseCommit(
+        actors.node_id, log, machine, sender, is_alive=is_alive, actors=resource_of, check=check, records=records
+    )
+    actors.transactions.commit_outside = commit_outside
+    return driver

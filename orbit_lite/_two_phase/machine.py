@@ -20,22 +20,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, TypeAlias, TypeVar
 
-from orbit_lite._two_phase.entries import (
-    Begin,
-    Close,
-    Decide,
-    End,
-    Entry,
-    Hold,
-    Refused,
-    decode,
-    encode,
-    from_json,
-    to_json,
-)
+from orbit_lite._two_phase.entries import Begin, Close, Decide, End, Entry, Hold, Refused, decode, encode
 from orbit_lite._two_phase.participant import BranchState, branch_name
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId, Resolution, StateType, TransactionId
+from orbit_lite.model._entries import from_json, to_json
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_strictly
 

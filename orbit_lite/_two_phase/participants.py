@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import builtins
 import logging
 import random
 import secrets
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
 
 from orbit_lite._two_phase.entries import Close, Hold, Refused
 from orbit_lite._two_phase.ledger import Ledger
 from orbit_lite._two_phase.machine import Branch
 from orbit_lite._two_phase.participant import DUTIES, BranchState, Duty, Order, branch_name
 from orbit_lite._two_phase.ports import Resource
-from orbit_lite._two_phase.resources import attempt
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
@@ -46,7 +47,7 @@ from orbit_lite.model import (
     VoteType,
 )
 
-__all__ = ["Participants", "coordinator_of"]
+__all__ = ["Participants", "attempt", "coordinator_of"]
 
 _log = logging.getLogger("orbit_lite.transactions")
 
@@ -73,6 +74,20 @@ def coordinator_of(transaction: TransactionId) -> AddressableReference:
     return AddressableReference("TransactionCoordinator", StringKey(transaction.id))
 
 
+async def attempt(work: Awaitable[None], participant: AddressableReference, timeout: float | None = None) -> None:
+    """Await a call to a resource. timeout: seconds; None: no limit. Raises OrbitError for any error."""
+    try:
+        async with asyncio.timeout(timeout):
+            await work
+    except OrbitError:
+        raise
+    except builtins.TimeoutError as error:
+        raise InvocationFailed(f"{participant} was not ready in time") from error
+    except Exception as error:
+        _log.exception("%s failed in a transaction", participant)
+        raise InvocationFailed(f"{participant} raised {type(error).__name__}") from error
+
+
 class _Task:
     """One order for one participant."""
 
@@ -86,26 +101,20 @@ class _Task:
         self.reason = ""
 
 
+@dataclass(eq=False, repr=False)
 class Participants:
     """The participants' side of a node. find: returns the resource for an actor, or None."""
 
-    def __init__(
-        self,
-        ledger: Ledger,
-        sender: TransactionSender,
-        find: Callable[[AddressableReference], Resource | None],
-        tasks: Tasks,
-        check: Callable[[TransactionId], Awaitable[None]] | None = None,
-    ) -> None:
-        self._check = check
-        self._ledger = ledger
-        self._sender = sender
-        self._find = find
-        self._spawn = tasks.spawn
-        self._working: dict[Branch, asyncio.Task[None]] = {}
-        self._is_closed = False
-        self._ready: set[Branch] = set()  # those for which this node has voted YES
-        self._questions: dict[str, tuple[float, int]] = {}  # transaction → when to ask next, and how often it was asked
+    ledger: Ledger
+    sender: TransactionSender
+    find: Callable[[AddressableReference], Resource | None]
+    tasks: Tasks
+    check: Callable[[TransactionId], Awaitable[None]] | None = None
+    _working: dict[Branch, asyncio.Task[None]] = field(default_factory=dict)
+    _is_closed: bool = False
+    _ready: set[Branch] = field(default_factory=set)  # those for which this node has voted YES
+    #: By transaction: when to ask next, and how often it was asked.
+    _questions: dict[str, tuple[float, int]] = field(default_factory=dict)
 
     # ------------------------------------------------------------ orders
 
@@ -117,8 +126,8 @@ class Participants:
         task = _Task(message.transaction_id, participant, sender)
         if isinstance(message, Prepare):
             self._resource(participant)
-            if self._check is not None:
-                await self._check(message.transaction_id)
+            if self.check is not None:
+                await self.check(message.transaction_id)
             # Orbit-RS sends every participant all operations.
             task.operations = tuple(item for item in message.operations if item.target_actor == participant)
             task.time_limit = min(message.timeout or LONGEST_PREPARATION, LONGEST_PREPARATION)
@@ -131,7 +140,7 @@ class Participants:
         if (order := _ORDERS.get(message.state.type)) is None:
             return
         tasks = []
-        for hold in self._ledger.machine.held_in(message.transaction_id.id):
+        for hold in self.ledger.machine.held_in(message.transaction_id.id):
             tasks.append(task := _Task(hold.transaction, hold.participant, sender))
             task.reason = message.state.details or ""
         results = await asyncio.gather(*(self._carry_out(order, task) for task in tasks), return_exceptions=True)
@@ -140,7 +149,7 @@ class Participants:
                 raise error
 
     def _resource(self, participant: AddressableReference) -> Resource:
-        if (resource := self._find(participant)) is None:
+        if (resource := self.find(participant)) is None:
             raise AddressableNotFound(str(participant))
         return resource
 
@@ -163,10 +172,10 @@ class Participants:
             work.exception()  # the caller has it, if it still waits
 
     async def _begin(self, order: Order, task: _Task) -> None:
-        machine = self._ledger.machine
+        machine = self.ledger.machine
         state = machine.branch(task.transaction, task.participant)
         if state is BranchState.UNKNOWN and order is not Order.PREPARE:
-            await self._ledger.refresh()  # another node may have prepared it
+            await self.ledger.refresh()  # another node may have prepared it
             state = machine.branch(task.transaction, task.participant)
         await self._follow(state, order, task)
 
@@ -191,7 +200,7 @@ class Participants:
                 await attempt(self._resource(task.participant).abort(task.name), task.participant)
             case Duty.CLOSE_COMMITTED | Duty.CLOSE_ABORTED:
                 is_commit = duty is Duty.CLOSE_COMMITTED
-                await self._ledger.write(Close(task.transaction, task.participant, is_commit, task.reason))
+                await self.ledger.write(Close(task.transaction, task.participant, is_commit, task.reason))
             case Duty.VOTE_YES:
                 self._ready.add(branch)
                 await self._vote(task, VoteType.YES)
@@ -214,11 +223,11 @@ class Participants:
         since = time.time_ns() // 1_000_000
         hold = Hold(task.transaction, task.participant, task.operations, secrets.token_hex(8), since)
         try:
-            reply = await self._ledger.write(hold)
+            reply = await self.ledger.write(hold)
         except ParseError as error:  # it is too large for the log
             reply = Refused(error.message)
         match reply:
-            case Hold(attempt=attempt) if attempt == hold.attempt:
+            case Hold(attempt=hold.attempt):
                 return None
             case Close(is_commit=is_commit, reason=reason):
                 task.reason = reason
@@ -236,9 +245,8 @@ class Participants:
             await attempt(work, task.participant, task.time_limit)
         except OrbitError as error:
             task.reason = error.message
-        else:
-            return None
-        return BranchState.HELD, Order.REFUSE
+            return BranchState.HELD, Order.REFUSE
+        return None
 
     # ------------------------------------------------------------ answers and questions
 
@@ -249,15 +257,15 @@ class Participants:
         """Send to the coordinator, or to the node that gave the order: it may have taken over from the coordinator."""
         target = coordinator_of(task.transaction)
         try:
-            await self._sender.send_message(target, answer, node=task.transaction.coordinator)
+            await self.sender.send_message(target, answer, node=task.transaction.coordinator)
         except OrbitError:
             if task.sender == task.transaction.coordinator:
                 raise
-            await self._sender.send_message(target, answer, node=task.sender)
+            await self.sender.send_message(target, answer, node=task.sender)
 
     def ask(self, now: float) -> None:
         """Ask for the outcome of transactions whose coordinators are silent. now: seconds of the event loop."""
-        held = {hold.transaction.id: hold for hold in self._ledger.machine.held.values()}
+        held = {hold.transaction.id: hold for hold in self.ledger.machine.held.values()}
         self._questions = {id: when for id, when in self._questions.items() if id in held}
         left = MOST_QUESTIONS
         for id, hold in held.items():
@@ -265,21 +273,21 @@ class Participants:
             if due <= now and left:
                 left -= 1
                 self._questions[id] = now + _PATIENCE.after(asked + 2, random.random()), asked + 1
-                self._spawn(self._ask(hold), f"question about {id}")
+                self.tasks.spawn(self._ask(hold), f"question about {id}")
 
     def tidy(self) -> None:
         """Forget votes whose transactions have ended, perhaps on another node."""
-        self._ready &= self._ledger.machine.held.keys()
+        self._ready &= self.ledger.machine.held.keys()
 
     async def _ask(self, hold: Hold) -> None:
         transaction = hold.transaction
-        known = self._ledger.machine.state(transaction.id)
+        known = self.ledger.machine.state(transaction.id)
         try:
             if known is not None and known[0] in _ORDERS:  # from another participant, or from our own coordinator
                 await self.learn(StatusResponse(transaction, TransactionState(known[0])), transaction.coordinator)
             else:
                 question = QueryStatus(transaction)
-                await self._sender.send_message(coordinator_of(transaction), question, node=transaction.coordinator)
+                await self.sender.send_message(coordinator_of(transaction), question, node=transaction.coordinator)
         except OrbitError as error:
             _log.warning(
                 "%s is in doubt, and its coordinator does not answer: %s",

@@ -15,9 +15,8 @@ from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
 from orbit_lite._store.machine import ACTORS
-from orbit_lite._two_phase.cluster import connect_two_phase
 from orbit_lite._two_phase.driver import TwoPhaseCommit
-from orbit_lite._two_phase.holds import HoldingJournal
+from orbit_lite._two_phase.holds import HoldingJournal, connect_two_phase
 from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory, NodeId, TransactionSender
