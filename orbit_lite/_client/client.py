@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Hashable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
@@ -365,7 +366,7 @@ class OrbitClient(ActorAccess):
 
         async def begin(since: int | None) -> ClientRun | Outcome:
             nonlocal first
-            run = ClientRun(self, self.coordinator, self._settle, transaction=id, since=since, deadline=deadline)
+            run = ClientRun(self, self.coordinator, self._settle, id or secrets.token_hex(12), since, deadline)
             if id is not None:  # now, so that the function does not run if it has committed, and `outcome` can stop it
                 known, _ = await self._ask_any(partial(self._begin, run, first), deadline)
                 first = run.begun if first is None else first

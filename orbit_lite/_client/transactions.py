@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-import secrets
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from dataclasses import dataclass, field
 from time import monotonic
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from orbit_lite._actors.transactions.coordinator import CANCELLED, is_abandoned
 from orbit_lite._values.arguments import parse_result, render_arguments
@@ -65,7 +65,7 @@ class CoordinatingNode:
 
     def undo(self, number: int) -> None:
         """Tell the node in the background that an attempt has ended."""
-        self._coordinators.spawn(self._undo(number), f"undo transaction at {self._url}")
+        self._coordinators.tasks.spawn(self._undo(number), f"undo transaction at {self._url}")
 
     async def _undo(self, number: int) -> None:
         try:
@@ -84,7 +84,7 @@ class Coordinators:
         self._pool = pool
         self._found: dict[str, asyncio.Future[CoordinatingNode]] = {}
         self._calls: dict[str, asyncio.Task[None]] = {}
-        self._tasks = Tasks()
+        self.tasks = Tasks()
 
     def __len__(self) -> int:
         return len(self._found)
@@ -94,7 +94,7 @@ class Coordinators:
         found = self._found.get(url)
         if found is None:
             found = self._found[url] = asyncio.get_running_loop().create_future()
-            self._calls[url] = self.spawn(self._attend(url, found), f"attend {url}")
+            self._calls[url] = self.tasks.spawn(self._attend(url, found), f"attend {url}")
         if not found.done():
             await asyncio.wait([found], timeout=timeout)
             if not found.done():
@@ -125,10 +125,6 @@ class Coordinators:
         if (call := self._calls.get(url)) is not None:
             call.cancel()
 
-    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Run a task until `close`, without the deadline of the current call."""
-        return self._tasks.spawn(work, name)
-
     async def settle(self, transaction: str, url: str, timeout: float, *, is_final: bool = False) -> Outcome:
         """Ask a node how a transaction ended. Raises OrbitError: then ask another one."""
         stub = lite.TransactionsStub(self._pool.channel(url, retry=False))
@@ -141,40 +137,31 @@ class Coordinators:
 
     async def close(self) -> None:
         """Leave all nodes, which roll back the open attempts."""
-        await self._tasks.cancel()
+        await self.tasks.cancel()
 
 
+@dataclass(eq=False, repr=False)
 class ClientRun:
     """An attempt that a node coordinates for a client. Implements Run.
 
-    owner: the client. choose: its `coordinator`. settle: asks any node how a transaction ended. transaction: its id,
-    and then `begin` must follow; None: the caller needs none. deadline: the monotonic time at which it must end.
+    owner: the client. choose: its `coordinator`. settle: asks any node how a transaction ended. id: the transaction's;
+    if the caller has chosen it, `begin` must follow. deadline: the monotonic time at which it must end.
     """
 
-    def __init__(
-        self,
-        owner: object,
-        choose: Callable[[Hashable, float], Awaitable[tuple[CoordinatingNode, Callable[[str, str], None]]]],
-        settle: Callable[[str], Awaitable[Outcome]],
-        *,
-        transaction: str | None,
-        since: int | None,
-        deadline: float,
-    ) -> None:
-        self.owner = owner
-        self.since = since
-        #: See `Records.begin`; None: the node has not told it.
-        self.begun: int | None = None
-        self._choose = choose
-        self._settle = settle
-        self._id = transaction or secrets.token_hex(12)
-        self._deadline = deadline
-        self._flaw = ""
-        self._has_abandoned = False  # a call
-        self._node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
-        self._number = 0
-        self._is_over = False
-        self._beginning: asyncio.Lock | None = asyncio.Lock()  # None: the attempt has begun
+    owner: object
+    choose: Callable[[Hashable, float], Awaitable[tuple[CoordinatingNode, Callable[[str, str], None]]]]
+    settle: Callable[[str], Awaitable[Outcome]]
+    id: str
+    since: int | None
+    deadline: float
+    #: See `Records.begin`; None: the node has not told it.
+    begun: int | None = None
+    _flaw: str = ""
+    _has_abandoned: bool = False  # a call
+    _node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
+    _number: int = 0
+    _is_over: bool = False
+    _beginning: asyncio.Lock | None = field(default_factory=asyncio.Lock)  # None: the attempt has begun
 
     async def begin(self, node: CoordinatingNode, first: int | None = None) -> Outcome:
         """Begin before the first call. Return the transaction's outcome: if it has committed, nothing has begun.
@@ -182,9 +169,9 @@ class ClientRun:
         first: see `Records.begin`. Raises OrbitError: then ask another node.
         """
         self._use(node)
-        request = lite.BeginRequest(node.client, self._number, self._id, self.since or 0, first)
+        request = lite.BeginRequest(node.client, self._number, self.id, self.since or 0, first)
         try:
-            reply = await node.stub.begin(request, timeout=self._deadline - monotonic())
+            reply = await node.stub.begin(request, timeout=self.deadline - monotonic())
         except BaseException as error:
             node.undo(self._number)
             if isinstance(error, OrbitError):
@@ -207,9 +194,9 @@ class ClientRun:
         if (beginning := self._beginning) is not None:
             async with beginning:
                 if self._beginning is not None:
-                    node, learn_home = await self._choose(reference, self._deadline)
+                    node, learn_home = await self.choose(reference, self.deadline)
                     self._use(node)
-                    call.id, call.since = self._id, self.since or 0
+                    call.id, call.since = self.id, self.since or 0
                     try:
                         return await self._call(call, method, timeout, learn_home)
                     finally:
@@ -240,7 +227,7 @@ class ClientRun:
         if (beginning := self._beginning) is not None:
             async with beginning:
                 if self._beginning is not None:
-                    await self.begin((await self._choose(None, self._deadline))[0])
+                    await self.begin((await self.choose(None, self.deadline))[0])
         if (node := self._node) is None or self._is_over:
             raise _ended()
         request = build(lite.NestRequest, client=node.client, number=self._number, id=transaction, result=result or "")
@@ -274,9 +261,9 @@ class ClientRun:
     async def _learn(self, error: OrbitError) -> Outcome:
         """Ask the other nodes for the outcome, because the coordinator was lost while the transaction committed."""
         try:
-            outcome = await self._settle(self._id)
+            outcome = await self.settle(self.id)
         except OrbitError as doubt:
-            problem = f"nobody knows whether transaction {quote(self._id)} has committed; ask for its outcome"
+            problem = f"nobody knows whether transaction {quote(self.id)} has committed; ask for its outcome"
             raise TransactionInDoubt(f"{problem}: {doubt}") from error
         if not outcome.is_committed:
             raise TransactionAborted(f"its coordinator was lost: {error}", retryable=True) from error

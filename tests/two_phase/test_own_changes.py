@@ -44,7 +44,7 @@ def start(world: World) -> Rows:
     """Give both nodes of the coordinator's cluster the same records."""
     rows: Any = Rows()
     for name in ("n1", "n2"):
-        world.nodes[name].driver._conductor._records = rows
+        world.nodes[name].driver._conductor.records = rows
     return rows  # type: ignore[no-any-return]
 
 

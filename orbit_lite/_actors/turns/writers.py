@@ -464,7 +464,7 @@ class Turns:
             rows.write(EVENTS, Head.of(rows.buffer.header(EVENTS)).append(text, secrets.token_hex(6), keep))
 
     def draft(self, value: object) -> None:
-        """Send a draft to the present subscribers, from any thread. Raises OrbitError if it is no JSON, or too large."""
+        """Send a draft to the present subscribers, from any thread. Raises OrbitError if it is no JSON or too large."""
         try:
             text = render_json(value, "the draft")
         except SerializationError as error:
