@@ -24,8 +24,8 @@ from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
 from orbit_lite._client.client import OrbitClient
+from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite.actors import ActorAccess, ActorRef
-from orbit_lite.background import in_forked_child
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConnectionLost, Executed, TimeoutError
 from orbit_lite.rpc.client._loop_thread import Jobs, LoopThread, refuse_fork, result_of
@@ -48,7 +48,7 @@ class _Bridge:
     def __init__(self, make_thread: Callable[[], LoopThread]) -> None:
         self._make_thread = make_thread
         self._begin()
-        _bridges.add(self)
+        reset_after_fork[self] = _Bridge.leave_to_parent
 
     def _begin(self) -> None:
         self.thread = self._make_thread()
@@ -390,12 +390,3 @@ _INTERNAL = ("coordinator", "run_transaction")
 for _name in dir(OrbitClient):
     if not (_name.startswith("_") or _name in _INTERNAL or hasattr(BlockingClient, _name)):
         setattr(BlockingClient, _name, _blocking_method(_name))
-
-
-def _leave_to_parent() -> None:
-    for bridge in _bridges:
-        bridge.leave_to_parent()
-
-
-_bridges: weakref.WeakSet[_Bridge] = weakref.WeakSet()
-in_forked_child(_leave_to_parent)

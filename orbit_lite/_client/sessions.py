@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from threading import get_ident
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakValueDictionary
 
 from orbit_lite._actors.call import call_ids
 from orbit_lite._actors.subscriptions.relays import Relays
@@ -19,7 +19,7 @@ from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._client.nodes import Nodes
 from orbit_lite._client.transactions import Coordinators
 from orbit_lite._runtime.internals import THREAD_ID
-from orbit_lite._runtime.loop_hooks import before_close
+from orbit_lite._runtime.loop_hooks import before_close, reset_after_fork
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.errors import ConnectError
 from orbit_lite.services.actors.shards import Probes
@@ -88,7 +88,7 @@ class Sessions:
         self._of_loop: WeakValueDictionary[int, Session] = WeakValueDictionary()
         self._last: Session | None = None
         self._is_closed = False
-        _all.add(self)
+        reset_after_fork[self] = Sessions._leave_to_parent
 
     def current(self) -> Session:
         """Return the session of the running loop. Raises ConnectError after `close`."""
@@ -128,11 +128,10 @@ class Sessions:
     def _sessions(self) -> list[Session]:
         return [session for known in self._of_loop.valuerefs() if (session := known()) is not None]
 
-    def disown(self) -> list[Session]:
-        """Forget all sessions without closing them, and return them."""
-        sessions = self._sessions()
+    def _leave_to_parent(self) -> None:
+        """Let a forked child begin without sessions. They must not be closed."""
+        _inherited.extend(self._sessions())
         self._of_loop, self._last = WeakValueDictionary(), None
-        return sessions
 
 
 def _close_for(session: Session, closed: asyncio.Future[None]) -> None:
@@ -145,14 +144,6 @@ def _close_for(session: Session, closed: asyncio.Future[None]) -> None:
     session.begin_closing().add_done_callback(tell)
 
 
-def _leave_to_parent() -> None:
-    """Let a forked child begin without sessions, and outside of its parent's transaction."""
-    current_scope.set(None)
-    for sessions in _all:
-        _inherited.extend(sessions.disown())
-
-
-_all: WeakSet[Sessions] = WeakSet()
 #: The sessions of parent processes. If they were collected, their tasks would run their `finally` blocks here.
 _inherited: list[Session] = []
-in_forked_child(_leave_to_parent)
+in_forked_child(lambda: current_scope.set(None))  # a child is outside of its parent's transaction

@@ -10,12 +10,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from weakref import WeakSet
+from typing import Any
+from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite._runtime.internals import running_loop
 from orbit_lite.background import in_forked_child
 
-__all__ = ["before_close"]
+__all__ = ["before_close", "reset_after_fork"]
 
 
 def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
@@ -64,3 +65,13 @@ class _Hook:
 #: The hooks that may run their loops. The garbage collector removes a hook before it closes a dropped loop.
 _hooks: WeakSet[_Hook] = WeakSet()
 in_forked_child(_hooks.clear)
+
+
+def _reset_all() -> None:
+    for owner, reset in list(reset_after_fork.items()):
+        reset(owner)
+
+
+#: Objects that hold an event loop, each with the function that a forked child calls on it to leave that to the parent.
+reset_after_fork: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
+in_forked_child(_reset_all)

@@ -8,13 +8,12 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from threading import get_ident
 from typing import Any, TypeVar
-from weakref import WeakSet
 
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.threads import current_job
 from orbit_lite._actors.workflows.loop import refuse_in_workflow
 from orbit_lite._runtime.internals import THREAD_ID
-from orbit_lite.background import in_forked_child
+from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError
 
 __all__ = ["HomeLoop"]
@@ -32,7 +31,10 @@ class HomeLoop:
         self._loop = asyncio.get_running_loop()
         #: The same loop; None in a forked child, whose copy of it only claims to run.
         self._own: asyncio.AbstractEventLoop | None = self._loop
-        _all.add(self)
+        reset_after_fork[self] = HomeLoop._leave_to_parent
+
+    def _leave_to_parent(self) -> None:
+        self._own = None
 
     def is_elsewhere(self) -> bool:
         """Return whether the caller runs in another loop."""
@@ -73,12 +75,3 @@ class HomeLoop:
         finally:
             turn.acquire(blocking=False)
             answer.cancel()
-
-
-def _leave_to_parent() -> None:
-    for home in _all:
-        home._own = None
-
-
-_all: WeakSet[HomeLoop] = WeakSet()
-in_forked_child(_leave_to_parent)
