@@ -10,10 +10,10 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite._client.homes import KnownHomes, Way
-from orbit_lite._client.lookout import Lookout
 from orbit_lite._client.sharded_peer import ShardedPeer
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
@@ -37,6 +37,7 @@ from orbit_lite.model import AddressableReference, Attempt
 from orbit_lite.model._retries import Caller, Retries
 from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
 from orbit_lite.services.actors.peer import INVOKE
+from orbit_proto.orbit import lite
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 
 if TYPE_CHECKING:
@@ -52,6 +53,11 @@ _log = logging.getLogger("orbit_lite.node.client")
 _MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
 #: Minimum seconds before a failed home is called directly again.
 _AWAY = 0.5
+#: Seconds between two questions about a silent node, and for the answer to one.
+_ASK_AGAIN: Final = 0.2
+_ANSWER: Final = 0.5
+#: Seconds after which a silent node is left to the connection's keep-alive.
+_LONGEST: Final = 15.0
 
 
 class Nodes:
@@ -78,7 +84,7 @@ class Nodes:
         self._patience = patience
         self._ways: dict[Member, Way[ShardedPeer]] = {}
         self._tasks = Tasks()
-        self._lookout = Lookout(pool, self._tasks, ways=self._all, use_another=self._add_any, avoid=self.avoid)
+        self._lookout = _Lookout(self)
         self.only: Way[ShardedPeer] | None = None
         #: The service config, and its rules for calls of actors; None = there is none.
         self.config: ServiceConfig | None = None
@@ -241,6 +247,77 @@ class Nodes:
         ways = list(self._ways.values()) if self.only is None else [self.only]
         self._ways.clear()
         await asyncio.gather(*(way.peer.close() for way in ways))
+
+
+class _Lookout:
+    """Notices that a node is frozen or cut off, as soon as its cluster has.
+
+    Silence alone proves nothing: the node may be busy, and to give it up would fail calls that cannot be retried. So
+    when a node leaves calls waiting, and does not answer a probe or says that it has lost its lease, the client asks
+    the other nodes whether it is gone.
+    """
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        self._ids: WeakKeyDictionary[ShardedPeer, str] = WeakKeyDictionary()  # of the nodes that have a lease
+        self._watched: set[Way[ShardedPeer]] = set()
+        self._gone: WeakSet[ShardedPeer] = WeakSet()
+        self._nodes.pool._on_quiet = self._quiet
+
+    def watch(self, way: Way[ShardedPeer]) -> None:
+        """Probe a node. Call this for each new one: once it is frozen, it cannot tell its id any more."""
+        if way not in self._watched:
+            self._watched.add(way)
+            task = self._nodes._tasks.spawn(self._watch(way), f"watch {way.endpoint}")
+            task.add_done_callback(lambda _: self._watched.discard(way))
+
+    def _quiet(self, url: str) -> None:
+        for way in self._nodes._all():
+            if way.peer in self._ids and url in way.peer.urls:
+                self.watch(way)
+
+    async def _describe(self, way: Way[ShardedPeer], timeout: float, about: str = "") -> lite.ShardDescription | None:
+        try:
+            stub = lite.ShardsStub(self._nodes.pool.channel(way.peer.url, retry=False))
+            return await stub.describe(lite.DescribeShardRequest(about), timeout=timeout)
+        except OrbitError:
+            return None
+
+    async def _probe(self, way: Way[ShardedPeer]) -> None:
+        """Return when the node has said that it is not cut off, or has not answered."""
+        while (answer := await self._describe(way, _LONGEST)) is not None:
+            self._ids.pop(way.peer, None)
+            if answer.has_leases:
+                self._ids[way.peer] = answer.shard_id
+            if not answer.is_cut_off or way not in self._nodes._all():
+                self._gone.discard(way.peer)
+                return
+            await asyncio.sleep(_ANSWER)
+
+    async def _watch(self, way: Way[ShardedPeer]) -> None:
+        probe = self._nodes._tasks.spawn(self._probe(way), f"probe {way.endpoint}")
+        while not (await asyncio.wait([probe], timeout=_ASK_AGAIN))[0]:
+            if way.peer not in self._gone and await self._is_replaced(way) and not probe.done():
+                node_id = quote(self._ids.get(way.peer, ""))
+                _log.warning("%s at %s does not serve, and its cluster has replaced it", node_id, way.endpoint)
+                self._gone.add(way.peer)
+                for url in way.peer.urls:
+                    self._nodes.pool.give_up(url, f"{node_id} is gone")
+                probe.cancel()
+                probe = self._nodes._tasks.spawn(self._probe(way), f"probe {way.endpoint}")
+            if way.peer in self._gone:
+                self._nodes.avoid(way, 2 * _ANSWER)  # it may take calls, and let them wait
+
+    async def _is_replaced(self, way: Way[ShardedPeer]) -> bool:
+        """Ask another node whether the cluster has replaced this one."""
+        if (node_id := self._ids.get(way.peer)) is None:
+            return False
+        others = [other for other in self._nodes._all() if other not in self._watched and other.peer not in self._gone]
+        if not others:
+            self._nodes._add_any()
+            return False
+        answer = await self._describe(random.choice(others), _ANSWER, node_id)
+        return answer is not None and answer.is_gone
 
 
 class Failover:
