@@ -152,10 +152,8 @@ class Conductor:
         """Finish a transaction that another node or an earlier life of this one began. False: not now."""
         if len(self._runs) >= MAX_RUNS:
             return False
-        decision = self.ledger.machine.decision(begin.transaction.id)
-        state = StateType.PREPARING
-        if decision is not None:
-            state = StateType.COMMITTING if decision.is_commit else StateType.ABORTING
+        known = self.ledger.machine.state(begin.transaction.id)
+        state = StateType.PREPARING if known is None else known[0]
         run = self._runs[begin.transaction.id] = _Run(begin, Coordinator(begin.participants, state))
         self.tasks.spawn(self._conduct(run, is_resumed=True), f"transaction {begin.transaction.id}")
         return True

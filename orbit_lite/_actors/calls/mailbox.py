@@ -202,12 +202,7 @@ class Mailbox:
         if not self._waiting or not self._is_open_to_readers:
             return None
         call = next(iter(self._waiting))
-        if not call.is_reading:
-            return None
-        del self._waiting[call]
-        self._bytes -= call.size
-        self._beside |= {call}
-        return call
+        return call if call.is_reading and self.let_in(call) else None
 
     def let_in(self, call: ActorCall) -> bool:
         """Give a waiting call its turn beside the running one, which waits for it. Return False if it does not wait."""

@@ -196,7 +196,7 @@ class Turns:
         may_wait: the caller keeps the actor while the commit is `undecided`.
         """
         commit = asyncio.ensure_future(self.records.commit(ChangeSet((change,))), loop=self.host.loop)
-        if may_wait and change.index_keys and _takes_unique_key(change):
+        if may_wait and change.index_keys and any(key.is_unique or key.is_reserved for key in change.index_keys):
             self.undecided = commit = self.host.loop.create_task(self._once_ready(commit, change), context=Context())
             commit.add_done_callback(partial(self._decided, change))
         else:
@@ -491,10 +491,6 @@ class Turns:
         if get_ident() == self.thread:
             return await self.records.recorded(self.host.reference)
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.scheduled(), self.host.loop))
-
-
-def _takes_unique_key(change: Change) -> bool:
-    return any(key.is_unique or key.is_reserved for key in change.index_keys)
 
 
 def open_runs(turns: Turns) -> int:
