@@ -71,7 +71,7 @@ class Custom(NamedTuple):
 
     names: Sequence[str]
     write: Callable[[Any], Sequence[Any]]
-    read: Callable[[Fields], Any]
+    read: Callable[[Mapping[str, Any]], Any]
 
 
 class Pairing:
@@ -129,9 +129,14 @@ class Pairing:
                 values.update(zip(custom.names, custom.write(part), strict=True))
         return self._message(**values)
 
-    def read(self, proto: Any) -> Any:
-        """Return the value. Raises ConversionError with the path of the field, or what a form raises."""
+    def read(self, proto: Any, context: Fields | None = None) -> Any:
+        """Return the value. Raises ConversionError with the path of the field, or what a form raises.
+
+        context: more entries for the state that `Custom` rules read.
+        """
         state = self._unset | raw_state(proto) if type(proto) is self._message else presence.fields(proto)
+        if context is not None:
+            state = {**state, **context}
         values = []
         for name, read in self._readers:
             values.append(read(state, name))
@@ -238,7 +243,7 @@ def _pair_lists(collect: Any, partner: FieldPlan, rule: Field, form: Form | None
         read_item = form.read
     else:
         read_item = partial(_read_item, _scalar_reader(partner, rule, form))
-    write = list if form is None else partial(_write_items, partner.name, form.write)
+    write = list if form is None else partial(write_items, partner.name, form.write)
     return lambda state, name: collect(presence.each(state, name, read_item)), write
 
 
@@ -246,7 +251,8 @@ def _read_item(read: _Reader, item: object) -> Any:
     return read({"": item}, "")
 
 
-def _write_items(name: str, write: _Writer, items: Collection[object]) -> list[Any]:
+def write_items(name: str, write: _Writer, items: Collection[object]) -> list[Any]:
+    """Return the items for the repeated field `name`. Errors name the item's position."""
     return [inside(f"{name}[{position}]", write, item) for position, item in enumerate(items)]
 
 

@@ -60,11 +60,12 @@ class RaftCommandConverter:
 
     @staticmethod
     def to_proto(value: RaftCommand) -> str:
-        if type(value) is LiteCommand and _is_plain(value.client):
+        if isinstance(value, LiteCommand):
+            client = f'"{value.client}"' if _is_plain(value.client) else dump_json("", value.client)
             encoded = binascii.b2a_base64(value.data, newline=False).decode("ascii")
             since = f'"since":{value.since},' if value.since else ""
             return (
-                f'{{"Lite":{{"kind":"{value.kind}","client":"{value.client}",'
+                f'{{"Lite":{{"kind":"{value.kind}","client":{client},'
                 f'"seq":{value.seq},{since}"data":"{encoded}{_LITE_END}'
             )
         return dump_json("", _to_json(value))
@@ -96,7 +97,7 @@ def _canonical_lite(text: str) -> LiteCommand | None:
     return LiteCommand(kind, client, int(seq), data, int(since or 0))
 
 
-def _to_json(value: RaftCommand) -> Json:
+def _to_json(value: HeartBeat | ElectLeader | NodeJoin | NodeLeave | CoordinatorAssignment) -> Json:
     match value:
         case HeartBeat():
             return "HeartBeat"
@@ -105,10 +106,6 @@ def _to_json(value: RaftCommand) -> Json:
         case CoordinatorAssignment(transaction_id, coordinator):
             content: Json = {"transaction_id": transaction_id, "coordinator": _node_to_json(coordinator)}
             return {"CoordinatorAssignment": content}
-        case LiteCommand(kind, client, seq, data, since):
-            age: dict[str, Json] = {"since": since} if since else {}
-            encoded = base64.b64encode(data).decode("ascii")
-            return {"Lite": {"kind": str(kind), "client": client, "seq": seq, **age, "data": encoded}}
 
 
 def _from_json(variant: str, content: Json) -> RaftCommand:

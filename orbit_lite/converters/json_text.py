@@ -56,11 +56,9 @@ def _reason(error: Exception) -> str:
 
 
 def _without_repetition(members: list[tuple[str, Json]]) -> dict[str, Json]:
-    made = dict(members)
-    if len(made) != len(members):
-        seen: set[str] = set()
-        for name, _ in members:
-            if name in seen:
-                raise ValueError(f"{quote(name)!r} appears twice")
-            seen.add(name)
+    made: dict[str, Json] = {}
+    for name, value in members:
+        if name in made:
+            raise ValueError(f"{quote(name)!r} appears twice")
+        made[name] = value
     return made

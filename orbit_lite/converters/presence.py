@@ -18,7 +18,7 @@ Readers raise ConversionError with the field's name; the converter of the enclos
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Mapping, Sized
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any, TypeAlias, TypeVar
 
@@ -131,9 +131,16 @@ def _too_long(name: str, value: str, longest: int) -> ConversionError:
     return ConversionError(name, f"{len(value)} characters, at most {longest} are allowed")
 
 
-def _check_number(name: str, items: Sized, most: int | None) -> None:
-    if most is not None and len(items) > most:
-        raise ConversionError(name, f"{len(items)} items, at most {most} are allowed")
+def _collection(state: Fields, name: str, kind: type[list[Any] | dict[Any, Any]], most: int | None = None) -> Any:
+    """Return a repeated field or a map, with its items unchecked. most: the most items allowed."""
+    value = state[name]
+    if value is _PLACEHOLDER:
+        return kind()
+    if not isinstance(value, kind):
+        raise _mismatch(name, "a list" if kind is list else "a map", value)
+    if most is not None and len(value) > most:
+        raise ConversionError(name, f"{len(value)} items, at most {most} are allowed")
+    return value
 
 
 def optional_text(state: Fields, name: str) -> str | None:
@@ -211,12 +218,7 @@ def flag(state: Fields, name: str) -> bool:
 
 def texts(state: Fields, name: str, *, most: int | None = None, longest: int | None = None) -> tuple[str, ...]:
     """Return a repeated string field. most: the most items allowed; longest: the most characters in each."""
-    value = state[name]
-    if value is _PLACEHOLDER:
-        return ()
-    if not isinstance(value, list):
-        raise _mismatch(name, "a list", value)
-    _check_number(name, value, most)
+    value = _collection(state, name, list, most)
     for position, item in enumerate(value):
         if not isinstance(item, str):
             raise _mismatch(f"{name}[{position}]", "text", item)
@@ -227,12 +229,7 @@ def texts(state: Fields, name: str, *, most: int | None = None, longest: int | N
 
 def pairs(state: Fields, name: str, *, most: int | None = None, longest: int | None = None) -> dict[str, str]:
     """Return a map<string, string> field. most: the most entries; longest: the most characters in a key or value."""
-    value = state[name]
-    if value is _PLACEHOLDER:
-        return {}
-    if not isinstance(value, dict):
-        raise _mismatch(name, "a map", value)
-    _check_number(name, value, most)
+    value = _collection(state, name, dict, most)
     for key, item in value.items():
         if not isinstance(key, str) or not isinstance(item, str):
             raise ConversionError(name, "expected text for text")
@@ -243,12 +240,7 @@ def pairs(state: Fields, name: str, *, most: int | None = None, longest: int | N
 
 def counts(state: Fields, name: str, kind: type[_T], *, most: int) -> dict[_T, int]:
     """Return a map field whose values are uint32. kind: the type of its keys. most: the most entries."""
-    value = state[name]
-    if value is _PLACEHOLDER:
-        return {}
-    if not isinstance(value, dict):
-        raise _mismatch(name, "a map", value)
-    _check_number(name, value, most)
+    value = _collection(state, name, dict, most)
     if not all(isinstance(key, kind) and isinstance(item, int) and item >= 0 for key, item in value.items()):
         raise ConversionError(name, f"expected counts by {kind.__name__}")
     return dict(value)
@@ -289,11 +281,7 @@ def optional(state: Fields, name: str, convert: Callable[[Any], _T]) -> _T | Non
 
 def each(state: Fields, name: str, convert: Callable[[Any], _T]) -> tuple[_T, ...]:
     """Return a repeated sub-message, each item converted."""
-    value = state[name]
-    if value is _PLACEHOLDER:
-        return ()
-    if not isinstance(value, list):
-        raise _mismatch(name, "a list", value)
+    value = _collection(state, name, list)
     return tuple(inside(f"{name}[{position}]", convert, item) for position, item in enumerate(value))
 
 

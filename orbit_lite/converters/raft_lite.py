@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from orbit_lite.converters._derived import Converter, Custom, Field
+from orbit_lite.converters._derived import Converter, Custom, Field, write_items
 from orbit_lite.converters._forms import Form
 from orbit_lite.converters.commands import RaftCommandConverter
 from orbit_lite.converters.presence import Fields, build, domain, fields, inside, texts, uint64
@@ -108,10 +108,7 @@ class CommandsConverter:
 
     @staticmethod
     def to_proto(value: tuple[RaftCommand, ...]) -> lite.ProposeRequest:
-        commands = [
-            inside(f"commands[{at}]", RaftCommandConverter.to_proto, command) for at, command in enumerate(value)
-        ]
-        return build(lite.ProposeRequest, commands=commands)
+        return build(lite.ProposeRequest, commands=write_items("commands", RaftCommandConverter.to_proto, value))
 
     @staticmethod
     def from_proto(proto: lite.ProposeRequest) -> tuple[RaftCommand, ...]:

@@ -9,27 +9,15 @@ is a success with an error, and a YES with a reason: YES is proto3's zero value,
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable
+import dataclasses
+from functools import cache, partial
+from typing import Any, Final
 
-from orbit_lite.converters._derived import Converter, Field
+from orbit_lite.converters._derived import Converter, Custom, Field, Pairing, write_items
+from orbit_lite.converters._forms import Form
 from orbit_lite.converters.json_text import dump_json, load_json
 from orbit_lite.converters.keys import KeyKinds, ReferenceTextConverter, always_string
-from orbit_lite.converters.presence import (
-    Fields,
-    build,
-    domain,
-    each,
-    enum_number,
-    fields,
-    flag,
-    inside,
-    int64,
-    one_of,
-    optional_text,
-    required,
-    text,
-)
+from orbit_lite.converters.presence import Fields, build, each, fields, inside, one_of, optional_text, text
 from orbit_lite.errors import ConversionError
 from orbit_lite.model import (
     Abort,
@@ -60,7 +48,6 @@ from orbit_proto.orbit.transactions import (
     TransactionOperationProto,
     TransactionStateProto,
     TransactionVoteProto,
-    TransactionVoteProtoVoteType,
     VoteMessage,
 )
 
@@ -134,22 +121,19 @@ class TransactionOperationConverter:
         )
 
 
-_VOTE_TYPES = {vote_type.value: vote_type for vote_type in VoteType}
-
-
-class TransactionVoteConverter:
+class TransactionVoteConverter(Converter[TransactionVote, TransactionVoteProto]):
     """TransactionVote ⇄ TransactionVoteProto."""
 
-    @staticmethod
-    def to_proto(value: TransactionVote) -> TransactionVoteProto:
-        _check_vote(value)
-        vote_type = TransactionVoteProtoVoteType(value.type.value)
-        return build(TransactionVoteProto, vote_type=vote_type, reason=value.reason)
+    type = Field("vote_type")
 
-    @staticmethod
-    def from_proto(proto: TransactionVoteProto) -> TransactionVote:
-        state = fields(proto)
-        vote = TransactionVote(enum_number(state, "vote_type", _VOTE_TYPES), optional_text(state, "reason"))
+    @classmethod
+    def to_proto(cls, value: TransactionVote) -> TransactionVoteProto:
+        _check_vote(value)
+        return super().to_proto(value)
+
+    @classmethod
+    def from_proto(cls, proto: TransactionVoteProto) -> TransactionVote:
+        vote = super().from_proto(proto)
         _check_vote(vote)
         return vote
 
@@ -170,60 +154,28 @@ class TransactionMessageConverter:
 
     @staticmethod
     def to_proto(value: TransactionMessage) -> TransactionMessageProto:
-        return build(TransactionMessageProto, **{value.kind: inside(value.kind, _to_proto, value)})
+        return build(TransactionMessageProto, **{value.kind: inside(value.kind, _write, value)})
 
     @staticmethod
     def from_proto(proto: TransactionMessageProto, key_kinds: KeyKinds = always_string) -> TransactionMessage:
-        return one_of(
-            fields(proto),
-            "message_type",
-            {name: functools.partial(read, key_kinds=key_kinds) for name, read in _READERS.items()},
-        )
+        return one_of(fields(proto), "message_type", {kind.kind: partial(_read, kind, key_kinds) for kind in _MESSAGES})
 
 
-def _to_proto(value: TransactionMessage) -> object:
+def _write(value: TransactionMessage) -> object:
     """Return the message for the member of the oneof that the value's `kind` names."""
-    transaction_id = inside("transaction_id", TransactionIdConverter.to_proto, value.transaction_id)
-    match value:
-        case Prepare(_, operations, timeout):
-            return build(
-                PrepareMessage,
-                transaction_id=transaction_id,
-                operations=[
-                    inside(f"operations[{position}]", TransactionOperationConverter.to_proto, operation)
-                    for position, operation in enumerate(operations)
-                ],
-                timeout_ms=_milliseconds(timeout),
-            )
-        case Vote(_, participant, vote):
-            actor_type, actor_key = ReferenceTextConverter.to_text(participant)
-            return build(
-                VoteMessage,
-                transaction_id=transaction_id,
-                participant_type=actor_type,
-                participant_key=actor_key,
-                vote=inside("vote", TransactionVoteConverter.to_proto, vote),
-            )
-        case Commit():
-            return build(CommitMessage, transaction_id=transaction_id)
-        case Abort(_, reason):
-            return build(AbortMessage, transaction_id=transaction_id, reason=reason)
-        case Acknowledge(_, participant, success, error):
-            _check_acknowledgement(success, error)
-            actor_type, actor_key = ReferenceTextConverter.to_text(participant)
-            return build(
-                AckMessage,
-                transaction_id=transaction_id,
-                participant_type=actor_type,
-                participant_key=actor_key,
-                success=success,
-                error=error,
-            )
-        case QueryStatus():
-            return build(QueryStatusMessage, transaction_id=transaction_id)
-        case StatusResponse(_, state):
-            wire_state = TransactionStateConverter.to_proto(state)
-            return build(StatusResponseMessage, transaction_id=transaction_id, state=wire_state)
+    _check_acknowledgement(value)
+    return _pairing(type(value)).write(value)
+
+
+def _read(kind: type, key_kinds: KeyKinds, proto: object) -> TransactionMessage:
+    value: TransactionMessage = _pairing(kind).read(proto, {"key_kinds": key_kinds})
+    _check_acknowledgement(value)
+    return value
+
+
+def _check_acknowledgement(value: TransactionMessage) -> None:
+    if isinstance(value, Acknowledge) and value.success and value.error:
+        raise ConversionError("error", "contradictory: an error in an acknowledgement of success")
 
 
 def _milliseconds(timeout: float) -> int:
@@ -231,63 +183,34 @@ def _milliseconds(timeout: float) -> int:
     return max(1, round(timeout * 1000)) if timeout else 0
 
 
-def _check_acknowledgement(success: bool, error: str | None) -> None:
-    if success and error:
-        raise ConversionError("error", "contradictory: an error in an acknowledgement of success")
-
-
-def _transaction_id(state: Fields) -> TransactionId:
-    return required(state, "transaction_id", TransactionIdConverter.from_proto)
-
-
-def _prepare(proto: PrepareMessage, key_kinds: KeyKinds) -> Prepare:
-    state = fields(proto)
-    read = functools.partial(TransactionOperationConverter.from_proto, key_kinds=key_kinds)
-    seconds = int64(state, "timeout_ms") / 1000
-    return domain("timeout_ms", Prepare, _transaction_id(state), each(state, "operations", read), seconds)
-
-
-def _vote(proto: VoteMessage, key_kinds: KeyKinds) -> Vote:
-    state = fields(proto)
-    return Vote(
-        _transaction_id(state),
-        _reference(state, "participant", key_kinds),
-        required(state, "vote", TransactionVoteConverter.from_proto),
-    )
-
-
-def _commit(proto: CommitMessage, key_kinds: KeyKinds) -> Commit:
-    return Commit(_transaction_id(fields(proto)))
-
-
-def _abort(proto: AbortMessage, key_kinds: KeyKinds) -> Abort:
-    state = fields(proto)
-    return Abort(_transaction_id(state), text(state, "reason"))
-
-
-def _acknowledge(proto: AckMessage, key_kinds: KeyKinds) -> Acknowledge:
-    state = fields(proto)
-    transaction_id, participant = _transaction_id(state), _reference(state, "participant", key_kinds)
-    success, error = flag(state, "success"), optional_text(state, "error")
-    _check_acknowledgement(success, error)
-    return Acknowledge(transaction_id, participant, success, error)
-
-
-def _query_status(proto: QueryStatusMessage, key_kinds: KeyKinds) -> QueryStatus:
-    return QueryStatus(_transaction_id(fields(proto)))
-
-
-def _status_response(proto: StatusResponseMessage, key_kinds: KeyKinds) -> StatusResponse:
-    state = fields(proto)
-    return StatusResponse(_transaction_id(state), required(state, "state", TransactionStateConverter.from_proto))
-
-
-_READERS: dict[str, Callable[..., TransactionMessage]] = {
-    "prepare": _prepare,
-    "vote": _vote,
-    "commit": _commit,
-    "abort": _abort,
-    "acknowledge": _acknowledge,
-    "query_status": _query_status,
-    "status_response": _status_response,
+_MESSAGES: Final[dict[Any, type]] = {
+    Prepare: PrepareMessage,
+    Vote: VoteMessage,
+    Commit: CommitMessage,
+    Abort: AbortMessage,
+    Acknowledge: AckMessage,
+    QueryStatus: QueryStatusMessage,
+    StatusResponse: StatusResponseMessage,
 }
+#: How fields differ from their partners, in each of the seven messages that has them.
+_RULES: Final[dict[str, Field | Custom]] = {
+    "operations": Custom(
+        ["operations"],
+        lambda operations: [write_items("operations", TransactionOperationConverter.to_proto, operations)],
+        lambda state: each(
+            state, "operations", partial(TransactionOperationConverter.from_proto, key_kinds=state["key_kinds"])
+        ),
+    ),
+    "participant": Custom(
+        ["participant_type", "participant_key"],
+        ReferenceTextConverter.to_text,
+        lambda state: _reference(state, "participant", state["key_kinds"]),
+    ),
+    "timeout": Field("timeout_ms", Form(_milliseconds, lambda milliseconds: milliseconds / 1000)),
+}
+
+
+@cache
+def _pairing(kind: Any) -> Pairing:
+    rules = {field.name: _RULES.get(field.name, Field()) for field in dataclasses.fields(kind)}
+    return Pairing(kind, _MESSAGES[kind], rules, checked="timeout_ms")
