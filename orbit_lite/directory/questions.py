@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine, Hashable
+from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from orbit_lite.errors import DrainingError
@@ -67,11 +68,9 @@ class Questions(Generic[_K, _V]):
             await asyncio.wait(self._tasks)
 
 
+@dataclass(eq=False, slots=True)
 class _Question(Generic[_V]):
     """A call of `find`, with the number of its callers."""
 
-    __slots__ = ("askers", "task")
-
-    def __init__(self, task: asyncio.Task[_V]) -> None:
-        self.task = task
-        self.askers = 0
+    task: asyncio.Task[_V]
+    askers: int = 0

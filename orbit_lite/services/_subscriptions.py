@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from contextvars import Context
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from orbit_lite import codec
 from orbit_lite._actors.subscriptions.events import check_cursor
@@ -27,15 +28,7 @@ from orbit_lite.model import InvocationRequest
 from orbit_lite.model._limits import LONGEST_STALL
 from orbit_lite.model._updates import Kind, Topic, Update
 from orbit_lite.model.messages import EVENTS_METHOD
-from orbit_lite.rpc import (
-    Cardinality,
-    ConnectionPool,
-    Internal,
-    ServerCall,
-    Unimplemented,
-    deadline_scope,
-    status_of,
-)
+from orbit_lite.rpc import Cardinality, ConnectionPool, ServerCall, Unimplemented, deadline_scope, status_of
 from orbit_lite.rpc.context import call_scope
 from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
 from orbit_proto.orbit import lite
@@ -52,18 +45,15 @@ _read_request = codec.decoder_of(lite.SubscribeRequest)
 _read_update = codec.decoder_of(lite.SubscriptionUpdate)
 
 
+@dataclass(eq=False, repr=False)
 class SubscriptionsService(lite.SubscriptionsBase):
     """allow: see `ActorsService`. recheck: raises AuthenticationError if a call's certificate or token has ended."""
 
-    def __init__(
-        self,
-        subscribers: Subscribers,
-        allow: AllowCall | None,
-        recheck: Callable[[ServerCall[Any, Any]], None] | None,
-    ) -> None:
-        self._subscribers = subscribers
-        self._allow = allow
-        self._recheck = recheck
+    subscribers: Subscribers
+    allow: AllowCall | None
+    recheck: Callable[[ServerCall[Any, Any]], None] | None
+
+    def __post_init__(self) -> None:
         self._calls: dict[ServerCall[bytes, bytes], InvocationRequest] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._is_draining = False
@@ -75,19 +65,18 @@ class SubscriptionsService(lite.SubscriptionsBase):
         }
 
     async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
-        if (data := await call.recv_message()) is None:
-            raise Internal("the request has no message")
+        data = cast(bytes, await call.recv_message())  # it raises if the one request is missing
         if self._is_draining:
             raise _draining()
         topic, forwards = _read_topic(data, is_watch=call.method.path == _WATCH)
         request = self._calls[call] = InvocationRequest(topic.actor, topic.method or EVENTS_METHOD, "")
         call.may_be_left = True
         try:
-            check_invocation(request, self._allow)
-            if self._recheck is not None and self._timer is None:
+            check_invocation(request, self.allow)
+            if self.recheck is not None and self._timer is None:
                 self._timer = asyncio.get_running_loop().call_later(_CHECK, self._check, context=Context())
             caller = None if call.caller is None else (call.caller.name, call.caller.roles)
-            subscribe = partial(self._subscribers.subscribe, forwards=forwards, caller=caller)
+            subscribe = partial(self.subscribers.subscribe, forwards=forwards, caller=caller)
             outlet = partial(_send_now, call)
             batches = subscribe(topic) if forwards else follow(subscribe, topic, is_patient=False, outlet=outlet)
             async with aclosing(batches):
@@ -108,10 +97,10 @@ class SubscriptionsService(lite.SubscriptionsBase):
         self._timer = None
         for call, request in self._calls.items():
             try:
-                if self._recheck is not None and not call.is_over:
-                    self._recheck(call)
+                if self.recheck is not None and not call.is_over:
+                    self.recheck(call)
                     with call_scope(call.context):
-                        check_invocation(request, self._allow)
+                        check_invocation(request, self.allow)
             except AuthenticationError as error:
                 _end(call, error)
             except Exception:  # noqa: BLE001  # the program's own check of tokens has failed

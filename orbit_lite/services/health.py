@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections import Counter, deque
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Hashable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Self
@@ -54,7 +54,6 @@ class HealthState:
         self._max_watches = max_watches
         self._max_watches_per_connection = max_watches_per_connection
         self._watches: set[HealthWatch] = set()
-        self._watches_of: Counter[Hashable] = Counter()
         self._is_draining = False
         self._is_closed = False
         #: Called before a status is read; it may `set` what has changed.
@@ -102,7 +101,8 @@ class HealthState:
         """
         if len(self._watches) >= self._max_watches:
             raise OverloadedError(f"health: {self._max_watches} watches are open, no more are taken")
-        if connection is not None and self._watches_of[connection] >= self._max_watches_per_connection:
+        on_connection = sum(watch.connection == connection for watch in self._watches)
+        if connection is not None and on_connection >= self._max_watches_per_connection:
             raise OverloadedError(
                 f"health: {self._max_watches_per_connection} watches are open on this connection, no more are taken"
             )
@@ -112,16 +112,7 @@ class HealthState:
         if self._is_closed:
             watch.end()
         self._watches.add(watch)
-        self._watches_of[connection] += 1
         return watch
-
-    def _unsubscribe(self, watch: HealthWatch) -> None:
-        if watch not in self._watches:
-            return
-        self._watches.discard(watch)
-        self._watches_of[watch.connection] -= 1
-        if not self._watches_of[watch.connection]:
-            del self._watches_of[watch.connection]
 
     def __repr__(self) -> str:
         serving = sum(status is ServingStatus.SERVING for status in self._statuses.values())
@@ -181,7 +172,7 @@ class HealthWatch:
 
     def close(self) -> None:
         """Stop watching."""
-        self._state._unsubscribe(self)  # the two classes belong together
+        self._state._watches.discard(self)  # the two classes belong together
 
 
 class OrbitHealthService(ClosingService, shared.HealthServiceBase):

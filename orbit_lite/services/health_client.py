@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any
 
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -66,29 +66,24 @@ class HealthClient:
         poll_interval = seconds_of(poll_interval, "poll_interval")
         told = await self.check(service)
         yield told
-        try:
-            async with aclosing(self._watch(service)) as statuses:
-                async for status in statuses:
-                    if status is not told:
-                        told = status
-                        yield status
-        except Unimplemented:
-            pass
-        while True:
-            await asyncio.sleep(poll_interval)
-            status = await self.check(service)
-            if status is not told:
-                told = status
-                yield status
+        async with aclosing(self._statuses(service, poll_interval)) as statuses:
+            async for status in statuses:
+                if status is not told:
+                    told = status
+                    yield status
 
-    async def _watch(self, service: str) -> AsyncGenerator[ServingStatus, None]:
+    async def _statuses(self, service: str, poll_interval: float) -> AsyncGenerator[ServingStatus, None]:
         # We do not use betterproto's stub: when its generator is closed, the inner one, which holds the call, stays
         # open until the garbage collector finds it.
         method = _GRPC_WATCH if self._speaks_grpc else _ORBIT_WATCH
-        async with self._channel.request(method.path, method, method.request_type, method.reply_type) as call:
-            await call.send_message(method.request_type(service), end=True)
-            async for answer in call:
-                yield _status(answer.status)
+        with suppress(Unimplemented):
+            async with self._channel.request(method.path, method, method.request_type, method.reply_type) as call:
+                await call.send_message(method.request_type(service), end=True)
+                async for answer in call:
+                    yield _status(answer.status)
+        while True:
+            await asyncio.sleep(poll_interval)
+            yield await self.check(service)
 
 
 def _status(number: int) -> ServingStatus:

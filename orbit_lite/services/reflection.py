@@ -8,8 +8,8 @@ Source: grpc/doc/server-reflection.md, grpc/reflection/v1/reflection.proto.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable
-from functools import cached_property
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
+from functools import cache, cached_property
 from importlib.resources import files
 from typing import Any
 
@@ -34,8 +34,11 @@ def reflection_services(
     `protoc --include_imports --descriptor_set_out` writes them. Raises DecodeError and DescriptorError for bad ones.
     """
     given = tuple(descriptors)
-    catalogue = _Catalogue(_read_pool(given) if given else None, sorted({*served, *NAMES}))
-    return [_ReflectionV1(catalogue), _ReflectionV1Alpha(catalogue)]
+    pool = cache(lambda: _read_pool(given))  # on first use: most nodes are never asked for descriptors
+    if given:
+        pool()  # refuses bad ones now
+    services = sorted({*served, *NAMES})
+    return [_ReflectionV1(v1, pool, services), _ReflectionV1Alpha(v1alpha, pool, services)]
 
 
 def shipped_descriptors() -> bytes:
@@ -43,34 +46,34 @@ def shipped_descriptors() -> bytes:
     return files("orbit_proto").joinpath("descriptors.binpb").read_bytes()
 
 
-def _read_pool(descriptors: Iterable[bytes] = ()) -> DescriptorPool:
+def _read_pool(descriptors: Iterable[bytes]) -> DescriptorPool:
     pool = DescriptorPool()
     for descriptor_set in (shipped_descriptors(), *descriptors):
         pool.add_set(descriptor_set)
     return pool
 
 
-class _Catalogue:
-    """Answers requests of either version: their messages differ only in their package."""
+class _Reflection(ClosingService):
+    """Serves either version: their messages differ only in their package. proto: the version's module."""
 
-    def __init__(self, pool: DescriptorPool | None, services: list[str]) -> None:
-        self._given = pool
+    def __init__(self, proto: Any, pool: Callable[[], DescriptorPool], services: list[str]) -> None:
+        self._proto = proto
+        self._pool = pool
         self._services = services
 
     @cached_property
-    def _pool(self) -> DescriptorPool:
-        """Read the shipped descriptors on first use: most nodes are never asked for them."""
-        return _read_pool() if self._given is None else self._given
-
-    @cached_property
     def _files(self) -> dict[str, ProtoFile]:
-        return {file.name: file for file in self._pool.files}
+        return {file.name: file for file in self._pool().files}
 
-    def answer(self, proto: Any, request: Any, sent: set[str]) -> Any:
-        """Return the response to one request. proto: the version's module. sent: files already sent on this stream."""
-        kind, value = betterproto.which_one_of(request, "message_request")
-        answer = self._answer(proto, kind, value, sent)
-        return proto.ServerReflectionResponse(valid_host=request.host, original_request=request, **answer)
+    async def server_reflection_info(
+        self, server_reflection_request_iterator: AsyncIterator[Any]
+    ) -> AsyncGenerator[Any, None]:
+        """Yield one response per request, in order."""
+        sent: set[str] = set()  # the files that this stream has had
+        async for request in server_reflection_request_iterator:
+            kind, value = betterproto.which_one_of(request, "message_request")
+            answer = self._answer(self._proto, kind, value, sent)
+            yield self._proto.ServerReflectionResponse(valid_host=request.host, original_request=request, **answer)
 
     def _answer(self, proto: Any, kind: str, value: Any, sent: set[str]) -> dict[str, Any]:
         match kind:
@@ -82,7 +85,7 @@ class _Catalogue:
             case "file_by_filename":
                 return _failure(proto, Status.NOT_FOUND, f"no file is named {quote(value)!r}")
             case "file_containing_symbol" | "all_extension_numbers_of_type":
-                symbol = self._pool.find(value)
+                symbol = self._pool().find(value)
                 if symbol is None:
                     return _failure(proto, Status.NOT_FOUND, f"no file here declares {quote(value)!r}")
                 if kind == "file_containing_symbol":
@@ -111,27 +114,9 @@ def _failure(proto: Any, code: Status, message: str) -> dict[str, Any]:
     return {"error_response": proto.ErrorResponse(int(code), message)}
 
 
-class _ReflectionV1(ClosingService, v1.ServerReflectionBase):
-    def __init__(self, catalogue: _Catalogue) -> None:
-        self._catalogue = catalogue
-
-    async def server_reflection_info(
-        self, server_reflection_request_iterator: AsyncIterator[v1.ServerReflectionRequest]
-    ) -> AsyncGenerator[v1.ServerReflectionResponse, None]:
-        """Yield one response per request, in order."""
-        sent: set[str] = set()
-        async for request in server_reflection_request_iterator:
-            yield self._catalogue.answer(v1, request, sent)
+class _ReflectionV1(_Reflection, v1.ServerReflectionBase):
+    """`grpc.reflection.v1.ServerReflection`."""
 
 
-class _ReflectionV1Alpha(ClosingService, v1alpha.ServerReflectionBase):
-    def __init__(self, catalogue: _Catalogue) -> None:
-        self._catalogue = catalogue
-
-    async def server_reflection_info(
-        self, server_reflection_request_iterator: AsyncIterator[v1alpha.ServerReflectionRequest]
-    ) -> AsyncGenerator[v1alpha.ServerReflectionResponse, None]:
-        """Yield one response per request, in order."""
-        sent: set[str] = set()
-        async for request in server_reflection_request_iterator:
-            yield self._catalogue.answer(v1alpha, request, sent)
+class _ReflectionV1Alpha(_Reflection, v1alpha.ServerReflectionBase):
+    """`grpc.reflection.v1alpha.ServerReflection`."""

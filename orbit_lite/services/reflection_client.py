@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, TypeVar
 
 import betterproto
 
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.errors import SerializationError, Status
-from orbit_lite.rpc import Method, NotFound, Unimplemented, rpc_error
+from orbit_lite.rpc import Cardinality, NotFound, Unimplemented, rpc_error
 from orbit_proto.grpc.reflection import v1, v1alpha
 
 __all__ = ["ReflectionClient"]
@@ -17,20 +18,6 @@ __all__ = ["ReflectionClient"]
 #: Limits on what we accept from a peer for one pool: number of files, and total bytes.
 MOST_FILES = 1000
 MOST_BYTES = 64 << 20
-
-_VERSIONS: tuple[tuple[Method, Any], ...] = tuple(
-    (
-        Method(
-            f"/grpc.reflection.{name}.ServerReflection/ServerReflectionInfo",
-            client_streaming=True,
-            server_streaming=True,
-            request_type=proto.ServerReflectionRequest,
-            reply_type=proto.ServerReflectionResponse,
-        ),
-        proto,
-    )
-    for name, proto in (("v1", v1), ("v1alpha", v1alpha))
-)
 
 _T = TypeVar("_T")
 _Ask = Callable[[str, str], Coroutine[Any, Any, Any]]
@@ -46,16 +33,12 @@ class ReflectionClient:
     def __init__(self, channel: Any, *, timeout: float = 30.0) -> None:
         self._channel = channel
         self._timeout = timeout
-        self._versions = _VERSIONS
+        self._versions: list[tuple[str, Any]] = [("v1", v1), ("v1alpha", v1alpha)]
 
     async def list_services(self) -> tuple[str, ...]:
         """Return the full names of the services, sorted."""
-
-        async def ask_for_services(ask: _Ask) -> tuple[str, ...]:
-            listed = await ask("list_services", "")
-            return tuple(sorted(service.name for service in listed.service))
-
-        return await self._talk(ask_for_services)
+        listed = await self._talk(lambda ask: ask("list_services", ""))
+        return tuple(sorted(service.name for service in listed.service))
 
     async def pool_for(self, *symbols: str) -> DescriptorPool:
         """Return a pool with the files that declare the symbols, and all files that these import.
@@ -88,12 +71,14 @@ class ReflectionClient:
     async def _talk(self, conversation: Callable[[_Ask], Coroutine[Any, Any, _T]]) -> _T:
         """Hold a conversation on one stream, in the first version that the server knows."""
         while True:
-            method, proto = self._versions[0]
+            version, proto = self._versions[0]
+            path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
+            types = proto.ServerReflectionRequest, proto.ServerReflectionResponse
             try:
                 async with self._channel.request(
-                    method.path, method, method.request_type, method.reply_type, timeout=self._timeout
+                    path, Cardinality.STREAM_STREAM, *types, timeout=self._timeout
                 ) as call:
-                    answer = await conversation(_questioner(call, proto))
+                    answer = await conversation(partial(_ask, call, proto))
                     await call.end()
                     await call.recv_message()  # wait for the status, else the server counts a cancelled call
                     return answer
@@ -103,24 +88,21 @@ class ReflectionClient:
                 self._versions = self._versions[1:]
 
 
-def _questioner(call: Any, proto: Any) -> _Ask:
-    async def ask(question: str, value: str) -> Any:
-        """Return the answer's content. Raises the server's error."""
-        await call.send_message(proto.ServerReflectionRequest(**{question: value}))
-        response = await call.recv_message()
-        if response is None:
-            raise SerializationError("the server ended the reflection stream without an answer")
-        kind, content = betterproto.which_one_of(response, "message_response")
-        answer: Any = content
-        if kind == "error_response":
-            known = answer.error_code in set(Status) - {Status.OK}
-            raise rpc_error(Status(answer.error_code) if known else Status.UNKNOWN, answer.error_message)
-        expected = "list_services_response" if question == "list_services" else "file_descriptor_response"
-        if kind != expected:
-            raise SerializationError(f"the server answered {question} with {kind or 'nothing'}")
-        return answer
-
-    return ask
+async def _ask(call: Any, proto: Any, question: str, value: str) -> Any:
+    """Return the answer's content. Raises the server's error."""
+    await call.send_message(proto.ServerReflectionRequest(**{question: value}))
+    response = await call.recv_message()
+    if response is None:
+        raise SerializationError("the server ended the reflection stream without an answer")
+    kind, content = betterproto.which_one_of(response, "message_response")
+    answer: Any = content
+    if kind == "error_response":
+        known = answer.error_code in set(Status) - {Status.OK}
+        raise rpc_error(Status(answer.error_code) if known else Status.UNKNOWN, answer.error_message)
+    expected = "list_services_response" if question == "list_services" else "file_descriptor_response"
+    if kind != expected:
+        raise SerializationError(f"the server answered {question} with {kind or 'nothing'}")
+    return answer
 
 
 def _add(pool: DescriptorPool, answer: Any) -> int:

@@ -87,7 +87,7 @@ class Session:
         self._watching: asyncio.Timeout | None = None
         self._watch_problem = ""
         self._newer: dict[str, str] = {}  # the keys whose format is too new, and the message for each
-        self._news: asyncio.Event | None = None
+        self._news = asyncio.Event()
         self._must_renew = asyncio.Event()
         self._must_assign = asyncio.Event()
 
@@ -97,7 +97,6 @@ class Session:
 
     async def next_change(self) -> None:
         """Wait until the view or the life changes."""
-        self._news = self._news or asyncio.Event()
         await self._news.wait()
 
     async def wait_for(self, condition: Callable[[], bool]) -> bool:
@@ -115,9 +114,8 @@ class Session:
         self._changed()
         if self._is_senior:
             self._must_assign.set()
-        if self._news is not None:
-            self._news.set()
-            self._news = None
+        self._news.set()  # wakes those that wait now
+        self._news.clear()
 
     # ------------------------------------------------------------ the keys
 

@@ -7,7 +7,7 @@ import builtins
 import logging
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 
 from orbit_lite.background import Tasks, spawn
@@ -34,27 +34,20 @@ _HASTE: Final = 1 / 8
 _MOMENT: Final = 0.001
 
 
+@dataclass(eq=False, repr=False)
 class Heartbeats:
     """The leases on heartbeats, as one node takes part in them. Create it when the node starts, and `run` it."""
 
-    def __init__(
-        self,
-        log: RaftConsensus,
-        machine: DirectoryMachine,
-        registration: Registration,
-        pace: Pace,
-        *,
-        ask: Ask,
-        ask_witness: AskWitness,
-    ) -> None:
-        #: Whether another member proposes for this node, which then needs no messages of the leader.
-        self.has_stand_in = False
-        self._log = log
-        self._machine = machine
-        self._registration = registration
-        self._pace = pace
-        self._ask = ask
-        self._ask_witness = ask_witness
+    _log: RaftConsensus
+    _machine: DirectoryMachine
+    _registration: Registration
+    _pace: Pace
+    _ask: Ask
+    _ask_witness: AskWitness
+    #: Whether another member proposes for this node, which then needs no messages of the leader.
+    has_stand_in: bool = False
+
+    def __post_init__(self) -> None:
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
         self._witness = Witness(self._began)

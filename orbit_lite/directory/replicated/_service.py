@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any, Final
 
 from orbit_lite.converters.records import actor_from_text, actor_to_text
 from orbit_lite.directory._stuck import MOST_HELD
 from orbit_lite.directory.replicated._leases import Answer, Renew, Testify
-from orbit_lite.directory.replicated.directory import ReplicatedDirectory
 from orbit_lite.errors import ClusterError, NodeNotFound, OrbitError, ParseError, Status, TimeoutError, quote
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import RaftConsensus
@@ -30,48 +29,36 @@ def stuck_report(node_id: NodeId, actors: Iterable[AddressableReference]) -> lit
     return lite.StuckReport(str(node_id), [actor_to_text(actor) for actor in actors][:MOST_HELD])
 
 
+@dataclass(eq=False, repr=False)
 class StuckService(lite.LeasesBase):
     """Takes the reports of stuck nodes, and nothing else. check_node, check_name: as for `DirectoryPeerService`."""
 
-    def __init__(
-        self,
-        note: Callable[[NodeId, list[AddressableReference]], None],
-        check_node: Callable[[CallContext | None], None],
-        check_name: Callable[[NodeId], None],
-    ) -> None:
-        self._note = note
-        self._check_node = check_node
-        self._check_name = check_name
+    note: Callable[[NodeId, list[AddressableReference]], None]
+    check_node: Callable[[CallContext | None], None]
+    check_name: Callable[[NodeId], None]
 
     def __guard__(self, call: ServerCall[Any, Any]) -> None:
-        self._check_node(call.context)
+        self.check_node(call.context)
 
     async def report_stuck(self, stuck_report: lite.StuckReport) -> lite.StuckReply:
         """Hold the actors in which a node is stuck."""
-        self._check_name(node_id := _node_id(stuck_report.node_id))
+        self.check_name(node_id := _node_id(stuck_report.node_id))
         if len(stuck_report.actors) > MOST_HELD:
             raise ParseError(f"actors: at most {MOST_HELD}, got {len(stuck_report.actors)}")
-        self._note(node_id, [actor_from_text(actor) for actor in stuck_report.actors])
+        self.note(node_id, [actor_from_text(actor) for actor in stuck_report.actors])
         return lite.StuckReply()
 
 
+@dataclass(eq=False, repr=False)
 class LeasesService(StuckService):
-    """Serves this node's replicated directory."""
+    """Serves this node's replicated directory. witness: answers another member about a lease."""
 
-    def __init__(
-        self,
-        directory: ReplicatedDirectory,
-        log: RaftConsensus,
-        check_node: Callable[[CallContext | None], None],
-        check_name: Callable[[NodeId], None],
-    ) -> None:
-        super().__init__(directory._note_stuck, check_node, check_name)
-        self._directory = directory
-        self._log = log
+    witness: Callable[[Renew | Testify], Answer]
+    log: RaftConsensus
 
     async def renew(self, lease_question: lite.LeaseQuestion) -> lite.LeaseAnswer:
         """Support a life, or refuse."""
-        self._check_name(node_id := _node_id(lease_question.node_id))
+        self.check_name(node_id := _node_id(lease_question.node_id))
         return self._answer(lease_question, Renew(node_id, lease_question.incarnation))
 
     async def testify(self, lease_question: lite.LeaseQuestion) -> lite.LeaseAnswer:
@@ -80,10 +67,9 @@ class LeasesService(StuckService):
         return self._answer(asked, Testify(_node_id(asked.node_id), asked.incarnation, asked.revision))
 
     def _answer(self, asked: lite.LeaseQuestion, request: Renew | Testify) -> lite.LeaseAnswer:
-        log = self._log
-        if (_node_id(asked.witness), asked.founding) != (log.node_id, log.founding):
+        if (_node_id(asked.witness), asked.founding) != (self.log.node_id, self.log.founding):
             raise ClusterError(f"this is not the caller's {quote(asked.witness)}", code=Status.FAILED_PRECONDITION)
-        answer = self._directory._witness(request)
+        answer = self.witness(request)
         return lite.LeaseAnswer(answer.silence, [str(voter) for voter in answer.voters], answer.is_leader)
 
 

@@ -13,10 +13,11 @@ import contextlib
 import logging
 import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from dataclasses import replace
 from types import TracebackType
 from typing import Any, Protocol, Self, cast
 
-from orbit_lite.background import report_failure
+from orbit_lite.background import spawn
 from orbit_lite.directory.cold_start import ColdStart
 from orbit_lite.directory.documents import check_lease
 from orbit_lite.directory.lease import CLOCK_DRIFT
@@ -206,16 +207,14 @@ class ReplicatedDirectory:
         self._settled_at = asyncio.get_running_loop().time() + self._lease_duration
         self._unlisten = self.machine.listen(self._follow)
         self._find_held()
-        self._spawn(self._measure_time(), "directory clock")
+        self._tasks.append(spawn(self._measure_time(), "directory clock"))
         if registration.info is not None:
             if self._witnesses is not None:
                 log = cast(RaftConsensus, self._log)
-                self._heartbeats = Heartbeats(
-                    log, self.machine, registration, self._pace, ask=self._ask, ask_witness=self._witnesses
-                )
-                self._spawn(self._heartbeats.run(), "directory heartbeats")
-            self._spawn(registration.stay(), "directory registration")
-            self._spawn(self._cold_start.begin_at(registration.has_begun), "directory cold start")
+                self._heartbeats = Heartbeats(log, self.machine, registration, self._pace, self._ask, self._witnesses)
+                self._tasks.append(spawn(self._heartbeats.run(), "directory heartbeats"))
+            self._tasks.append(spawn(registration.stay(), "directory registration"))
+            self._tasks.append(spawn(self._cold_start.begin_at(registration.has_begun), "directory cold start"))
 
     async def stop(self, timeout: float = 2.0) -> None:
         """Report that this node hosts nothing any more, in at most `timeout` seconds, and end. Idempotent."""
@@ -241,7 +240,7 @@ class ReplicatedDirectory:
         had_lease = self.has_lease
         try:
             async with asyncio.timeout(timeout):
-                await self.set_self(_with_status(info, NodeStatus.STOPPED))
+                await self.set_self(replace(info, status=NodeStatus.STOPPED, lease=None))
         except (OrbitError, builtins.TimeoutError) as error:
             if had_lease:
                 reason = str(error) or f"the cluster did not confirm it within {timeout:g} s"
@@ -252,11 +251,6 @@ class ReplicatedDirectory:
         self._stand_in = propose
         if self._heartbeats is not None:
             self._heartbeats.has_stand_in = propose is not None
-
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        task = asyncio.create_task(work, name=name)
-        task.add_done_callback(report_failure)
-        self._tasks.append(task)
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -462,19 +456,15 @@ class ReplicatedDirectory:
         while reference in self._held:
             await self._news.wait()
         try:
-            return await self._find_home(reference)
+            for pause in _ROOM_PAUSES:
+                with contextlib.suppress(OverloadedError):
+                    return await self._find_room(reference)
+                await asyncio.sleep(pause)
+            return await self._find_room(reference)
         except (AddressableNotFound, OverloadedError, ParseError):
             raise
         except (ClusterError, NetworkError, TimeoutError, StorageError, InternalError) as error:
             raise PlacementUnavailable(f"{reference} has no home that the cluster agreed on: {error}") from error
-
-    async def _find_home(self, reference: AddressableReference) -> NodeId:
-        for pause in _ROOM_PAUSES:
-            try:
-                return await self._find_room(reference)
-            except OverloadedError:
-                await asyncio.sleep(pause)
-        return await self._find_room(reference)
 
     async def _find_room(self, reference: AddressableReference) -> NodeId:
         refused: Refused | None = None
@@ -578,7 +568,3 @@ class ReplicatedDirectory:
 
 def _needs_clock(record: NodeRecord) -> bool:
     return length_of(record.register) == math.inf or is_suspected(record.register)
-
-
-def _with_status(info: NodeInfo, status: NodeStatus) -> NodeInfo:
-    return NodeInfo(info.id, info.url, info.port, info.capabilities, status)

@@ -124,9 +124,6 @@ class DirectoryMachine:
         self._max_nodes = max_nodes
         self._max_actors = max_actors
         self._listeners: list[Callable[[Change], None]] = []
-        self._clear()
-
-    def _clear(self) -> None:
         self.index = 0
         self.now_ms = 0
         self._tick_term = 0
@@ -259,9 +256,12 @@ class DirectoryMachine:
         known = self._actors.get(place.reference)
         if known is not None:
             return known
-        if (why := self._why_not(place)) is not None:
-            return Refused(Refusal.INELIGIBLE, why)
-        limit = self._nodes[place.node_id].info.capabilities.max_addressables
+        if (record := self._nodes.get(place.node_id)) is None:
+            return Refused(Refusal.INELIGIBLE, f"{place.node_id} is not registered")
+        if place.node_id not in self.hosts_of(place.reference.addressable_type):
+            status, types = record.info.status.name, record.info.capabilities.addressable_types
+            return Refused(Refusal.INELIGIBLE, f"{place.node_id} is {status} and hosts {types}")
+        limit = record.info.capabilities.max_addressables
         if limit is not None and len(self._on_node.get(place.node_id, ())) >= limit:
             self._tell(NodeFull(self.index, place.node_id))
             return Refused(Refusal.INELIGIBLE, f"{place.node_id} hosts its limit of {limit} actors")
@@ -271,16 +271,6 @@ class DirectoryMachine:
         self._on_node.setdefault(place.node_id, set()).add(place.reference)
         self._tell(PlacementChange(self.index, place.reference, placement))
         return placement
-
-    def _why_not(self, place: Place) -> str | None:
-        record, name = self._nodes.get(place.node_id), place.reference.addressable_type
-        if record is None:
-            return f"{place.node_id} is not registered"
-        if place.node_id not in self.hosts_of(name):
-            return (
-                f"{place.node_id} is {record.info.status.name} and hosts {record.info.capabilities.addressable_types}"
-            )
-        return None
 
     def _release(self, release: Release) -> Reply:
         if self._actors.get(release.reference) != ActorPlacement(release.node_id, release.epoch):

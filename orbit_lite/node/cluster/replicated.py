@@ -63,7 +63,9 @@ class ReplicatedMembership(Membership):
             witnesses=witnesses.ask if has_heartbeats else None,
             failover_timeout=failover,
         )
-        services = [LeasesService(self.directory, raft.consensus, check_node, check_name)]
+        services = [
+            LeasesService(self.directory._note_stuck, check_node, check_name, self.directory._witness, raft.consensus)
+        ]
         self._closing = AsyncExitStack()
         self._closing.callback(witnesses.close)
         self._closing.push_async_callback(self.directory.stop)

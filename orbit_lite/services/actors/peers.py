@@ -9,6 +9,7 @@ from time import monotonic
 
 from orbit_lite._compat import old_calls
 from orbit_lite.actors import ActorConfig
+from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import home_field, read_result, with_attempt, with_forwards, write_call
 from orbit_lite.errors import ConnectionLost, Executed
 from orbit_lite.fast import FAST
@@ -58,7 +59,7 @@ class PeerStreams:
         self._config = config or ActorConfig()
         self._peers: dict[NodeId, tuple[str, ActorPeer]] = {}
         self._recent: dict[NodeId, tuple[float, ActorPeer, bytes]] = {}  # until when, the peer, and the replies' home
-        self._ending: set[asyncio.Task[None]] = set()
+        self._ending = Tasks()
         self._is_closed = False
 
     async def invoke(
@@ -169,16 +170,14 @@ class PeerStreams:
     def _end(self, node_id: NodeId) -> None:
         _, peer = self._peers.pop(node_id)
         self._recent.pop(node_id, None)
-        ending = asyncio.get_running_loop().create_task(peer.close())
-        self._ending.add(ending)
-        ending.add_done_callback(self._ending.discard)
+        self._ending.spawn(peer.close(), f"close the stream to {node_id}")
 
     async def close(self) -> None:
         """Close all streams; calls in flight on them fail with ConnectionLost."""
         self._is_closed = True
         for node_id in list(self._peers):
             self._end(node_id)
-        await asyncio.gather(*self._ending, return_exceptions=True)
+        await asyncio.gather(*self._ending.running, return_exceptions=True)
 
     def __repr__(self) -> str:
         return f"<PeerStreams of {self._node_id}: {', '.join(repr(peer) for _, peer in self._peers.values())}>"

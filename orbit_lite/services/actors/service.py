@@ -16,7 +16,7 @@ from orbit_lite.converters.actors import read_call, read_short, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
 from orbit_lite.model._limits import LONGEST_CALL_ID
-from orbit_lite.rpc import Internal, Metadata, ServerCall, current_call, current_deadline, current_metadata
+from orbit_lite.rpc import Metadata, ServerCall, current_call, current_deadline, current_metadata
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actors.peer import INVOKE, STREAM
@@ -101,9 +101,7 @@ class ActorsService(lite.ActorsBase):
 
     async def serve_stream(self, call: ServerCall[bytes, bytes]) -> None:
         """Send each value of a streaming method, as fast as the caller reads them. Raises as `invoke`."""
-        data = await call.recv_message()
-        if data is None:
-            raise Internal("the request has no message")
+        data = cast(bytes, await call.recv_message())  # it raises if the one request is missing
 
         async def send(value: JsonText) -> None:
             await call.send_message(write_result(value))

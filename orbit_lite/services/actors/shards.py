@@ -18,7 +18,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import NodeId, NodeResolver
 from orbit_lite.model.shards import MAX_SHARDS, node_of, read_ports, shard_id, shard_tags
-from orbit_lite.rpc import ConnectionPool, Endpoint, Internal, ServerCall
+from orbit_lite.rpc import ConnectionPool, Endpoint, ServerCall
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import SHARD_METADATA, check_node
@@ -157,8 +157,7 @@ class Relaying:
         if (number := _INDEXES.get(index)) is None:
             raise ParseError(f"{SHARD_METADATA}: {quote(str(index))!r} is not the number of a shard")
         endpoint = await self._resolver.resolve_node(shard_id(self._node_id, number))
-        if (request := await call.recv_message()) is None:
-            raise Internal("the request has no message")
+        request = await call.recv_message()
         try:
             reply: Any = await self._pool.channel(endpoint, retry=False).unary_unary(
                 call.method.path, request, reply_type

@@ -11,8 +11,9 @@ import logging
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 
-from orbit_lite.background import spawn
+from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ClusterError, OrbitError, Status
 from orbit_lite.raft import JoinRefused, RaftConsensus
@@ -32,6 +33,7 @@ _PAUSE = Backoff(0.1, 5.0)
 _PATIENCE = 8
 
 
+@dataclass(eq=False, repr=False)
 class Joining:
     """Retries until the leader has confirmed this node's name and address.
 
@@ -39,35 +41,25 @@ class Joining:
     a member.
     """
 
-    def __init__(
-        self,
-        consensus: RaftConsensus,
-        transport: GrpcRaftTransport,
-        contacts: Sequence[str],
-        *,
-        settled: Callable[[], None],
-    ) -> None:
-        self._consensus = consensus
-        self._transport = transport
-        self._contacts = contacts
-        self._settled = settled
-        self._was_member = False
-        self._task: asyncio.Task[None] | None = None
+    consensus: RaftConsensus
+    transport: GrpcRaftTransport
+    contacts: Sequence[str]
+    settled: Callable[[], None]
+    _was_member: bool = False
+    _tasks: Tasks = field(default_factory=Tasks)
 
     def start(self, address: str, *, was_member: bool) -> None:
         """Start asking to join, once others can reach this node at `address`. was_member: it was a member before."""
         self._was_member = was_member
-        self._consensus.waits = "it has just begun to ask"
-        self._task = spawn(self._run(address), "join")
+        self.consensus.waits = "it has just begun to ask"
+        self._tasks.spawn(self._run(address), "join")
 
     async def close(self) -> None:
         """Stop asking."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await self._tasks.cancel()
 
     async def _run(self, address: str) -> None:
-        consensus, tries = self._consensus, 0
+        consensus, tries = self.consensus, 0
         while consensus.is_running and is_shared_with_first_release(consensus.store) and not self._is_newcomer:
             consensus.waits = ""  # that release neither asks to join nor answers: its members have their addresses
             await asyncio.sleep(_PAUSE.longest / 10)
@@ -79,7 +71,7 @@ class Joining:
                 return
             if not reason:
                 try:
-                    await asyncio.to_thread(self._settled)
+                    await asyncio.to_thread(self.settled)
                 except OrbitError as error:  # a full disk, say: without the note, a removed node would join again
                     reason = f"it cannot note that it is a member: {error}"
                 else:
@@ -94,7 +86,7 @@ class Joining:
 
     async def _try(self, address: str) -> str:
         """Try once. Return the reason if the join is not confirmed yet, else an empty string. Raises JoinRefused."""
-        consensus = self._consensus
+        consensus = self.consensus
         store = store_name(consensus.store.store_id, consensus.store.life)
         claim = Claim(consensus.cluster_id, consensus.node_id, store, consensus.founding, self._was_member, address)
         if not consensus.is_leader():
@@ -160,13 +152,13 @@ class Joining:
         """Ask the node at an address. Return None if that is this node itself. Raises JoinRefused, OrbitError."""
         try:
             if self._is_newcomer:  # it knows no node yet, and would refuse the leader that adds it
-                said = await who_is_at(self._transport.pool, contact)
+                said = await who_is_at(self.transport.pool, contact)
                 if said.store == claim.store:
                     return None
-                self._consensus.peers.believe(said)
+                self.consensus.peers.believe(said)
                 if said.position is None:
                     return Verdict(waits="it runs release f0ac31c, which has no --join: upgrade its cluster first")
-            return await ask_to_join(self._transport.pool, contact, claim)
+            return await ask_to_join(self.transport.pool, contact, claim)
         except OrbitError as error:
             if error.code is not Status.FAILED_PRECONDITION:
                 raise
@@ -175,22 +167,22 @@ class Joining:
 
     @property
     def _is_newcomer(self) -> bool:
-        return not self._consensus.core.configuration.members
+        return not self.consensus.core.configuration.members
 
     def _addresses(self) -> list[str]:
         """Return the addresses to ask, the leader's first."""
-        consensus, known = self._consensus, self._transport.addresses()
+        consensus, known = self.consensus, self.transport.addresses()
         leader = consensus.get_leader()
         members = [member.address for member in consensus.core.configuration.members]
-        contacts = (known.get(leader, "") if leader else "", *self._contacts, *members, *known.values())
+        contacts = (known.get(leader, "") if leader else "", *self.contacts, *members, *known.values())
         return [contact for contact in contacts if contact]
 
     async def _note_leader(self, verdict: Verdict) -> str:
         """Return the leader's address, and remember it: a new node cannot learn it otherwise before it has the log."""
         if verdict.leader is None or not verdict.leader_address:
             return ""
-        if verdict.leader not in self._transport.addresses():
-            await self._transport.update_node_address(verdict.leader, verdict.leader_address)
+        if verdict.leader not in self.transport.addresses():
+            await self.transport.update_node_address(verdict.leader, verdict.leader_address)
         return verdict.leader_address
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, ParamSpec, Protocol, TypeVar
 
 from orbit_lite.converters._derived import Converter, Custom, Field
 from orbit_lite.converters._forms import NODE, NODE_OR_NONE
@@ -13,13 +13,14 @@ from orbit_lite.converters._samples import samples_in, samples_to_proto
 from orbit_lite.errors import quote
 from orbit_lite.model import NodeId
 from orbit_lite.raft import NotLeader, RaftConsensus
-from orbit_lite.rpc import PermissionDenied, Unimplemented
+from orbit_lite.rpc import Unimplemented
 from orbit_lite.services.callers import refuse_remote
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.orbit import lite
 
 __all__ = ["RaftAdminClient", "RaftAdminService", "RaftMemberReport", "RaftReport"]
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -155,29 +156,29 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
     ) -> lite.TransferLeadershipResponse:
         wanted = transfer_leadership_request.target
         target = NodeId.parse(wanted) if wanted else None
-        leader = await self._as_leader(self._consensus.transfer_leadership(target))
+        leader = await self._as_leader(self._consensus.transfer_leadership, target)
         return lite.TransferLeadershipResponse(leader_id=str(leader))
 
     async def add_node(self, add_node_request: lite.AddNodeRequest) -> lite.AddNodeResponse:
         node_id = NodeId.parse(add_node_request.node_id)
         learner = add_node_request.learner
-        await self._as_leader(self._add(node_id, add_node_request.address, learner=learner))
+        await self._as_leader(self._add, node_id, add_node_request.address, learner=learner)
         return lite.AddNodeResponse()
 
     async def promote_node(self, promote_node_request: lite.PromoteNodeRequest) -> lite.PromoteNodeResponse:
-        await self._as_leader(self._consensus.promote(NodeId.parse(promote_node_request.node_id)))
+        await self._as_leader(self._consensus.promote, NodeId.parse(promote_node_request.node_id))
         return lite.PromoteNodeResponse()
 
     async def remove_node(self, remove_node_request: lite.RemoveNodeRequest) -> lite.RemoveNodeResponse:
         node_id = NodeId.parse(remove_node_request.node_id)
-        await self._as_leader(self._consensus.remove_node(node_id))
+        await self._as_leader(self._consensus.remove_node, node_id)
         if self._removed is not None:
             await self._removed(node_id)
         return lite.RemoveNodeResponse()
 
     async def take_snapshot(self, take_snapshot_request: lite.TakeSnapshotRequest) -> lite.TakeSnapshotResponse:
-        problem = None if self._erase is None else await self._as_leader(self._erase())
-        meta = await self._as_leader(self._consensus.take_snapshot())
+        problem = None if self._erase is None else await self._as_leader(self._erase)
+        meta = await self._as_leader(self._consensus.take_snapshot)
         return lite.TakeSnapshotResponse(meta.index if meta else 0, meta.size if meta else 0, problem)
 
     async def backup(self, backup_request: lite.BackupRequest) -> AsyncGenerator[lite.BackupChunk, None]:
@@ -195,15 +196,10 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
     def _check_caller(self, what: str) -> None:
         refuse_remote(what, allow=self._allow_remote)
 
-    async def _as_leader(self, work: Awaitable[T]) -> T:
+    async def _as_leader(self, work: Callable[P, Awaitable[T]], *arguments: P.args, **options: P.kwargs) -> T:
+        self._check_caller("change its cluster")
         try:
-            self._check_caller("change its cluster")
-        except PermissionDenied:
-            if hasattr(work, "close"):
-                work.close()
-            raise
-        try:
-            return await work
+            return await work(*arguments, **options)
         except NotLeader as error:
             if error.leader is None:
                 raise

@@ -17,7 +17,7 @@ from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import NODE, NODE_OR_NONE, Form, quoted
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import NodeId
-from orbit_lite.raft import ChangeRefused, ClusterMismatch, Member, NotLeader, RaftConsensus, WipedNode
+from orbit_lite.raft import ChangeRefused, ClusterMismatch, NotLeader, RaftConsensus, WipedNode
 from orbit_lite.raft.trust import check_founding, check_store, is_copy, store_name
 from orbit_lite.rpc import ConnectionPool, Endpoint, current_call
 from orbit_lite.services.callers import check_name
@@ -91,22 +91,24 @@ class JoinHandler:
         """
         consensus = self._consensus
         if claim.store == store_name(consensus.store.store_id, consensus.store.life):
-            return self._not_yet("this is the node itself")
+            return self._verdict(waits="this is the node itself")
         self._check(claim)
         request = host, claim.node_id
         if request in self._busy or sum(other == host for other, _ in self._busy) >= _MOST_AT_ONCE:
-            return self._not_yet(f"{consensus.node_id} is busy with an earlier request")
+            return self._verdict(waits=f"{consensus.node_id} is busy with an earlier request")
         self._busy.add(request)
         try:
             if not consensus.core.configuration.members:
-                return self._not_yet(f"{consensus.node_id} has not joined a cluster itself; --new-cluster founds one")
+                return self._verdict(
+                    waits=f"{consensus.node_id} has not joined a cluster itself; --new-cluster founds one"
+                )
             if consensus.is_leader():
                 return await self._let_in(claim)
             return await self._redirect(claim)
         except (ClusterMismatch, WipedNode):
             raise
         except OrbitError as error:  # no majority, another change under way, a new leader: the node should ask again
-            return self._not_yet(error.message)
+            return self._verdict(waits=error.message)
         finally:
             self._busy.discard(request)
 
@@ -162,7 +164,13 @@ class JoinHandler:
     async def _let_in(self, claim: Claim) -> Verdict:
         consensus, node_id = self._consensus, claim.node_id
         member = consensus.core.configuration.member(node_id)
-        self._check_known(claim, member)
+        if member is not None:
+            check_store(node_id, claim.store, consensus.store.peers().get(node_id), None)
+        elif claim.was_member:
+            raise ClusterMismatch(
+                f"{node_id} was removed from this cluster: to take it back, start it with an empty data "
+                "directory and --join HOST:PORT"
+            )
         if member is None or member.address != claim.address:
             await self._prove(claim, "" if member is None else member.address)
             if member is None:
@@ -171,19 +179,8 @@ class JoinHandler:
                 await consensus.move_node(node_id, claim.address, timeout=_STEP)
             await consensus.remember_peer(node_id, claim.store)
         elif consensus.core.is_changing:  # it may be this node's entry, which the next leader may drop
-            return self._not_yet("the last change of the members is not committed yet")
+            return self._verdict(waits="the last change of the members is not committed yet")
         return self._verdict(is_settled=True)
-
-    def _check_known(self, claim: Claim, member: Member | None) -> None:
-        """Raise ClusterMismatch or WipedNode if the node cannot come back as it is."""
-        if member is None:
-            if claim.was_member:
-                raise ClusterMismatch(
-                    f"{claim.node_id} was removed from this cluster: to take it back, start it with an empty data "
-                    "directory and --join HOST:PORT"
-                )
-        else:
-            check_store(claim.node_id, claim.store, self._consensus.store.peers().get(claim.node_id), None)
 
     # ------------------------------------------------------------ other members
 
@@ -205,7 +202,7 @@ class JoinHandler:
             check_store(node_id, claim.store, remembered, None)
             await self._prove(claim, former)
             await self._transport.update_node_address(node_id, claim.address)
-        return self._not_yet(f"{self._consensus.node_id} knows of no leader: no majority of the cluster is there")
+        return self._verdict(waits=f"{self._consensus.node_id} knows of no leader: no majority of the cluster is there")
 
     # ------------------------------------------------------------ who is asking
 
@@ -260,9 +257,6 @@ class JoinHandler:
             member = consensus.core.configuration.member(leader)
             address = self._transport.addresses().get(leader, "") or (member.address if member is not None else "")
         return Verdict(is_settled, waits, consensus.founding, leader, address)
-
-    def _not_yet(self, reason: str) -> Verdict:
-        return self._verdict(waits=reason)
 
 
 class AdmissionService(lite.RaftMembershipBase):

@@ -17,19 +17,8 @@ from orbit_lite.converters import (
 )
 from orbit_lite.converters import raft_lite as convert
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
-from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand, VoteRequest
-from orbit_lite.raft import (
-    ClusterMismatch,
-    InstallSnapshotRequest,
-    NotLeader,
-    PreVoteRequest,
-    ProposalDropped,
-    RaftConsensus,
-    ReadIndexRequest,
-    Request,
-    TimeoutNowRequest,
-    WipedNode,
-)
+from orbit_lite.model import LiteCommand, NodeId, RaftCommand
+from orbit_lite.raft import ClusterMismatch, NotLeader, ProposalDropped, RaftConsensus, Request, WipedNode
 from orbit_lite.raft.trust import check_receiver, check_sender, is_news, store_name
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, current_call
 from orbit_lite.services.callers import check_name, check_voter
@@ -76,9 +65,9 @@ class _Gate:
         self._basis: tuple[object, ...] = ()  # the values against which introductions were checked …
         self._checked: dict[object, tuple[NodeId, str]] = {}  # … and the valid ones
 
-    async def ask(self, request: Request, *, transfer: bool = False) -> Any:
-        """Return the node's answer. Raises ClusterMismatch, WipedNode, or what the node raises."""
-        await self.check(_sender_of(request))
+    async def ask(self, request: Request, sender: NodeId, *, transfer: bool = False) -> Any:
+        """Return the node's answer. sender: as the request names it. Raises what `check` or the node raises."""
+        await self.check(sender)
         return await self.node.handle(request, transfer=transfer)
 
     def guard(self, call: CallContext) -> None:
@@ -150,16 +139,6 @@ class _Gate:
             _log.error("%s refuses Raft requests from %s: %s", self.node.node_id, host, error)
 
 
-def _sender_of(request: Request) -> NodeId:
-    match request:
-        case VoteRequest(candidate_id=sender) | PreVoteRequest(candidate_id=sender):
-            return sender
-        case AppendEntriesRequest(leader_id=sender) | InstallSnapshotRequest(leader_id=sender):
-            return sender
-        case TimeoutNowRequest(leader_id=sender) | ReadIndexRequest(follower_id=sender):
-            return sender
-
-
 class _ConsensusService(consensus.RaftConsensusBase):
     def __init__(self, gate: _Gate) -> None:
         self._gate = gate
@@ -169,13 +148,13 @@ class _ConsensusService(consensus.RaftConsensusBase):
 
     async def request_vote(self, vote_request_proto: consensus.VoteRequestProto) -> consensus.VoteResponseProto:
         request = VoteRequestConverter.from_proto(vote_request_proto)
-        return VoteResponseConverter.to_proto(await self._gate.ask(request))
+        return VoteResponseConverter.to_proto(await self._gate.ask(request, request.candidate_id))
 
     async def append_entries(
         self, append_entries_request_proto: consensus.AppendEntriesRequestProto
     ) -> consensus.AppendEntriesResponseProto:
         request = AppendEntriesRequestConverter.from_proto(append_entries_request_proto)
-        return AppendEntriesResponseConverter.to_proto(await self._gate.ask(request))
+        return AppendEntriesResponseConverter.to_proto(await self._gate.ask(request, request.leader_id))
 
 
 class _PeerService(ClosingService, lite.RaftPeerBase):
@@ -230,17 +209,19 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
 
     async def pre_vote(self, ballot_request: lite.BallotRequest) -> lite.BallotResponse:
         request = convert.PreVoteRequestConverter.from_proto(ballot_request)
-        return convert.PreVoteResponseConverter.to_proto(await self._gate.ask(request))
+        return convert.PreVoteResponseConverter.to_proto(await self._gate.ask(request, request.candidate_id))
 
     async def transfer_vote(self, ballot_request: lite.BallotRequest) -> lite.BallotResponse:
         request = convert.TransferVoteRequestConverter.from_proto(ballot_request)
-        return convert.TransferVoteResponseConverter.to_proto(await self._gate.ask(request, transfer=True))
+        return convert.TransferVoteResponseConverter.to_proto(
+            await self._gate.ask(request, request.candidate_id, transfer=True)
+        )
 
     async def install_snapshot(
         self, install_snapshot_request: lite.InstallSnapshotRequest
     ) -> lite.InstallSnapshotResponse:
         request = convert.InstallSnapshotRequestConverter.from_proto(install_snapshot_request)
-        return convert.InstallSnapshotResponseConverter.to_proto(await self._gate.ask(request))
+        return convert.InstallSnapshotResponseConverter.to_proto(await self._gate.ask(request, request.leader_id))
 
     async def fetch_state(self, fetch_state_request: lite.FetchStateRequest) -> AsyncGenerator[lite.StatePiece, None]:
         await self._gate.check(None)
@@ -251,11 +232,11 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
 
     async def timeout_now(self, timeout_now_request: lite.TimeoutNowRequest) -> lite.TimeoutNowResponse:
         request = convert.TimeoutNowRequestConverter.from_proto(timeout_now_request)
-        return convert.TimeoutNowResponseConverter.to_proto(await self._gate.ask(request))
+        return convert.TimeoutNowResponseConverter.to_proto(await self._gate.ask(request, request.leader_id))
 
     async def read_index(self, read_index_request: lite.ReadIndexRequest) -> lite.ReadIndexResponse:
         request = convert.ReadIndexRequestConverter.from_proto(read_index_request)
-        return convert.ReadIndexResponseConverter.to_proto(await self._gate.ask(request))
+        return convert.ReadIndexResponseConverter.to_proto(await self._gate.ask(request, request.follower_id))
 
     async def propose(self, propose_request: lite.ProposeRequest) -> lite.ProposeResponse:
         commands = convert.CommandsConverter.from_proto(propose_request)

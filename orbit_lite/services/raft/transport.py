@@ -7,7 +7,7 @@ does that itself, and limits the requests to a peer.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, TypeVar
@@ -55,6 +55,9 @@ from orbit_proto.orbit import consensus, lite
 __all__ = ["GrpcRaftTransport"]
 
 R = TypeVar("R")
+_Named = TypeVar(
+    "_Named", VoteResponse, PreVoteResponse, AppendEntriesResponse, InstallSnapshotResponse, TimeoutNowResponse
+)
 
 _CONSENSUS = "/orbit.consensus.RaftConsensus/"
 _PEER = "/orbit.lite.RaftPeer/"
@@ -132,10 +135,12 @@ class GrpcRaftTransport:
 
     async def ask_who(self, target: NodeId) -> Introduction:
         """Ask who answers at the node's address. Raises NodeNotFound when the address is not known."""
-        link = self._links.get(target)
-        if link is None:
+        return await self._link(target).introduction()
+
+    def _link(self, target: NodeId) -> PeerLink:
+        if (link := self._links.get(target)) is None:
             raise NodeNotFound(f"no address of {target} is known")
-        return await link.introduction()
+        return link
 
     def heard_from(self, target: NodeId) -> Introduction | None:
         """Return the node's introduction from its last identity check. None: there was none."""
@@ -144,15 +149,7 @@ class GrpcRaftTransport:
 
     async def ask_around(self) -> Sequence[Introduction]:
         """Ask all nodes with a known address to identify themselves, concurrently. Return the answers received."""
-
-        async def ask(link: PeerLink) -> Introduction | None:
-            try:
-                return await link.introduction()
-            except OrbitError:
-                return None
-
-        answers = await asyncio.gather(*(ask(link) for link in self._links.values()))
-        return [answer for answer in answers if answer is not None]
+        return await _answers(link.introduction() for link in self._links.values())
 
     # ------------------------------------------------------------ one request
 
@@ -166,15 +163,14 @@ class GrpcRaftTransport:
         """Return the target's link, and the sending node."""
         if self._require_identity and self._node is None:
             raise ConfigurationError("the transport has no node: start a RaftConsensus with it, or `bind` it")
-        link = self._links.get(target)
-        if link is None:
-            raise NodeNotFound(f"no address of {target} is known")
-        return link, self._node if self._require_identity else None
+        return self._link(target), self._node if self._require_identity else None
 
-    def _check_name(self, target: NodeId, name: NodeId) -> None:
-        """Raise ClusterMismatch if an answer names a node other than the one that was asked."""
+    def _checked(self, target: NodeId, answer: _Named) -> _Named:
+        """Return the answer. Raises ClusterMismatch if it names a node other than the one that was asked."""
+        name = answer.voter_id if isinstance(answer, VoteResponse | PreVoteResponse) else answer.follower_id
         if self._require_identity and name != target:
             raise ClusterMismatch(f"{target} answers in the name of {name}", peer=str(target))
+        return answer
 
     # ------------------------------------------------------------ streams: see `StreamingTransport`
 
@@ -230,53 +226,39 @@ class GrpcRaftTransport:
     async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
         proto = VoteRequestConverter.to_proto(request)
         reply = await self._call(target, _CONSENSUS + "RequestVote", proto, consensus.VoteResponseProto)
-        response = VoteResponseConverter.from_proto(reply)
-        self._check_name(target, response.voter_id)
-        return response
+        return self._checked(target, VoteResponseConverter.from_proto(reply))
 
     async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
         return await self._append(target, AppendEntriesRequestConverter.to_proto(request))
 
     async def _append(self, target: NodeId, proto: consensus.AppendEntriesRequestProto) -> AppendEntriesResponse:
         reply = await self._call(target, _CONSENSUS + "AppendEntries", proto, consensus.AppendEntriesResponseProto)
-        response = AppendEntriesResponseConverter.from_proto(reply)
-        self._check_name(target, response.follower_id)
-        return response
+        return self._checked(target, AppendEntriesResponseConverter.from_proto(reply))
 
     async def broadcast_heartbeat(
         self, nodes: Sequence[NodeId], request: AppendEntriesRequest
     ) -> list[AppendEntriesResponse]:
         """Ask all nodes at the same time. Return the answers received, in the order of `nodes`."""
         proto = AppendEntriesRequestConverter.to_proto(request)
-        outcomes = await asyncio.gather(*(self._append(node, proto) for node in nodes), return_exceptions=True)
-        for outcome in outcomes:
-            if isinstance(outcome, BaseException) and not isinstance(outcome, OrbitError):
-                raise outcome
-        return [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
+        return await _answers(self._append(node, proto) for node in nodes)
 
     # ------------------------------------------------------------ orbit.lite.RaftPeer
 
     async def send_pre_vote(self, target: NodeId, request: PreVoteRequest) -> PreVoteResponse:
         proto = convert.PreVoteRequestConverter.to_proto(request)
         reply = await self._call(target, _PEER + "PreVote", proto, lite.BallotResponse)
-        response = convert.PreVoteResponseConverter.from_proto(reply)
-        self._check_name(target, response.voter_id)
-        return response
+        return self._checked(target, convert.PreVoteResponseConverter.from_proto(reply))
 
     async def send_transfer_vote(self, target: NodeId, request: VoteRequest) -> VoteResponse:
         proto = convert.TransferVoteRequestConverter.to_proto(request)
         reply = await self._call(target, _PEER + "TransferVote", proto, lite.BallotResponse)
-        response = convert.TransferVoteResponseConverter.from_proto(reply)
-        self._check_name(target, response.voter_id)
-        return response
+        return self._checked(target, convert.TransferVoteResponseConverter.from_proto(reply))
 
     async def send_install_snapshot(self, target: NodeId, request: InstallSnapshotRequest) -> InstallSnapshotResponse:
         proto = convert.InstallSnapshotRequestConverter.to_proto(request)
         path = _PEER + "InstallSnapshot"
         reply = await self._call(target, path, proto, lite.InstallSnapshotResponse, Purpose.SNAPSHOTS)
-        response = convert.InstallSnapshotResponseConverter.from_proto(reply)
-        self._check_name(target, response.follower_id)
-        return response
+        return self._checked(target, convert.InstallSnapshotResponseConverter.from_proto(reply))
 
     async def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         link, us = self._way_to(target)
@@ -288,9 +270,7 @@ class GrpcRaftTransport:
     async def send_timeout_now(self, target: NodeId, request: TimeoutNowRequest) -> TimeoutNowResponse:
         proto = convert.TimeoutNowRequestConverter.to_proto(request)
         reply = await self._call(target, _PEER + "TimeoutNow", proto, lite.TimeoutNowResponse)
-        response = convert.TimeoutNowResponseConverter.from_proto(reply)
-        self._check_name(target, response.follower_id)
-        return response
+        return self._checked(target, convert.TimeoutNowResponseConverter.from_proto(reply))
 
     async def send_read_index(self, target: NodeId, request: ReadIndexRequest) -> ReadIndexResponse:
         proto = convert.ReadIndexRequestConverter.to_proto(request)
@@ -307,3 +287,12 @@ class GrpcRaftTransport:
         if reply.dropped:
             raise ProposalDropped(reply.reason, peer=str(target))
         return reply.term, reply.index
+
+
+async def _answers(requests: Iterable[Awaitable[R]]) -> list[R]:
+    """Run the requests at the same time. Return their answers in order, without those that raise OrbitError."""
+    outcomes = await asyncio.gather(*requests, return_exceptions=True)
+    for outcome in outcomes:
+        if isinstance(outcome, BaseException) and not isinstance(outcome, OrbitError):
+            raise outcome
+    return [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
