@@ -142,7 +142,8 @@ class MessageContentConverter:
             case InvocationRequest():
                 return build(MessageContentProto, invocation_request=InvocationRequestConverter.to_proto(value))
             case InvocationResponse(result):
-                return build(MessageContentProto, invocation_response=_response(result))
+                response = build(InvocationResponseProto, value=_text("value", result))
+                return build(MessageContentProto, invocation_response=response)
             case InvocationError(description, platform):
                 error = build(InvocationResponseErrorProto, description=description, platform=platform)
                 return build(MessageContentProto, invocation_response_error=error)
@@ -156,10 +157,6 @@ class MessageContentConverter:
     @staticmethod
     def from_proto(proto: MessageContentProto) -> Content:
         return one_of(fields(proto), "content", _CONTENTS)
-
-
-def _response(result: JsonText) -> InvocationResponseProto:
-    return build(InvocationResponseProto, value=_text("value", result))
 
 
 def _text(name: str, value: JsonText) -> str:

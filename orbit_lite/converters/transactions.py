@@ -77,10 +77,10 @@ class TransactionTargetConverter:
 
     @staticmethod
     def from_proto(proto: Target, key_kinds: KeyKinds = always_string) -> AddressableReference:
-        return _reference(fields(proto), "actor", key_kinds)
+        return reference_in(fields(proto), "actor", key_kinds)
 
 
-def _reference(state: Fields, prefix: str, key_kinds: KeyKinds) -> AddressableReference:
+def reference_in(state: Fields, prefix: str, key_kinds: KeyKinds) -> AddressableReference:
     """Read the pair of fields `{prefix}_type`, `{prefix}_key`."""
     type_field, key_field = f"{prefix}_type", f"{prefix}_key"
     return ReferenceTextConverter.from_text(
@@ -114,7 +114,7 @@ class TransactionOperationConverter:
         undo = optional_text(state, "compensation_data")
         return TransactionOperation(
             text(state, "operation_id"),
-            _reference(state, "target_actor", key_kinds),
+            reference_in(state, "target_actor", key_kinds),
             text(state, "operation_type"),
             load_json("operation_data", text(state, "operation_data")),
             None if undo is None else load_json("compensation_data", undo),
@@ -164,7 +164,8 @@ class TransactionMessageConverter:
 def _write(value: TransactionMessage) -> object:
     """Return the message for the member of the oneof that the value's `kind` names."""
     _check_acknowledgement(value)
-    return _pairing(type(value)).write(value)
+    kind: type = type(value)
+    return _pairing(kind).write(value)
 
 
 def _read(kind: type, key_kinds: KeyKinds, proto: object) -> TransactionMessage:
@@ -204,7 +205,7 @@ _RULES: Final[dict[str, Field | Custom]] = {
     "participant": Custom(
         ["participant_type", "participant_key"],
         ReferenceTextConverter.to_text,
-        lambda state: _reference(state, "participant", state["key_kinds"]),
+        lambda state: reference_in(state, "participant", state["key_kinds"]),
     ),
     "timeout": Field("timeout_ms", Form(_milliseconds, lambda milliseconds: milliseconds / 1000)),
 }

@@ -379,7 +379,9 @@ class EtcdDirectory:
                 _log.debug("= actors that never started are released later: %s", error)
 
     async def _release_unused(self, actors: list[AddressableReference]) -> None:
-        unused = await self._inactive(actors)
+        types = dict.fromkeys(actor.addressable_type for actor in actors)
+        active = {actor for name in types for actor in await self._host.active(name)}
+        unused = [actor for actor in actors if actor not in active]
         self._unchecked.update(dict.fromkeys(unused, True))  # until the owner has confirmed the release
         held = [(actor, epoch) for actor in unused if (epoch := self.epoch_of(actor)) is not None]
         for actor, epoch in held:
@@ -393,8 +395,3 @@ class EtcdDirectory:
             self._unchecked.pop(actor, None)
             await self.refresh(actor)
             await self.resolve_addressable(actor)
-
-    async def _inactive(self, actors: list[AddressableReference]) -> list[AddressableReference]:
-        types = dict.fromkeys(actor.addressable_type for actor in actors)
-        active = {actor for name in types for actor in await self._host.active(name)}
-        return [actor for actor in actors if actor not in active]

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 
-from orbit_lite.background import Tasks, spawn
+from orbit_lite.background import Tasks
 from orbit_lite.directory._stuck import HOLD, StuckReports
 from orbit_lite.directory.replicated import _leases
 from orbit_lite.directory.replicated._leases import Answer, Pace, Renew, Testify, Witness
@@ -52,6 +52,7 @@ class Heartbeats:
         self._began = self._now()
         self._witness = Witness(self._began)
         self._stuck = StuckReports()
+        self._tasks = Tasks()
         self._jobs: dict[Hashable, asyncio.Task[None]] = {}
         self._outdated: set[NodeId] = set()  # nodes of an earlier release
         self._named: frozenset[NodeId] = frozenset()  # the leader's voters, which this node's log may lack
@@ -66,15 +67,12 @@ class Heartbeats:
         try:
             await self._beat()
         finally:
-            jobs = list(self._jobs.values())
-            for job in jobs:
-                job.cancel()
-            await asyncio.gather(*jobs, return_exceptions=True)
+            await self._tasks.cancel()
 
     def _begin(self, key: Hashable, work: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> None:
         """Start a job, unless the last one with this key still runs."""
         if key not in self._jobs:
-            job = self._jobs[key] = spawn(work(*arguments), "a lease's job")
+            job = self._jobs[key] = self._tasks.spawn(work(*arguments), "a lease's job")
             job.add_done_callback(lambda _: self._jobs.pop(key))
 
     async def _hear(self, witness: NodeId, request: Renew | Testify) -> Answer | None:
@@ -89,10 +87,6 @@ class Heartbeats:
         self._outdated.discard(witness)
         return answer
 
-    def _known(self, node_id: NodeId) -> Register | None:
-        record = self._machine.nodes.get(node_id)
-        return None if record is None else record.register
-
     @property
     def _voters(self) -> frozenset[NodeId]:
         return self._log.core.configuration.voters
@@ -101,7 +95,8 @@ class Heartbeats:
 
     def answer(self, request: Renew | Testify) -> Answer:
         """Answer a node or the leader."""
-        known, now = self._known(request.node_id), self._now()
+        record, now = self._machine.nodes.get(request.node_id), self._now()
+        known = None if record is None else record.register
         if isinstance(request, Renew):
             silence = self._witness.renew(request, known, now, is_current=self._registration.has_begun.is_set())
         else:
@@ -120,18 +115,13 @@ class Heartbeats:
 
     def follow(self, change: NodeChange | Resync) -> None:
         """Handle a change of the directory's machine."""
-        match change:
-            case NodeChange(_, node_id, None):
+        changed = self._machine.nodes if isinstance(change, Resync) else {change.node_id: change.record}
+        for node_id, record in changed.items():
+            if record is None:
                 self._witness.forget(node_id)
-            case NodeChange(_, _, NodeRecord() as record):
-                self._note_registration(record)
-            case _:
-                for record in self._machine.nodes.values():
-                    self._note_registration(record)
-
-    def _note_registration(self, record: NodeRecord) -> None:
-        life = Renew(record.info.id, record.incarnation)
-        self._witness.renew(life, record.register, self._now(), is_current=False)
+            else:
+                life = Renew(node_id, record.incarnation)
+                self._witness.renew(life, record.register, self._now(), is_current=False)
 
     # ------------------------------------------------------------ as a node
 

@@ -18,13 +18,13 @@ or the transport is full; when the queue is full, they are refused.
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import logging
 from collections import Counter, OrderedDict
 from typing import Any, cast
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
+from orbit_lite.background import spawn
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageContentConverter, MessageConverter
 from orbit_lite.converters.presence import fields, int64, required
 from orbit_lite.errors import (
@@ -160,7 +160,12 @@ class InvocationStream:
         finally:
             timer.cancel()
             self._forget(call)
-        return self._result(call, content)
+        if isinstance(content, InvocationResponse):
+            return content.value
+        if isinstance(content, InvocationError):
+            raise read_error(content, peer=self.peer, method=call.method)
+        problem = f"the answer is not a result: {type(content).__name__}"
+        raise SerializationError(problem, executed=Executed.MAYBE, peer=self.peer, method=call.method)
 
     async def close(self) -> None:
         """End the stream and its task; waiting calls fail with ConnectionLost.
@@ -199,9 +204,7 @@ class InvocationStream:
         self._work.set()
         if self._runner is None:
             # Use a separate context: the stream must not inherit the first caller's deadline.
-            self._runner = asyncio.get_running_loop().create_task(
-                self._run(), name=f"actor stream to {self.peer}", context=contextvars.Context()
-            )
+            self._runner = spawn(self._run(), f"actor stream to {self.peer}")
 
     def _expire(self, call: _Call, limit: float) -> None:
         is_queued = call in self._queue
@@ -214,16 +217,6 @@ class InvocationStream:
         if self._pending.get(call.message_id) is call:
             del self._pending[call.message_id]
             self._work.set()
-
-    def _result(self, call: _Call, content: Content) -> JsonText:
-        match content:
-            case InvocationResponse(text):
-                return text
-            case InvocationError():
-                raise read_error(content, peer=self.peer, method=call.method)
-            case _:
-                problem = f"the answer is not a result: {type(content).__name__}"
-        raise SerializationError(problem, executed=Executed.MAYBE, peer=self.peer, method=call.method)
 
     # ---------------------------------------------------------------- the stream's task
 
@@ -280,7 +273,8 @@ class InvocationStream:
             self._next_id += 1
             self._pending[call.message_id] = call
             try:
-                await stream.send_message(self._request_of(call))
+                message = Message(call.message_id, call.request, self._source, self._target, call.attempts)
+                await stream.send_message(MessageConverter.to_proto(message))
                 call.is_sent = True
             except (ParseError, SerializationError, ResourceExhausted) as error:
                 # The message cannot be encoded, or is too large: nothing of it was sent, and other calls continue.
@@ -288,10 +282,6 @@ class InvocationStream:
                 call.fail(error.at(peer=self.peer, method=call.method))
             except OrbitError as error:
                 return error
-
-    def _request_of(self, call: _Call) -> MessageProto:
-        message = Message(call.message_id, call.request, self._source, self._target, call.attempts)
-        return MessageConverter.to_proto(message)
 
     async def _read(self, stream: Any) -> OrbitError:
         try:

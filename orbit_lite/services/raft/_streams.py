@@ -12,9 +12,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import Context
+from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite.background import report_failure
+from orbit_lite.background import spawn
 from orbit_lite.errors import ConnectionLost, Executed, OrbitError, ParseError, TimeoutError, quote
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, LogEntry, NodeId, is_kind
 from orbit_lite.rpc import ClientCall, ServerCall
@@ -111,6 +112,7 @@ class Reply:
         self._sender.send(lite.StreamAnswer(self._number, response.term, response.last_log_index, response.success))
 
 
+@dataclass(eq=False, repr=False)
 class RequestStream:
     """The calling side. It opens at once, in the background.
 
@@ -118,29 +120,22 @@ class RequestStream:
     timeout: seconds for an answer. on_silence: called when one is overdue.
     """
 
-    def __init__(
-        self,
-        call: ClientCall[lite.StreamRequest, lite.StreamAnswer],
-        peer: NodeId,
-        *,
-        timeout: float,
-        is_wanted: Callable[[], bool],
-        on_silence: Callable[[], None],
-    ) -> None:
-        #: Whether the peer has accepted the stream, which may have ended since.
-        self.was_accepted = False
-        self.is_wanted = is_wanted
-        self._peer = peer
-        self._timeout = timeout
-        self._on_silence = on_silence
+    call: ClientCall[lite.StreamRequest, lite.StreamAnswer]
+    peer: NodeId
+    timeout: float
+    is_wanted: Callable[[], bool]
+    on_silence: Callable[[], None]
+    #: Whether the peer has accepted the stream, which may have ended since.
+    was_accepted: bool = False
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._sender: Sender | None = None
         self._number = 0
         self._open: dict[int, tuple[Answered, float]] = {}  # with their deadlines, the oldest first
         self._timer: asyncio.TimerHandle | None = None
         # It outlives the request that has caused it, and must have neither its deadline nor its trace.
-        self.task = self._loop.create_task(self._run(call), name=f"stream to {peer}", context=Context())
-        self.task.add_done_callback(report_failure)
+        self.task = spawn(self._run(self.call), f"stream to {self.peer}")
 
     def post(self, request: lite.StreamRequest, answered: Answered | None) -> bool:
         """Send a request; `answered` is called later, once. Return False if nothing was sent: make a call then."""
@@ -153,7 +148,7 @@ class RequestStream:
         except OrbitError:
             return False
         if answered is not None:
-            self._open[self._number] = answered, self._loop.time() + self._timeout
+            self._open[self._number] = answered, self._loop.time() + self.timeout
         return True
 
     async def _run(self, call: ClientCall[lite.StreamRequest, lite.StreamAnswer]) -> None:
@@ -168,16 +163,16 @@ class RequestStream:
                         if (asked := self._open.pop(answer.number, None)) is not None:
                             asked[0](answer)
         finally:
-            self._end(ConnectionLost(f"the stream to {self._peer} has ended", executed=Executed.MAYBE))
+            self._end(ConnectionLost(f"the stream to {self.peer} has ended", executed=Executed.MAYBE))
 
     def _look(self) -> None:
-        self._timer = self._loop.call_later(min(_LOOK, self._timeout / 4), self._look)
+        self._timer = self._loop.call_later(min(_LOOK, self.timeout / 4), self._look)
         if not self._open:
             if not self.is_wanted():
                 self.task.cancel()
         elif self._loop.time() >= next(iter(self._open.values()))[1]:
-            self._on_silence()
-            self._end(TimeoutError(f"{self._peer} did not answer in {self._timeout:g} s", executed=Executed.MAYBE))
+            self.on_silence()
+            self._end(TimeoutError(f"{self.peer} did not answer in {self.timeout:g} s", executed=Executed.MAYBE))
 
     def _end(self, error: OrbitError) -> None:
         sender, self._sender = self._sender, None
@@ -187,4 +182,4 @@ class RequestStream:
             self._timer.cancel()
         unanswered, self._open = self._open, {}
         for answered, _ in unanswered.values():
-            answered(error.at(peer=str(self._peer)))
+            answered(error.at(peer=str(self.peer)))

@@ -182,7 +182,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         return lite.TakeSnapshotResponse(meta.index if meta else 0, meta.size if meta else 0, problem)
 
     async def backup(self, backup_request: lite.BackupRequest) -> AsyncGenerator[lite.BackupChunk, None]:
-        self._check_caller("copy what it stores")
+        refuse_remote("copy what it stores", allow=self._allow_remote)
         if self._backup is None:
             raise Unimplemented("this node makes no backups")
         async with aclosing(self._backup()) as pieces:
@@ -190,14 +190,11 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
                 yield lite.BackupChunk(data=piece)
 
     async def resume(self, resume_request: lite.ResumeRequest) -> lite.ResumeResponse:
-        self._check_caller("resume its scheduled calls")
+        refuse_remote("resume its scheduled calls", allow=self._allow_remote)
         return lite.ResumeResponse(self._resume is not None and await self._resume())
 
-    def _check_caller(self, what: str) -> None:
-        refuse_remote(what, allow=self._allow_remote)
-
     async def _as_leader(self, work: Callable[P, Awaitable[T]], *arguments: P.args, **options: P.kwargs) -> T:
-        self._check_caller("change its cluster")
+        refuse_remote("change its cluster", allow=self._allow_remote)
         try:
             return await work(*arguments, **options)
         except NotLeader as error:

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from orbit_lite.config import Duration, seconds_of
@@ -55,12 +56,11 @@ from orbit_proto.orbit import consensus, lite
 __all__ = ["GrpcRaftTransport"]
 
 R = TypeVar("R")
-_Named = TypeVar(
-    "_Named", VoteResponse, PreVoteResponse, AppendEntriesResponse, InstallSnapshotResponse, TimeoutNowResponse
-)
 
 _CONSENSUS = "/orbit.consensus.RaftConsensus/"
 _PEER = "/orbit.lite.RaftPeer/"
+#: The fields in which answers name their senders.
+_VOTER, _FOLLOWER = attrgetter("voter_id"), attrgetter("follower_id")
 
 
 class GrpcRaftTransport:
@@ -165,10 +165,9 @@ class GrpcRaftTransport:
             raise ConfigurationError("the transport has no node: start a RaftConsensus with it, or `bind` it")
         return self._link(target), self._node if self._require_identity else None
 
-    def _checked(self, target: NodeId, answer: _Named) -> _Named:
+    def _checked(self, target: NodeId, answer: R, name_of: Callable[[R], NodeId]) -> R:
         """Return the answer. Raises ClusterMismatch if it names a node other than the one that was asked."""
-        name = answer.voter_id if isinstance(answer, VoteResponse | PreVoteResponse) else answer.follower_id
-        if self._require_identity and name != target:
+        if self._require_identity and (name := name_of(answer)) != target:
             raise ClusterMismatch(f"{target} answers in the name of {name}", peer=str(target))
         return answer
 
@@ -226,14 +225,14 @@ class GrpcRaftTransport:
     async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
         proto = VoteRequestConverter.to_proto(request)
         reply = await self._call(target, _CONSENSUS + "RequestVote", proto, consensus.VoteResponseProto)
-        return self._checked(target, VoteResponseConverter.from_proto(reply))
+        return self._checked(target, VoteResponseConverter.from_proto(reply), _VOTER)
 
     async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
         return await self._append(target, AppendEntriesRequestConverter.to_proto(request))
 
     async def _append(self, target: NodeId, proto: consensus.AppendEntriesRequestProto) -> AppendEntriesResponse:
         reply = await self._call(target, _CONSENSUS + "AppendEntries", proto, consensus.AppendEntriesResponseProto)
-        return self._checked(target, AppendEntriesResponseConverter.from_proto(reply))
+        return self._checked(target, AppendEntriesResponseConverter.from_proto(reply), _FOLLOWER)
 
     async def broadcast_heartbeat(
         self, nodes: Sequence[NodeId], request: AppendEntriesRequest
@@ -247,18 +246,18 @@ class GrpcRaftTransport:
     async def send_pre_vote(self, target: NodeId, request: PreVoteRequest) -> PreVoteResponse:
         proto = convert.PreVoteRequestConverter.to_proto(request)
         reply = await self._call(target, _PEER + "PreVote", proto, lite.BallotResponse)
-        return self._checked(target, convert.PreVoteResponseConverter.from_proto(reply))
+        return self._checked(target, convert.PreVoteResponseConverter.from_proto(reply), _VOTER)
 
     async def send_transfer_vote(self, target: NodeId, request: VoteRequest) -> VoteResponse:
         proto = convert.TransferVoteRequestConverter.to_proto(request)
         reply = await self._call(target, _PEER + "TransferVote", proto, lite.BallotResponse)
-        return self._checked(target, convert.TransferVoteResponseConverter.from_proto(reply))
+        return self._checked(target, convert.TransferVoteResponseConverter.from_proto(reply), _VOTER)
 
     async def send_install_snapshot(self, target: NodeId, request: InstallSnapshotRequest) -> InstallSnapshotResponse:
         proto = convert.InstallSnapshotRequestConverter.to_proto(request)
         path = _PEER + "InstallSnapshot"
         reply = await self._call(target, path, proto, lite.InstallSnapshotResponse, Purpose.SNAPSHOTS)
-        return self._checked(target, convert.InstallSnapshotResponseConverter.from_proto(reply))
+        return self._checked(target, convert.InstallSnapshotResponseConverter.from_proto(reply), _FOLLOWER)
 
     async def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         link, us = self._way_to(target)
@@ -270,7 +269,7 @@ class GrpcRaftTransport:
     async def send_timeout_now(self, target: NodeId, request: TimeoutNowRequest) -> TimeoutNowResponse:
         proto = convert.TimeoutNowRequestConverter.to_proto(request)
         reply = await self._call(target, _PEER + "TimeoutNow", proto, lite.TimeoutNowResponse)
-        return self._checked(target, convert.TimeoutNowResponseConverter.from_proto(reply))
+        return self._checked(target, convert.TimeoutNowResponseConverter.from_proto(reply), _FOLLOWER)
 
     async def send_read_index(self, target: NodeId, request: ReadIndexRequest) -> ReadIndexResponse:
         proto = convert.ReadIndexRequestConverter.to_proto(request)

@@ -30,6 +30,7 @@ from orbit_lite.rpc import (
     current_deadline,
     deadline_scope,
 )
+from orbit_lite.services.transactions.service import for_each
 from orbit_proto.orbit.transactions import (
     BroadcastMessageRequest,
     BroadcastMessageResponse,
@@ -159,33 +160,21 @@ class GrpcTransactionMessageSender:
         deliveries: dict[AddressableReference, Delivery] = {}
         with deadline_scope(Deadline.after(limit)):
             nodes: dict[NodeId, list[AddressableReference]] = {}
-            for delivery in await self._resolve(list(dict.fromkeys(targets))):
+            for delivery in await for_each(dict.fromkeys(targets), self._resolve, RESOLVE_AT_ONCE):
                 deliveries[delivery.target] = delivery
                 if delivery.node is not None and delivery.error is None:
                     nodes.setdefault(delivery.node, []).append(delivery.target)
-            async with asyncio.TaskGroup() as group:
-                sends = [
-                    group.create_task(self._send_to(node, group_, message, limit)) for node, group_ in nodes.items()
-                ]
-        for send in sends:
-            deliveries.update((delivery.target, delivery) for delivery in send.result())
+            sent = await for_each(nodes, lambda node: self._send_to(node, nodes[node], message, limit), len(nodes))
+        deliveries.update((delivery.target, delivery) for of_node in sent for delivery in of_node)
         result = BroadcastResult(tuple(deliveries[target] for target in targets))
         log.info("broadcast of %s: %d of %d delivered", message.kind, len(result.delivered), len(targets))
         return result
 
-    async def _resolve(self, targets: Sequence[AddressableReference]) -> list[Delivery]:
-        places = asyncio.Semaphore(RESOLVE_AT_ONCE)
-
-        async def one(target: AddressableReference) -> Delivery:
-            async with places:
-                try:
-                    return Delivery(target, await _in_time(self._resolver.resolve_addressable(target), target))
-                except OrbitError as error:
-                    return Delivery(target, None, error)
-
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(one(target)) for target in targets]
-        return [task.result() for task in tasks]
+    async def _resolve(self, target: AddressableReference) -> Delivery:
+        try:
+            return Delivery(target, await _in_time(self._resolver.resolve_addressable(target), target))
+        except OrbitError as error:
+            return Delivery(target, None, error)
 
     async def _send_to(
         self, node: NodeId, targets: Sequence[AddressableReference], message: TransactionMessage, timeout: float

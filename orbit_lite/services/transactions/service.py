@@ -18,7 +18,8 @@ import hashlib
 import logging
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TypeVar
 
 from orbit_lite.converters import (
     NodeIdConverter,
@@ -27,8 +28,9 @@ from orbit_lite.converters import (
     TransactionStateConverter,
     TransactionTargetConverter,
 )
-from orbit_lite.converters.keys import KeyKinds, ReferenceTextConverter, always_string
+from orbit_lite.converters.keys import KeyKinds, always_string
 from orbit_lite.converters.presence import each, fields, required
+from orbit_lite.converters.transactions import reference_in
 from orbit_lite.errors import AddressableNotFound, InternalError, OrbitError, TimeoutError
 from orbit_lite.model import (
     Acknowledge,
@@ -58,6 +60,9 @@ from orbit_proto.orbit.transactions import (
 __all__ = ["OrbitTransactionService"]
 
 log = logging.getLogger("orbit_lite.services")
+
+_Item = TypeVar("_Item")
+_Result = TypeVar("_Result")
 
 #: The number of answers to remember, and for how many seconds: longer than any sender resends a message.
 WINDOW_SIZE = 100_000
@@ -121,13 +126,7 @@ class OrbitTransactionService(TransactionServiceBase):
         request = transaction_message_request
         state = fields(request)
         sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
-        target = ReferenceTextConverter.from_text(
-            request.target_actor_type,
-            request.target_actor_key,
-            self._key_kinds,
-            type_field="target_actor_type",
-            key_field="target_actor_key",
-        )
+        target = reference_in(state, "target_actor", self._key_kinds)
         message = required(state, "message", self._message)
         self._admit(sender, message)
         started = self._clock()
@@ -149,7 +148,7 @@ class OrbitTransactionService(TransactionServiceBase):
         message = required(state, "message", self._message)
         self._admit(sender, message)
         with deadline_scope(_limit(request.timeout_ms)):
-            failures = await self._handle_all(targets, message, sender)
+            failures = await for_each(targets, lambda target: self._handle(target, message, sender), BROADCAST_AT_ONCE)
         errors = [
             f"{target}: {failure.description}" for target, failure in zip(targets, failures, strict=True) if failure
         ]
@@ -159,7 +158,9 @@ class OrbitTransactionService(TransactionServiceBase):
         """Return whether this process takes transaction messages, its version, and its uptime."""
         # betterproto's Enum makes members of plain ints, which type checkers do not see.
         status = HealthCheckResponseStatus(1 if self.is_serving else 2)
-        return HealthCheckResponse(status, _version(), _ms(self._clock() - self._started))
+        # Not imported, because the top-level package imports the node, which is a layer above us.
+        version = str(sys.modules["orbit_lite"].__version__)
+        return HealthCheckResponse(status, version, _ms(self._clock() - self._started))
 
     async def get_transaction_status(
         self, transaction_status_request: TransactionStatusRequest
@@ -180,20 +181,6 @@ class OrbitTransactionService(TransactionServiceBase):
 
     def _message(self, proto: object) -> TransactionMessage:
         return TransactionMessageConverter.from_proto(proto, self._key_kinds)  # type: ignore[arg-type]  # checked there
-
-    async def _handle_all(
-        self, targets: Sequence[AddressableReference], message: TransactionMessage, sender: NodeId
-    ) -> list[OrbitError | None]:
-        """Return one outcome per target; a failure does not affect the others."""
-        places = asyncio.Semaphore(BROADCAST_AT_ONCE)
-
-        async def one(target: AddressableReference) -> OrbitError | None:
-            async with places:
-                return await self._handle(target, message, sender)
-
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(one(target)) for target in targets]
-        return [task.result() for task in tasks]
 
     async def _handle(
         self, target: AddressableReference, message: TransactionMessage, sender: NodeId
@@ -227,6 +214,19 @@ class OrbitTransactionService(TransactionServiceBase):
         return None
 
 
+async def for_each(items: Iterable[_Item], work: Callable[[_Item], Awaitable[_Result]], at_once: int) -> list[_Result]:
+    """Run `work` for so many items at a time. Return the results in the order of the items."""
+    places = asyncio.Semaphore(at_once)
+
+    async def one(item: _Item) -> _Result:
+        async with places:
+            return await work(item)
+
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(one(item)) for item in items]
+    return [task.result() for task in tasks]
+
+
 def _identity(message: TransactionMessage, target: AddressableReference, sender: NodeId) -> bytes:
     """Return a digest that two messages share only if one repeats the other.
 
@@ -236,11 +236,6 @@ def _identity(message: TransactionMessage, target: AddressableReference, sender:
     """
     what = message if isinstance(message, Vote | Acknowledge) else (message.transaction_id, message.kind)
     return hashlib.blake2b(repr((what, target, sender)).encode(), digest_size=20).digest()
-
-
-def _version() -> str:
-    # Not imported, because the top-level package imports the node, which is a layer above us.
-    return str(sys.modules["orbit_lite"].__version__)
 
 
 def _limit(timeout_ms: int) -> Deadline | None:
