@@ -385,13 +385,8 @@ def scopes(size: int) -> bytes:
 
 
 def ask_for(name: str) -> Callable[[str], object]:
-    catalogue: Any = reflection_services(())[0]._catalogue  # type: ignore[union-attr]  # what answers a request
-
-    def ask(value: str) -> object:
-        question: dict[str, Any] = {name: value}
-        return catalogue.answer(v1, v1.ServerReflectionRequest(**question), set())
-
-    return ask
+    service: Any = reflection_services(())[0]
+    return lambda value: service._answer(v1, name, value, set())
 
 
 def long_packages(size: int) -> bytes:

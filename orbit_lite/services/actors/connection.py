@@ -21,6 +21,7 @@ from dataclasses import replace
 from typing import Any
 
 from orbit_lite._compat import old_calls
+from orbit_lite._runtime.futures import settle
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageConverter
 from orbit_lite.converters.presence import fields, int64
 from orbit_lite.errors import (
@@ -206,11 +207,7 @@ class _ServerStream:
 
     def _end(self, reason: Exception | None = None) -> None:
         """Let `run` end. Only the first reason counts."""
-        if not self._over.done():
-            if reason is None:
-                self._over.set_result(None)
-            else:
-                self._over.set_exception(reason)
+        settle([self._over], reason)
 
     # ---------------------------------------------------------------- reading
 

@@ -136,8 +136,11 @@ class Joining:
                 return "" if is_valid else f"{contact} takes this node for the leader"
             reasons[contact] = verdict.waits
             is_awaited = is_awaited or bool(verdict.waits)
-            if leader := await self._note_leader(verdict):
-                waiting.appendleft(leader)
+            if verdict.leader is not None and verdict.leader_address:
+                # A new node cannot learn the leader's address otherwise before it has the log.
+                if verdict.leader not in self.transport.addresses():
+                    await self.transport.update_node_address(verdict.leader, verdict.leader_address)
+                waiting.appendleft(verdict.leader_address)
         if refusal is None and not reasons and self._is_newcomer:
             refusal = JoinRefused(
                 f"{claim.node_id} cannot join itself: name another node, or found a cluster with --new-cluster"
@@ -176,14 +179,6 @@ class Joining:
         members = [member.address for member in consensus.core.configuration.members]
         contacts = (known.get(leader, "") if leader else "", *self.contacts, *members, *known.values())
         return [contact for contact in contacts if contact]
-
-    async def _note_leader(self, verdict: Verdict) -> str:
-        """Return the leader's address, and remember it: a new node cannot learn it otherwise before it has the log."""
-        if verdict.leader is None or not verdict.leader_address:
-            return ""
-        if verdict.leader not in self.transport.addresses():
-            await self.transport.update_node_address(verdict.leader, verdict.leader_address)
-        return verdict.leader_address
 
 
 def _reason(error: OrbitError, *, is_newcomer: bool) -> str:
