@@ -1,15 +1,16 @@
-"""Text, paths and times as people write them. Every file that a person may have edited goes through `decode`."""
+"""Text, paths, hosts and times as people write them. Every file that a person may edit goes through `decode`."""
 
 from __future__ import annotations
 
 import codecs
+import ipaddress
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
 
-__all__ = ["as_utf8", "decode", "duration", "moment", "path_of", "trim", "wide_encoding"]
+__all__ = ["as_utf8", "decode", "duration", "ip_of", "moment", "path_of", "trim", "wide_encoding"]
 
 #: PowerShell's `>` and Excel's "Unicode text" write UTF-16. UTF-32 comes first, since one of its marks begins alike.
 _MARKS = {
@@ -94,6 +95,14 @@ def _exists(path: Path) -> bool:
         return path.exists()
     except OSError:
         return False
+
+
+def ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Return a host as an IP address; None if it is a name."""
+    try:
+        return ipaddress.ip_address(host)
+    except ValueError:
+        return None
 
 
 def duration(seconds: float) -> str:

@@ -9,13 +9,13 @@ A wrong guess costs what any other choice would: the node forwards the call.
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 from typing import Generic, TypeVar
 
+from orbit_lite._text import ip_of
 from orbit_lite.directory.placement import Placement
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId
@@ -116,8 +116,5 @@ def _endpoint(url: str, said_by: Endpoint) -> Endpoint | None:
 def _is_own_machine(endpoint: Endpoint) -> bool:
     if endpoint.host is None or endpoint.host == "localhost" or endpoint.host.endswith(".localhost"):
         return True
-    try:
-        address = ipaddress.ip_address(endpoint.host.partition("%")[0])
-    except ValueError:
-        return False
-    return address.is_loopback or address.is_unspecified
+    address = ip_of(endpoint.host.partition("%")[0])
+    return address is not None and (address.is_loopback or address.is_unspecified)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import ipaddress
 import logging
 import socket
 import time
@@ -16,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, with_keys
+from orbit_lite._text import ip_of
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.node.settings.naming import kept_name
@@ -51,10 +51,8 @@ class Standing(enum.Enum):
 
 def is_loopback(bind: str) -> bool:
     """Return whether only this machine can reach a node that listens on such an address."""
-    try:
-        return ipaddress.ip_address(bind.partition("%")[0]).is_loopback
-    except ValueError:
-        return bind == "localhost"
+    address = ip_of(bind.partition("%")[0])
+    return bind == "localhost" if address is None else address.is_loopback
 
 
 def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standing:

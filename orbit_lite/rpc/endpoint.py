@@ -10,6 +10,7 @@ import ipaddress
 import re
 from dataclasses import dataclass, replace
 
+from orbit_lite._text import ip_of
 from orbit_lite.errors import ParseError, quote
 
 __all__ = ["Endpoint"]
@@ -77,11 +78,7 @@ class Endpoint:
     @property
     def has_host_name(self) -> bool:
         """Whether `host` must be looked up, because it is no IP address."""
-        try:
-            ipaddress.ip_address((self.host or "::").partition("%")[0])
-        except ValueError:
-            return True
-        return False
+        return ip_of((self.host or "::").partition("%")[0]) is None
 
     @property
     def url(self) -> str:

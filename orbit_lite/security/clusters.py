@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import ipaddress
 import logging
 import socket
 import ssl
@@ -14,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._text import ip_of
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Role
 from orbit_lite.rpc import Endpoint
@@ -119,9 +119,5 @@ def _answers_in_plain_text(url: str) -> bool:
 def _place(url: str) -> tuple[str | None, int | None]:
     """Return host and port. All local addresses count as the same host."""
     endpoint = Endpoint.parse(url)
-    host = endpoint.host
-    try:
-        is_here = host is not None and ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        is_here = host == "localhost"
-    return _HERE if is_here else host, endpoint.port
+    address = ip_of(endpoint.host or "")
+    return _HERE if address is not None and address.is_loopback else endpoint.host, endpoint.port

@@ -8,7 +8,6 @@ moved to an address that the certificate does not name.
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import logging
 import random
 import time
@@ -18,6 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
+from orbit_lite._text import ip_of
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConnectError, OrbitError
@@ -51,10 +51,7 @@ def renewal_time(file: ClusterFile, draw: float) -> float:
 
 
 def _canonical(host: str) -> str:
-    try:
-        return str(ipaddress.ip_address(host))
-    except ValueError:
-        return host.lower()
+    return str(ip_of(host) or host.lower())
 
 
 class Upkeep:

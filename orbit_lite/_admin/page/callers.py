@@ -6,8 +6,9 @@ node, or an IP address.
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Container
+
+from orbit_lite._text import ip_of
 
 __all__ = ["is_from_elsewhere", "is_our_name"]
 
@@ -25,15 +26,7 @@ def is_our_name(host: str, names: Container[str]) -> bool:
     else:
         name = name.partition(":")[0]
     name = name.removesuffix(".")
-    return name == "localhost" or name.endswith(".localhost") or name in names or _is_address(name)
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True
+    return name == "localhost" or name.endswith(".localhost") or name in names or ip_of(name) is not None
 
 
 def is_from_elsewhere(site: str, destination: str) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from orbit_lite._text import ip_of
 from orbit_lite.config import WHOLE, Kind, SecretUrl, optional, words
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Json, NodeId
@@ -146,7 +147,7 @@ def _read_host(value: object) -> str:
     """Read an address to listen on, in the one spelling that all checks know: `::1` for `[::1]`, in lower case."""
     if isinstance(value, str):
         host = value[1:-1] if value.startswith("[") and value.endswith("]") else value
-        if host == "*" or _is_ipv6(host):
+        if host == "*" or isinstance(ip_of(host), ipaddress.IPv6Address):
             return host
         with suppress(ParseError, UnicodeError):
             host.encode("idna")  # as the system's resolver does
@@ -213,7 +214,7 @@ def advertised_url(advertise: str | None, *, bind: str, port: int, hostname: str
     """
     written = advertise if advertise is not None else hostname if is_wildcard(bind) else bind
     host = written.removeprefix("[").removesuffix("]")
-    if _is_ipv6(host):
+    if isinstance(ip_of(host), ipaddress.IPv6Address):
         text = f"[{host}]:{port}"
     elif ":" not in written:
         text = f"{written}:{port}"
@@ -228,11 +229,3 @@ def advertised_url(advertise: str | None, *, bind: str, port: int, hostname: str
             f"advertise={quote(written)!r}: others cannot call this address; write the name or address that they use"
         )
     return endpoint.url
-
-
-def _is_ipv6(host: str) -> bool:
-    try:
-        ipaddress.IPv6Address(host)
-    except ValueError:
-        return False
-    return True

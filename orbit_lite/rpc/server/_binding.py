@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import errno
-import ipaddress
 import socket
 
+from orbit_lite._text import ip_of
 from orbit_lite.errors import IoError
 
 __all__ = ["is_wildcard", "listen", "listen_near"]
@@ -45,7 +45,5 @@ def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socke
 
 def is_wildcard(host: str) -> bool:
     """Return whether the host means all interfaces: a node can listen on such an address, but nobody can call it."""
-    try:
-        return ipaddress.ip_address(host).is_unspecified
-    except ValueError:
-        return host == "*"
+    address = ip_of(host)
+    return host == "*" if address is None else address.is_unspecified

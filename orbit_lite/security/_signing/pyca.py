@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 from datetime import UTC, datetime
 from typing import cast
 
@@ -11,6 +10,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from orbit_lite._text import ip_of
 from orbit_lite.security.certificates import Pair, Subject
 
 __all__ = ["by_package"]
@@ -68,10 +68,8 @@ def _load(key: str) -> ec.EllipticCurvePrivateKey:
 
 
 def _host(host: str) -> x509.GeneralName:
-    try:
-        return x509.IPAddress(ipaddress.ip_address(host))
-    except ValueError:
-        return x509.DNSName(host)
+    address = ip_of(host)
+    return x509.DNSName(host) if address is None else x509.IPAddress(address)
 
 
 def _usage(*, authority: bool) -> x509.KeyUsage:

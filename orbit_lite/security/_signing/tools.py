@@ -6,7 +6,6 @@ an hour to allow for clock skew.
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import shutil
 import subprocess
@@ -17,6 +16,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._text import ip_of
 from orbit_lite.errors import ConfigurationError, IoError, quote
 from orbit_lite.security.certificates import Pair, Subject
 from orbit_lite.security.cluster_file import blocks
@@ -153,16 +153,8 @@ def _extensions(subject: Subject) -> str:
     if not subject.uri:
         return _OF_AUTHORITY
     purposes = "serverAuth, clientAuth" if subject.serves else "clientAuth"
-    hosts = (f"{'IP' if _is_address(host) else 'DNS'}.{number} = {host}" for number, host in enumerate(subject.hosts))
+    hosts = (f"{'IP' if ip_of(host) else 'DNS'}.{number} = {host}" for number, host in enumerate(subject.hosts))
     return _OF_IDENTITY.format(purposes=purposes, uri=subject.uri, hosts="\n".join(hosts))
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _moment(seconds: int) -> str:
