@@ -20,7 +20,7 @@ from orbit_lite.errors import ConfigurationError, ParseError
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 from orbit_lite.security._origin import Origin
-from orbit_lite.security._signing.tools import _decrypt, _encrypt
+from orbit_lite.security._signing.tools import with_password
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.certificates import Pair
 from orbit_lite.security.cluster_file import ClusterFile
@@ -67,7 +67,7 @@ class Keys:
         if passphrase is not None:
             salt = secrets.token_hex(16)
             password, secret = _derive(passphrase, salt, _ROUNDS)
-            document |= {"key": _encrypt(authority.pair.key, password), "salt": salt, "rounds": _ROUNDS}
+            document |= {"key": with_password(authority.pair.key, after=password), "salt": salt, "rounds": _ROUNDS}
             document["hmac"] = _authenticate(document, secret)
         return json.dumps(document, indent=1) + "\n"
 
@@ -83,7 +83,7 @@ class Keys:
                 password, secret = _derive(passphrase(), document["salt"], document["rounds"])
                 if not hmac.compare_digest(wanted, _authenticate(document, secret)):
                     raise ConfigurationError("the passphrase is not that of the keys")
-                key = _decrypt(key, password)
+                key = with_password(key, before=password)
             authority = Authority.parse(Authority(Pair(key, certificate), document["expires"], tuple(cross)).text)
             return cls(authority, tuple(document["roots"]), document["realm"])
         except ConfigurationError:

@@ -11,9 +11,10 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
 
-from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
 from orbit_lite.security.cluster_file import write_private
+from orbit_lite.storage.files import as_io_error
 
 __all__ = ["ORIGIN_FILE", "Origin"]
 
@@ -46,13 +47,10 @@ class Origin:
         if not os.path.exists(path):
             return None
         try:
-            document = json.loads(path.read_bytes())
+            with as_io_error(path):
+                document = json.loads(path.read_bytes())
             check_format(str(path), document.pop("format"), _FORMAT)
             return cls(**document | {name: tuple(document[name]) for name in ("former_ids", "roots", "withdrawn")})
-        except ConfigurationError:
-            raise
-        except OSError as error:
-            raise IoError(f"{path}: {error.strerror or error}") from error
         except (ValueError, LookupError, TypeError, AttributeError) as error:
             raise ConfigurationError(f"{path} is damaged: restore the backup again") from error
 

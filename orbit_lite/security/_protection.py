@@ -11,7 +11,6 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, NodeId, Role, TransactionMessage
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
-from orbit_lite.rpc.server.routes import Guard as ServerGuard
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.security.bearer import Authenticate, TokenFile
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles, expiry
@@ -68,7 +67,8 @@ class Protection:
     ) -> None:
         #: For all connections of the node; None = without TLS.
         self.credentials: ClusterCredentials | None = None
-        self._guard: Guard | None = None
+        #: Decides who may call which gRPC method.
+        self.guard: Guard | None = None
         self._tokens: TokenFile | None = None
         self._tasks = Tasks()
         self.close = self._tasks.cancel
@@ -93,29 +93,24 @@ class Protection:
         self.credentials.local_name = certificates.hosts[0]
         if security.tokens is not None and authenticate is None:
             authenticate = self._tokens = TokenFile(security.tokens, cluster)
-        self._guard = Guard(cluster, authenticate=authenticate, rules=Rules(security.allow))
-
-    @property
-    def guard(self) -> ServerGuard | None:
-        """Decides who may call which gRPC method."""
-        return self._guard
+        self.guard = Guard(cluster, authenticate=authenticate, rules=Rules(security.allow))
 
     @property
     def allow(self) -> AllowCall | None:
         """Decides who may call which method of an actor; None = there are no rules."""
-        return self._guard.check_actor if self._guard is not None and self._guard.has_rules else None
+        return self.guard.check_actor if self.guard is not None and self.guard.has_rules else None
 
     def allow_query(self, actor_type: str) -> None:
         """Raise AuthenticationError if the current caller may not query such actors."""
-        if self._guard is not None and self._guard.has_rules:
-            self._guard._check_rules(actor_type)
+        if self.guard is not None and self.guard.has_rules:
+            self.guard._check_rules(actor_type)
 
     def recheck(self, call: ServerCall[Any, Any]) -> None:
         """Raise AuthenticationError if the token or the certificate with which a long call began has ended since."""
         peer, now = call.peer, time.time()
-        if self._guard is None or (peer.identity is not None and Role.NODE in peer.identity.roles):
+        if self.guard is None or (peer.identity is not None and Role.NODE in peer.identity.roles):
             return  # a node calls for its clients, which it checks itself
-        self._guard(call)
+        self.guard(call)
         if peer.certificate is None or peer.identity is None or expiry(peer.certificate) >= now:
             return
         if not self._certificates.record.is_taken(peer.identity.name, now):
@@ -128,14 +123,14 @@ class Protection:
         return self._operator(token).name
 
     def _operator(self, token: str) -> Identity:
-        if self._guard is None:
+        if self.guard is None:
             raise AuthenticationError("this node has no TLS, so it takes no tokens: use the command line")
-        return self._guard._operator(token)
+        return self.guard._operator(token)
 
     def admit(self, sender: NodeId, message: TransactionMessage) -> None:
         """Raise AuthenticationError if the caller may not send this message of two-phase commit."""
-        if self._guard is not None:
-            self._guard.check_sender(sender, message, self._partners)
+        if self.guard is not None:
+            self.guard.check_sender(sender, message, self._partners)
 
     async def start(self) -> None:
         """Obtain certificates, and pick up new ones from now on.
@@ -228,7 +223,7 @@ class Protection:
 
     def samples(self) -> Iterator[Sample]:
         """Yield how many calls were refused, and how long the certificate is valid."""
-        if self._guard is not None:
-            yield from self._guard.samples()
+        if self.guard is not None:
+            yield from self.guard.samples()
         if self.credentials is not None:
             yield Sample("orbit_tls_cert_expiry_seconds", self.credentials.expires - time.time())

@@ -27,10 +27,10 @@ from pathlib import Path
 from typing import Final
 
 from orbit_lite._text import decode, trim, wide_encoding
-from orbit_lite.errors import ConfigurationError, IoError, OrbitError
+from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import Identity
 from orbit_lite.model._formats import check_format
-from orbit_lite.storage.files import make_directory, replacing
+from orbit_lite.storage.files import as_io_error, make_directory, replacing
 
 __all__ = ["ClusterFile", "blocks", "check_pem", "header", "read_private", "write_private"]
 
@@ -156,12 +156,9 @@ def check_pem(path: Path) -> None:
 
 def read_private(path: Path) -> str:
     """Return the text of a file that holds a key. Raises IoError, and ConfigurationError if others can read it."""
-    try:
-        with path.open("rb") as file:
-            about = os.fstat(file.fileno())
-            data = file.read(_MOST_BYTES + 1)
-    except OSError as error:
-        raise IoError(f"{path}: {error.strerror or error}") from error
+    with as_io_error(path), path.open("rb") as file:
+        about = os.fstat(file.fileno())
+        data = file.read(_MOST_BYTES + 1)
     if _is_exposed(about):
         raise ConfigurationError(f"{path} holds a key, and others can read it: chmod 600 {path}")
     if len(data) > _MOST_BYTES:
@@ -181,9 +178,7 @@ def _is_exposed(about: os.stat_result) -> bool:
 
 def write_private(path: Path, text: str) -> None:
     """Atomically replace a file that holds a key. Raises IoError."""
-    try:
+    with as_io_error(path):
         make_directory(path.absolute().parent)
         with replacing(path) as file:
             file.write(text.encode())
-    except OSError as error:
-        raise IoError(f"{path}: {error.strerror or error}") from error

@@ -16,10 +16,11 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
@@ -145,10 +146,7 @@ class ClusterCredentials:
     def _now(self) -> _Loaded:
         if self._loaded is None:
             self.load()
-        loaded = self._loaded
-        if loaded is None:
-            raise ConfigurationError(f"{self.files.roots}: no certificate was loaded")
-        return loaded
+        return cast(_Loaded, self._loaded)
 
     def recognise(self, certificate: Mapping[str, Any] | None, *, is_server: bool) -> Identity | None:
         """Return a peer's identity from its verified certificate; None if it has none that is valid here.
@@ -340,10 +338,8 @@ def _try(files: CredentialFiles, server: ssl.SSLContext) -> dict[str, Any]:
         server.wrap_bio(to_server, to_client, server_side=True),
     )
     for end in (*ends, *ends):
-        try:
+        with suppress(ssl.SSLWantReadError):
             end.do_handshake()
-        except ssl.SSLWantReadError:
-            continue
     shown = ends[1].getpeercert()
     if not shown:
         raise ConfigurationError("it cannot be shown to others")

@@ -59,9 +59,6 @@ class SecurityRecord:
 
     def __init__(self) -> None:
         self._listeners: list[Callable[[], None]] = []
-        self._clear()
-
-    def _clear(self) -> None:
         self._authorities: dict[str, Trust] = {}  # by digest; the last one signs
         self._invitations: dict[str, Invite] = {}  # by proof
         self._issued: dict[str, Issued] = {}  # by serial
@@ -276,9 +273,7 @@ class SecurityRecord:
         """Replace the whole state. Raises ParseError for a snapshot of a newer format."""
         document = parse_json(data)
         check_format("the snapshot of the certificates", document["format"], _FORMAT, ParseError)
-        self._clear()
-        for root, expires in document["authorities"]:
-            self._authorities[fingerprint(root)] = Trust(root, expires)
+        self._authorities = {fingerprint(root): Trust(root, expires) for root, expires in document["authorities"]}
         self._invitations = {values[0]: Invite(*values) for values in document["invitations"]}
         self._issued = {serial: Issued(*values) for serial, *values in document["issued"]}
         self._barred = set(document["barred"]) if "barred" in document else None

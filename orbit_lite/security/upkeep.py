@@ -120,8 +120,10 @@ class Upkeep:
         if not self._record.newest:  # the node has not caught up yet; it is notified when it has
             await self._keep(file, endpoints=tuple(dict.fromkeys((*self._registrar.others, *file.endpoints))))
             return _INTERVAL
-        if Role.VOTER in file.identity.roles and self._registrar.lacks:
-            await self._fetch_authority(self._registrar.lacks)
+        if Role.VOTER in file.identity.roles and (digest := self._registrar.lacks):
+            authority = await self._ask_others(lambda client: client.fetch_authority(digest), "give the authority")
+            await self._registrar.keep(authority)
+            _log.info("this node keeps the cluster's certificate authority now")
         if self._leads():
             await self._registrar.replace_old_authority(now)
         issued = self._record.issued.get(f"{file.serial:x}")
@@ -161,11 +163,6 @@ class Upkeep:
             return found if isinstance(found, ClusterFile) else None
 
         return await self._ask_others(ask, "sign certificates")
-
-    async def _fetch_authority(self, digest: str) -> None:
-        authority = await self._ask_others(lambda client: client.fetch_authority(digest), "give the authority")
-        await self._registrar.keep(authority)
-        _log.info("this node keeps the cluster's certificate authority now")
 
     async def _ask_others(self, ask: Callable[[EnrolmentClient], Awaitable[_Answer | None]], what: str) -> _Answer:
         """Return the first answer. Raises ConnectError if no other node has one."""

@@ -52,7 +52,7 @@ def by_package(subject: Subject, begins: int, issuer: Pair | None, key: str) -> 
     return Pair(written.decode().strip(), certificate.decode().strip())
 
 
-def _with_password(key: str, before: str, after: str) -> str:
+def convert_key(key: str, before: str, after: str) -> str:
     """Return a key with another password; empty: none."""
     private = serialization.load_pem_private_key(key.encode(), before.encode() or None)
     encryption = serialization.BestAvailableEncryption(after.encode()) if after else serialization.NoEncryption()

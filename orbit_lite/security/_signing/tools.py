@@ -54,24 +54,17 @@ def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "
     )
 
 
-def _encrypt(key: str, password: str) -> str:
-    """Return a key encrypted as PKCS #8. password: must be strong by itself. Raises as `sign` does."""
-    return _convert(key, "", password)
+def with_password(key: str, *, before: str = "", after: str = "") -> str:
+    """Return a key decrypted with the password `before`, or encrypted as PKCS #8 with `after`.
 
-
-def _decrypt(key: str, password: str) -> str:
-    """Return the key that `_encrypt` was given. Raises as `sign` does."""
-    return _convert(key, password, "")
-
-
-def _convert(key: str, before: str, after: str) -> str:
-    """Return a key with another password. One of the two is empty, which means none."""
+    Give one of the two. A password must be strong by itself. Raises as `sign` does.
+    """
     if not can_sign():
         raise ConfigurationError("a passphrase needs the `openssl` program or the `cryptography` package")
     if (program := _openssl()) is None:
-        from orbit_lite.security._signing.pyca import _with_password  # noqa: PLC0415  # optional
+        from orbit_lite.security._signing.pyca import convert_key  # noqa: PLC0415  # optional
 
-        return _with_password(key, before, after)
+        return convert_key(key, before, after)
     with tempfile.TemporaryDirectory(prefix="orbit-") as name:
         folder = Path(name)
         _write(folder / "key", key + "\n")
