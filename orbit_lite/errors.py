@@ -585,22 +585,8 @@ class InternalError(OrbitError):
     orb_code = "ORB-1900"
 
 
-_KINDS: tuple[type[OrbitError], ...] = (
-    NetworkError,
-    TimeoutError,
-    NodeNotFound,
-    AddressableNotFound,
-    LeaseExpired,
-    InvocationFailed,
-    SerializationError,
-    ParseError,
-    ConfigurationError,
-    AuthenticationError,
-    IoError,
-    StorageError,
-    InternalError,
-    ClusterError,
-)
+#: The kinds of Orbit-RS: those with a prefix of their own. No prefix begins with another one.
+_KINDS = tuple(kind for kind in _KINDS_BY_CODE.values() if vars(kind).get("prefix"))
 
 
 def from_description(text: str, *, peer: str | None = None, method: str | None = None) -> OrbitError:

@@ -25,14 +25,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import PurePath
-from typing import TYPE_CHECKING, TextIO
+from types import TracebackType
+from typing import TextIO
 
 from orbit_lite._compat import old_calls
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.telemetry.tracing import present
-
-if TYPE_CHECKING:
-    from types import TracebackType
 
 __all__ = [
     "FIELDS",
@@ -219,8 +217,7 @@ class _Run:
 
     first: logging.LogRecord
     began: float
-    passed: int = 0
-    held_back: int = 0
+    count: int = 0
 
 
 class RepeatFilter(logging.Filter):
@@ -254,12 +251,9 @@ class RepeatFilter(logging.Filter):
         if run is None:
             if len(self._runs) >= self.MAX_KINDS:
                 self._over.append(self._runs.popitem(last=False)[1])
-            run = self._runs[kind] = _Run(_bare_event(record), now)
-        if run.passed < self._burst:
-            run.passed += 1
-            return True
-        run.held_back += 1
-        return False
+            run = self._runs[kind] = _Run(_bare_event(record, text_of(record)), now)
+        run.count += 1
+        return run.count <= self._burst
 
     def due(self, *, everything: bool = False) -> list[logging.LogRecord]:
         """Return the summaries of the windows that have ended, or of all windows. Each is returned once."""
@@ -268,7 +262,11 @@ class RepeatFilter(logging.Filter):
             self._over += self._runs.values()
             self._runs.clear()
         over, self._over = self._over, []
-        return [_summary(run, self._window) for run in over if run.held_back]
+        return [
+            _bare_event(run.first, f"… {run.count - self._burst} more in {self._window:g} s, such as: {run.first.msg}")
+            for run in over
+            if run.count > self._burst
+        ]
 
     def _retire(self, now: float) -> None:
         while self._runs:
@@ -289,14 +287,8 @@ def _origin(record: logging.LogRecord) -> tuple[object, ...]:
     return type(error), None if trace is None else (trace.tb_frame.f_code.co_filename, trace.tb_lineno)
 
 
-def _bare_event(record: logging.LogRecord) -> logging.LogRecord:
-    return logging.LogRecord(record.name, record.levelno, record.pathname, record.lineno, text_of(record), (), None)
-
-
-def _summary(run: _Run, window: float) -> logging.LogRecord:
-    first = run.first
-    message = f"… {run.held_back} more in {window:g} s, such as: {first.msg}"
-    return logging.LogRecord(first.name, first.levelno, first.pathname, first.lineno, message, (), None)
+def _bare_event(like: logging.LogRecord, text: str) -> logging.LogRecord:
+    return logging.LogRecord(like.name, like.levelno, like.pathname, like.lineno, text, (), None)
 
 
 class _Handler(logging.StreamHandler[TextIO]):

@@ -12,6 +12,7 @@ import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import accumulate
 from operator import add
 from types import MappingProxyType
 
@@ -134,13 +135,9 @@ class Histogram:
 
     def cumulative(self) -> Iterator[tuple[float, int]]:
         """Yield each bound that monitoring systems get, with how many numbers did not exceed it."""
-        shown = iter(self._buckets.shown)
-        bound, seen = next(shown), 0
-        for upper, count in zip(self.bounds, self.counts, strict=True):
-            seen += count
-            if upper == bound:
-                yield bound, seen
-                bound = next(shown, math.inf)
+        seen = list(accumulate(self.counts))
+        for bound in self._buckets.shown:
+            yield bound, seen[bisect_left(self.bounds, bound)]
 
     @property
     def bounds(self) -> tuple[float, ...]:
@@ -173,9 +170,7 @@ class Histogram:
         if not 0 <= percent <= 100:
             raise ValueError(f"percent={percent}: must be from 0 to 100")
         rank = max(1, math.ceil(self.count * percent / 100))
-        seen = 0
-        for bound, count in zip(self.bounds, self.counts, strict=True):
-            seen += count
+        for bound, seen in zip(self.bounds, accumulate(self.counts), strict=True):
             if seen >= rank:
                 return min(self.largest, bound)
         return 0.0

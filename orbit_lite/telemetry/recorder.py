@@ -12,6 +12,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import repeat
 
 from orbit_lite.errors import quote
 from orbit_lite.telemetry.logs import Listener, RepeatFilter, text_of
@@ -77,12 +78,8 @@ def merge(recordings: Mapping[str, Iterable[Event]]) -> Iterator[tuple[str, Even
 
     Each node's own events keep their order. Clocks decide only between events of the same term and index.
     """
-    yield from heapq.merge(*(_in_order(name, events) for name, events in recordings.items()), key=_key)
-
-
-def _in_order(name: str, events: Iterable[Event]) -> Iterator[tuple[str, Event]]:
-    for event in events:
-        yield name, event
+    named = (zip(repeat(name), events) for name, events in recordings.items())
+    yield from heapq.merge(*named, key=_key)
 
 
 def _key(item: tuple[str, Event]) -> tuple[int, int, float]:
