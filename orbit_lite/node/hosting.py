@@ -168,7 +168,8 @@ class GrpcHosting(Hosting):
             Part("connections", start=pool.start_background_tasks, close=pool.close, samples=pool.samples),
         ]
         self.parts = [
-            Part("peers", start=routes.start, close=self._close_peers),
+            Part("peers", close=peers.close),
+            Part("routes", start=routes.start, close=routes.close),
             *self.parts,
             Part(
                 "calls",
@@ -230,10 +231,6 @@ class GrpcHosting(Hosting):
             return await self._server.drain(limit)
         finally:
             timer.cancel()
-
-    async def _close_peers(self) -> None:
-        await self.routes.close()
-        await self.peers.close()
 
     def _count_calls(self) -> Iterator[Sample]:
         if self._server is not None:

@@ -7,6 +7,7 @@ import logging
 import signal
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
+from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -37,17 +38,14 @@ class Signals:
         self._ending: asyncio.Task[None] | None = None
 
     def __enter__(self) -> Self:
-        wanted: list[tuple[str, Callable[[], None]]] = [("SIGTERM", self._end), ("SIGINT", self._end)]
-        if self._reload is not None:
-            wanted.append(("SIGHUP", self._hang_up))
-        for name, handle in wanted:
-            number = getattr(signal, name, None)  # Windows has no SIGHUP
-            if number is None:
-                continue
+        handlers = {signal.SIGTERM: self._end, signal.SIGINT: self._end}
+        if self._reload is not None and hasattr(signal, "SIGHUP"):  # Windows has none
+            handlers[signal.SIGHUP] = partial(self._hang_up, self._reload)
+        for number, handle in handlers.items():
             try:
                 self._install(number, handle)
             except (RuntimeError, ValueError) as error:
-                _log.debug("%s is not handled: %s", name, error)
+                _log.debug("%s is not handled: %s", number.name, error)
         return self
 
     def _install(self, number: signal.Signals, handle: Callable[[], None]) -> None:
@@ -80,10 +78,8 @@ class Signals:
         finally:
             self._stop()
 
-    def _hang_up(self) -> None:
-        if self._reload is None:
-            return
+    def _hang_up(self, reload: Callable[[], object]) -> None:
         try:
-            self._reload()
+            reload()
         except OrbitError as error:
             _log.error("the configuration was not reloaded, the old one stays: %s", error)

@@ -11,6 +11,7 @@ import logging
 import random
 import time
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -41,24 +42,17 @@ _TICK: Final = 4.0
 _STEP, _PATIENCE, _PAUSE = 3.0, 10.0, 0.25
 
 
+@dataclass(eq=False, repr=False)
 class Eraser:
     """The erasures of one member. folder: its `data_dir`."""
 
-    def __init__(
-        self,
-        folder: Path,
-        consensus: RaftConsensus,
-        store: SqliteLogStore,
-        records: RecordsMachine,
-        directory: DirectoryMachine,
-    ) -> None:
-        self._folder = folder
-        self._consensus = consensus
-        self._store = store
-        self._records = records
-        self._directory = directory
-        self._lock = asyncio.Lock()
-        self._tasks = Tasks()
+    _folder: Path
+    _consensus: RaftConsensus
+    _store: SqliteLogStore
+    _records: RecordsMachine
+    _directory: DirectoryMachine
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _tasks: Tasks = field(default_factory=Tasks)
 
     def start(self) -> None:
         """Start the daily erasures. Call this once consensus runs."""

@@ -8,7 +8,6 @@ coordinates transactions. Only a restart ends this, and after a full disk the no
 from __future__ import annotations
 
 import asyncio
-import builtins
 import logging
 import math
 import os
@@ -115,7 +114,7 @@ class Fallback:
                     return await answer
                 finally:
                     self._waiting.remove(limit)
-        except (OrbitError, builtins.TimeoutError):
+        except (OrbitError, TimeoutError):
             if not self.check():
                 raise
         return None
@@ -142,7 +141,7 @@ class Fallback:
         replicated = self._directory if isinstance(self._directory, ReplicatedDirectory) else None
         if replicated is not None:
             replicated._use_stand_in(_Log(self._raft, self).propose)
-        with suppress(builtins.TimeoutError):
+        with suppress(TimeoutError):
             async with asyncio.timeout(_LAST_CALLS):
                 while active := await self._active():
                     await actors.move(active)

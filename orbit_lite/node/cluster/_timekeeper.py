@@ -7,6 +7,7 @@ import logging
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 from orbit_lite._actors.scheduled.clock import TOLERANCE_MS, Clock, Reading, monotonic_ms
@@ -32,23 +33,18 @@ _LOOK, _PATIENCE = 1.0, 3.0
 _KEPT: Final = 600.0
 
 
+@dataclass(eq=False, repr=False)
 class Timekeeper:
     """Keeps the readings of a node's clock up to date. `part` starts and stops it."""
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        clock: Clock,
-        directory: Directory,
-        pool: ConnectionPool,
-        followers: Callable[[], Mapping[NodeId, str]],
-    ) -> None:
-        """followers: the addresses of those that this node leads. After an outage, the directory may not know them."""
-        self._node_id = node_id
-        self._clock = clock
-        self._directory = directory
-        self._pool = pool
-        self._followers = followers
+    _node_id: NodeId
+    _clock: Clock
+    _directory: Directory
+    _pool: ConnectionPool
+    #: The addresses of those that this node leads. After an outage, the directory may not know them.
+    _followers: Callable[[], Mapping[NodeId, str]]
+
+    def __post_init__(self) -> None:
         self._answered: dict[NodeId, float] = {}  # when, by the loop's clock
         self._own_base = unix_ms() - monotonic_ms()
         self._is_outvoted = False

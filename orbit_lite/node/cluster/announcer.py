@@ -13,12 +13,12 @@ when its member has been forgotten.
 from __future__ import annotations
 
 import asyncio
-import builtins
 import contextlib
 import logging
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
+from dataclasses import dataclass, field
 
 from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._admin.status.service import AdminClient
@@ -88,7 +88,7 @@ class Announcer:
         """
         for endpoint in seeds:
             self.add(endpoint, is_seed=True)
-        with contextlib.suppress(builtins.TimeoutError):
+        with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 # Each peer adds the nodes that it knows before it is told.
                 while waiting := [peer.is_told for peer in self._peers.values() if not peer.is_told.is_set()]:
@@ -121,15 +121,10 @@ class Announcer:
 
     async def announce_now(self, timeout: float) -> None:
         """Announce to all peers at the same time, and wait at most `timeout` seconds. Failures are not raised."""
-        attempts = [asyncio.create_task(self._announce(peer)) for peer in self._peers.values()]
-        if not attempts:
-            return
-        try:
-            await asyncio.wait(attempts, timeout=timeout)
-        finally:
-            for attempt in attempts:
-                attempt.cancel()
-            await asyncio.gather(*attempts, return_exceptions=True)
+        attempts = asyncio.gather(*map(self._announce, self._peers.values()), return_exceptions=True)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await attempts
 
     async def close(self) -> None:
         """Stop announcing and wait until every task has ended."""
@@ -157,7 +152,7 @@ class Announcer:
                 peer.is_told.set()
                 if self._is_hopeless(peer):
                     break
-                with contextlib.suppress(builtins.TimeoutError):
+                with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._interval * random.uniform(0.9, 1.1)):
                         await peer.has_news.wait()
                 peer.has_news.clear()
@@ -248,7 +243,7 @@ class Announcer:
     @contextlib.asynccontextmanager
     async def _check(self, host: str) -> AsyncIterator[None]:
         """Wait for a turn to check an address that was announced from this host. Raises OverloadedError."""
-        checks = self._checks.setdefault(host, _Checks())
+        checks = self._checks.setdefault(host, _Checks(asyncio.Semaphore(_CHECKS_AT_ONCE)))
         if checks.count >= _MOST_CHECKS:
             raise OverloadedError(f"too many nodes are announced from {host or 'one host'} at once")
         checks.count += 1
@@ -302,32 +297,28 @@ class Announcer:
             self._changed(node)
 
 
+@dataclass(slots=True, eq=False)
 class _Peer:
     """An endpoint to which this node announces itself.
 
     node_id: the node that answered there last; failures: failed attempts since then. refusal: why it refuses us.
     """
 
-    __slots__ = ("endpoint", "failures", "has_news", "is_seed", "is_told", "node_id", "refusal")
-
-    def __init__(self, endpoint: str, *, is_seed: bool) -> None:
-        self.endpoint = endpoint
-        self.is_seed = is_seed
-        self.is_told = asyncio.Event()
-        self.has_news = asyncio.Event()
-        self.node_id: NodeId | None = None
-        self.failures = 0
-        self.refusal = ""
+    endpoint: str
+    is_seed: bool
+    is_told: asyncio.Event = field(default_factory=asyncio.Event)
+    has_news: asyncio.Event = field(default_factory=asyncio.Event)
+    node_id: NodeId | None = None
+    failures: int = 0
+    refusal: str = ""
 
 
+@dataclass(slots=True, eq=False)
 class _Checks:
     """The announcements from one host that we check, or that wait for a check."""
 
-    __slots__ = ("count", "turns")
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.turns = asyncio.Semaphore(_CHECKS_AT_ONCE)
+    turns: asyncio.Semaphore
+    count: int = 0
 
 
 def _twin(node_id: NodeId) -> ClusterError:

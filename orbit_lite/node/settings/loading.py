@@ -78,11 +78,14 @@ def load_config(
     written = {} if file is None else _flatten(_read_file(file), file)
     found: dict[str, tuple[object, str]] = {}
     for setting in SETTINGS:
-        source = _find(setting, said, environ, written, file)
-        if source is None:
-            continue
-        raw, origin = source
-        if old.read(setting.key, raw, origin, found):
+        sources = [  # the first one counts
+            (said.get(setting.key), "option"),
+            *((environ.get(variable), variable) for variable in setting.env),
+            (written.get(setting.key), str(file)),
+            *((environ.get(variable), variable) for variable in setting.fallback_env),
+        ]
+        raw, origin = next((source for source in sources if source[0] is not None), (None, ""))
+        if raw is None or old.read(setting.key, raw, origin, found):
             continue
         try:
             found[setting.key] = setting.kind.take(raw), origin
@@ -98,26 +101,6 @@ def load_config(
         found.setdefault(key, (value, "default"))
     origins = {setting.key: found[setting.key][1] if setting.key in found else "default" for setting in SETTINGS}
     return LoadedConfig(_build(found), origins, file, tuple(_doubtful_variables(environ)))
-
-
-def _find(
-    setting: Setting,
-    said: Mapping[str, object],
-    environ: Mapping[str, str],
-    written: Mapping[str, object],
-    file: Path | None,
-) -> tuple[object, str] | None:
-    if setting.key in said:
-        return said[setting.key], "option"
-    for variable in setting.env:
-        if environ.get(variable):
-            return environ[variable], variable
-    if setting.key in written:
-        return written[setting.key], str(file)
-    for variable in setting.fallback_env:
-        if environ.get(variable):
-            return environ[variable], variable
-    return None
 
 
 def _options(overrides: Mapping[str, object]) -> dict[str, object]:

@@ -156,27 +156,17 @@ def _read_host(value: object) -> str:
     raise ValueError("a host name or address, without a port")
 
 
-def _read_port(value: object) -> int | str:
-    expected = f'a port from 0 to 65535, or "{AUTO}"'
-    if isinstance(value, str) and value.lower() == AUTO:
-        return AUTO
-    try:
-        port: int = WHOLE.read(value)
-    except ValueError as error:
-        raise ValueError(expected) from error
-    if not 0 <= port <= 65535:
-        raise ValueError(expected)
-    return port
+def _whole_or_auto(noun: str, low: int, high: int) -> Kind:
+    def read(value: object) -> int | str:
+        if isinstance(value, str) and value.lower() == AUTO:
+            return AUTO
+        with suppress(ValueError):
+            found: int = WHOLE.read(value)
+            if low <= found <= high:
+                return found
+        raise ValueError(f'a {noun} from {low} to {high}, or "{AUTO}"')
 
-
-def _read_shards(value: object) -> int | str:
-    if isinstance(value, str) and value.lower() == AUTO:
-        return AUTO
-    with suppress(ValueError):
-        count: int = WHOLE.read(value)
-        if 1 <= count <= MAX_SHARDS:
-            return count
-    raise ValueError(f'a number from 1 to {MAX_SHARDS}, or "{AUTO}"')
+    return Kind(f'number, "{AUTO}"', read, lambda value: value)
 
 
 def _read_database(value: object) -> SecretUrl:
@@ -192,8 +182,8 @@ def _bare(node_id: NodeId) -> str:
 
 
 HOST = Kind("text", _read_host, str)
-HTTP_PORT = optional(Kind(f'number, "{AUTO}"', _read_port, lambda value: value))
-SHARDS = Kind(f'number, "{AUTO}"', _read_shards, lambda value: value)
+HTTP_PORT = optional(_whole_or_auto("port", 0, 65535))
+SHARDS = _whole_or_auto("number", 1, MAX_SHARDS)
 DATABASE = Kind("URL", _read_database, lambda url: url.shown, is_secret=True)
 NODE_ID = Kind("node id", _read_node_id, _bare)
 CONTACTS = Kind("list", _read_contacts, lambda value: [str(url) for url in value], is_secret=True)

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any, Final, cast
 
 from orbit_lite import __version__
-from orbit_lite.background import report_failure
+from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError
 from orbit_lite.model import Directory, NodeId, NodeInfo, Records
 from orbit_lite.model.shards import shard_id
@@ -80,7 +80,7 @@ class Supervisor:
         self._sockets: list[str] = []
         self._folder = contextlib.ExitStack()
         self._owned = contextlib.ExitStack()
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks = Tasks()
 
     def extend(self, hosting: GrpcHosting, directory: Directory, records: Records) -> None:
         """Let the actor system of shard 0 speak for all shards, which use this directory and these records."""
@@ -111,14 +111,8 @@ class Supervisor:
                 raise result
         for refusal in self._refusals.values():
             raise ConfigurationError(refusal)
-        for work in (
-            self._tick(),
-            self._release_lost(),
-            self._follow_issued(),
-            *(slot.keep_running() for slot in self.slots),
-        ):
-            self._tasks.append(asyncio.create_task(work, name="supervise shards"))
-            self._tasks[-1].add_done_callback(report_failure)
+        for work in (self._tick, self._release_lost, self._follow_issued, *(slot.keep_running for slot in self.slots)):
+            self._tasks.spawn(work(), "supervise shards")
 
     def _listen_privately(self) -> Iterator[socket.socket]:
         """Yield a Unix socket for each shard, in a new folder that only this user can enter."""
@@ -171,10 +165,7 @@ class Supervisor:
         await self._stop_shards()
 
     async def _stop_shards(self) -> None:
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.cancel()
         self._folder.close()  # first: without shards, nobody would remove it if this process is killed
         await asyncio.gather(*(slot.stop() for slot in self.slots))
 
@@ -224,7 +215,7 @@ class Supervisor:
         def check(answer: asyncio.Future[None]) -> None:
             if isinstance(error := answer.exception(), ConfigurationError):
                 self._refusals.setdefault(slot.index, error.message)
-                if self._tasks:  # else `start` raises it
+                if self._tasks.running:  # else `start` raises it
                     _log.error("shard %d cannot host an actor class: %s", slot.index, error)
 
         if slot.link is not None:
