@@ -18,8 +18,8 @@ import click
 
 from orbit_lite.cli.main import cli
 from orbit_lite.config import Config
+from orbit_lite.node.settings.loading import SETTINGS, Setting
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.node.settings.table import SETTINGS, Setting
 from orbit_lite.telemetry.codes import CODES, FAMILIES, Explanation
 from orbit_lite.telemetry.families import HELP
 

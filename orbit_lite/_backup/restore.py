@@ -27,8 +27,7 @@ from orbit_lite.model._limits import check_cluster_id
 from orbit_lite.raft import Configuration, Member, founding_id
 from orbit_lite.security._origin import ORIGIN_FILE, Origin
 from orbit_lite.security.authority import Authority
-from orbit_lite.security.entries import _Bar, _BarName, _Refound, encode
-from orbit_lite.security.record import SecurityRecord
+from orbit_lite.security.record import SecurityRecord, _Bar, _BarName, _Refound, encode
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.storage import RecoveryReport, describe
 from orbit_lite.storage._data_dir import CLUSTER_FILE, NAME_FILE, KeptName, keep_name, raft_directory

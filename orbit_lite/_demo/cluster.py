@@ -19,7 +19,7 @@ from typing import Any, NoReturn, Self, TypeVar
 
 from orbit_lite.errors import ClusterError, IoError, OrbitError, quote
 from orbit_lite.errors import TimeoutError as LimitPassed
-from orbit_lite.node.cluster.voters import MOST_VOTERS
+from orbit_lite.node.cluster.consensus import MOST_VOTERS
 from orbit_lite.rpc import Channel
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.credentials import ClusterCredentials

@@ -1,8 +1,9 @@
-"""LocalNode: what the parts of a node know about it."""
+"""LocalNode: what the parts of a node know about it, such as its state."""
 
 from __future__ import annotations
 
 import asyncio
+import enum
 import logging
 from collections.abc import Callable, Sequence
 from typing import Protocol
@@ -13,19 +14,38 @@ from orbit_lite._admin.status.readiness import NEEDS_RESTART
 from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo
+from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
 from orbit_lite.model._formats import allowed_version
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.node.state import STATUS, NodeState
 from orbit_lite.rpc import ConnectionPool
 
-__all__ = ["ROWS_TAG", "LocalNode", "Peers"]
+__all__ = ["ROWS_TAG", "STATUS", "LocalNode", "NodeState", "Peers"]
 
 #: Members with a `state` say which version of its schema they can use. Older releases do not.
 ROWS_TAG = "orbit-lite.schema"
 
 _log = logging.getLogger("orbit_lite.node")
+
+
+class NodeState(enum.Enum):
+    """States of a node. It goes through them in this order, and never goes back."""
+
+    NEW = "new"
+    STARTING = "starting"
+    ACTIVE = "active"
+    DRAINING = "draining"
+    STOPPED = "stopped"
+
+
+#: The status that a node reports to others in each state.
+STATUS = {
+    NodeState.NEW: NodeStatus.STOPPED,
+    NodeState.STARTING: NodeStatus.STOPPED,
+    NodeState.ACTIVE: NodeStatus.ACTIVE,
+    NodeState.DRAINING: NodeStatus.DRAINING,
+    NodeState.STOPPED: NodeStatus.STOPPED,
+}
 
 
 class Peers(OtherNodes, Protocol):

@@ -1,4 +1,4 @@
-"""Obtains a node's certificate.
+"""Obtains a node's certificate, and makes the part that renews it and issues others.
 
 It comes from the user's own CA (`[security]`) or from the cluster's: the founder creates that CA, and other nodes join
 with a token. Only a node on loopback, or one with --insecure, runs without TLS.
@@ -11,27 +11,32 @@ import enum
 import logging
 import socket
 import time
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, with_keys
+from orbit_lite._part import Part
 from orbit_lite._text import ip_of
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
+from orbit_lite.node._local import LocalNode
 from orbit_lite.node.settings.naming import kept_name
 from orbit_lite.node.settings.node_config import CLUSTER_FILE, NodeConfig, raft_directory
+from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import ClusterFile, SecurityRecord
 from orbit_lite.security._origin import Origin
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.credentials import CredentialFiles
-from orbit_lite.security.enrolment import join
-from orbit_lite.security.registrar import INVITED
+from orbit_lite.security.enrolment import EnrolmentService, join
+from orbit_lite.security.registrar import INVITED, Registrar
 from orbit_lite.security.tokens import fingerprint
+from orbit_lite.security.upkeep import Upkeep
 from orbit_lite.storage import describe
 
-__all__ = ["Certificates", "Standing", "is_loopback", "standing_of", "with_cluster_file"]
+__all__ = ["Certificates", "Certification", "Standing", "is_loopback", "standing_of", "with_cluster_file"]
 
 _log = logging.getLogger("orbit_lite.security")
 
@@ -324,3 +329,49 @@ class Certificates:
         if self._config.token is None:
             raise InternalError("a node without a token was invited")
         return await join(self._config.token, self._config.join, self._identity.name, self.hosts)
+
+
+class Certification:
+    """Registrar, service and upkeep of one node, as one part of it."""
+
+    def __init__(
+        self, node: LocalNode, certificates: Certificates, consensus: RaftConsensus, *, changed: Callable[[], object]
+    ) -> None:
+        """changed: called in a thread after each change of the node's cluster file."""
+        self._consensus = consensus
+        self._node = node
+        self.registrar = Registrar(
+            consensus,
+            certificates.record,
+            cluster=node.config.cluster_id,
+            authority_file=certificates.authority_file,
+            cluster_file=certificates.file,
+            life=node.config.certificate_life,
+            endpoints=self._endpoints,
+            is_member=lambda node_id: consensus.core.configuration.member(node_id) is not None,
+        )
+        self._upkeep = Upkeep(
+            certificates.file,
+            certificates.record,
+            self.registrar,
+            node.pool,
+            hosts=certificates.hosts,
+            leads=consensus.is_leader,
+            changed=changed,
+        )
+        self.part = Part(
+            "certificates",
+            services=[EnrolmentService(self.registrar, certificates.record)],
+            start=self._start,
+            close=self._upkeep.close,
+        )
+
+    def _start(self) -> None:
+        """Raises IoError, ConfigurationError for a damaged CA file."""
+        self.registrar.open()
+        self._upkeep.start()
+
+    def _endpoints(self) -> list[str]:
+        """Return the URLs of all members, this one's first."""
+        members = self._consensus.core.configuration.members if self._consensus.is_running else ()
+        return list(dict.fromkeys([self._node.info.url, *(member.address for member in members if member.address)]))

@@ -43,24 +43,19 @@ from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSyst
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
 from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId, NodeInfo
-from orbit_lite.node._local import LocalNode
-from orbit_lite.node._once import OneStart
-from orbit_lite.node._setup import Setup, names_function
+from orbit_lite.node._local import LocalNode, NodeState
+from orbit_lite.node._process import Signals
+from orbit_lite.node._setup import Setup, load_actors, names_function
 from orbit_lite.node._wiring import Wiring
-from orbit_lite.node.certificates import Certificates, _as_restored, with_cluster_file
+from orbit_lite.node.certificates import Certificates, Certification, _as_restored, with_cluster_file
 from orbit_lite.node.cluster._timekeeper import Timekeeper
-from orbit_lite.node.cluster.certification import Certification
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import DrainReport, Part, Parts
-from orbit_lite.node.process import process_samples, shard_count
-from orbit_lite.node.settings._known_folders import check_folder, remember_folder
+from orbit_lite.node.process import OneStart, process_samples, shard_count
 from orbit_lite.node.settings.loading import Reload, reloadable
-from orbit_lite.node.settings.modules import load_actors
-from orbit_lite.node.settings.naming import identified, with_raft
+from orbit_lite.node.settings.naming import check_folder, identified, remember_folder, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.node.signals import Signals
-from orbit_lite.node.state import NodeState
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server

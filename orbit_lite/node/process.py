@@ -1,4 +1,4 @@
-"""The process itself: its cores, and its metrics under the names that Prometheus' own client libraries use."""
+"""The process itself: its cores, its forks, and its metrics under the names that Prometheus' client libraries use."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import orbit_lite
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.shards import MAX_SHARDS
+from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.telemetry import Sample
 
 __all__ = ["process_samples", "shard_count"]
@@ -46,3 +48,31 @@ def process_samples() -> Iterator[Sample]:
     except OSError:
         return
     yield Sample("process_resident_memory_bytes", resident * mmap.PAGESIZE)
+
+
+class OneStart:
+    """Decides which process may start a node that was made before a fork, by memory that forked processes share.
+
+    A node with Raft has its files open from the beginning, and SQLite damages a database whose connection crosses a
+    fork. The copies of any other node have the same incarnation and call ids. If two of them ran, even one after the
+    other, the cluster would take the second one's changes for repeats of the first one's, and drop them.
+    """
+
+    def __init__(self, config: NodeConfig) -> None:
+        is_alone = not (config.state or config.directory or config.seed_nodes)
+        self._only_in = os.getpid() if config.raft else None
+        self._has_started = None if config.raft or is_alone else mmap.mmap(-1, 1)
+
+    def take(self) -> None:
+        """Note the start. Raises ConfigurationError if this process must not start the node."""
+        if self._only_in not in (None, os.getpid()):
+            raise _refusal("its files are open in the parent")
+        if self._has_started is not None:
+            if self._has_started[0]:
+                raise _refusal("another process has started it")
+            self._has_started[0] = 1
+
+
+def _refusal(reason: str) -> ConfigurationError:
+    advice = "make the node after the fork, or let the workers call one node by OrbitClient"
+    return ConfigurationError(f"this node was made before a fork, and {reason}: {advice}")

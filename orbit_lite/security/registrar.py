@@ -24,8 +24,7 @@ from orbit_lite.security._origin import Origin
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority, check_hosts, draw_serial
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.entries import Enrol, Entry, Invite, Issue, Revoke, Trust, Withdraw, encode
-from orbit_lite.security.record import SecurityRecord
+from orbit_lite.security.record import Enrol, Entry, Invite, Issue, Revoke, SecurityRecord, Trust, Withdraw, encode
 from orbit_lite.security.tokens import ID_LENGTH, SECRET_BYTES, JoinToken, fingerprint
 
 __all__ = ["INVITED", "MACHINE", "Registrar"]

@@ -20,8 +20,8 @@ from orbit_lite.config import DURATION, SIZE
 from orbit_lite.etcd import EtcdConfig
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig, load_config
+from orbit_lite.node.settings.loading import SETTINGS
 from orbit_lite.node.settings.naming import KeptName, identified, keep_name
-from orbit_lite.node.settings.table import SETTINGS
 from orbit_lite.rpc.client.balance.service_config import read_service_config
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.bearer import TokenFile

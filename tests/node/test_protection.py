@@ -19,7 +19,7 @@ from orbit_lite.cli.main import main
 from orbit_lite.converters.actors import read_result, write_call
 from orbit_lite.errors import AuthenticationError, ClusterError, ConfigurationError, ConnectError, OrbitError
 from orbit_lite.model import AddressableReference, Identity, NodeId, NodeInfo
-from orbit_lite.node.state import NodeState
+from orbit_lite.node._local import NodeState
 from orbit_lite.raft.trust import introduce
 from orbit_lite.rpc import Channel, ConnectionPool, ServerConfig, current_call
 from orbit_lite.security.authority import Authority

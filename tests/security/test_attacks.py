@@ -28,8 +28,8 @@ from orbit_lite.security import JoinToken
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.enrolment import join
-from orbit_lite.security.entries import Invite, encode
 from orbit_lite.security.permissions import Rule
+from orbit_lite.security.record import Invite, encode
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageRequest, TransactionServiceStub

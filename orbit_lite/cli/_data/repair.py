@@ -72,7 +72,7 @@ def check(*, modules: tuple[str, ...], types: tuple[str, ...], limit: int, node:
     """
     from orbit_lite._admin.data.checking import Check
     from orbit_lite._admin.data.client import check_saved
-    from orbit_lite.node.settings.modules import load_actors
+    from orbit_lite.node._setup import load_actors
 
     found: dict[bool, list[Finding]] = {False: [], True: []}
     by_type: dict[bool, Counter[str]] = {False: Counter(), True: Counter()}

@@ -1,14 +1,14 @@
-"""A node's part in consensus: its log, its transport, and the state machines that every log has."""
+"""A node's part in consensus: its log, its transport, the state machines that every log has, and who votes."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from orbit_lite._admin.status.readiness import ConsensusFacts
 from orbit_lite._backup.feed import LogFeedService
@@ -18,6 +18,7 @@ from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._store.rules import ENTRY_VERSION
 from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite._two_phase.machine import DecisionMachine
+from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
@@ -25,16 +26,16 @@ from orbit_lite.model import Identity, LiteCommand, LiteKind, NodeId
 from orbit_lite.model._formats import allowed_version, past_release
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._erasure import Eraser
-from orbit_lite.node.cluster.voters import Voters
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
-from orbit_lite.raft import FoundedApart, JoinRefused, RaftConsensus, StateMachines, StoreFailed
+from orbit_lite.raft import FollowerStatus, FoundedApart, JoinRefused, RaftConsensus, StateMachines, StoreFailed
+from orbit_lite.raft.core.progress import ProgressState
 from orbit_lite.raft.machines import machines_in, version_name
 from orbit_lite.raft.replica import parts_of
 from orbit_lite.security import SecurityRecord
-from orbit_lite.security.entries import Revoke, encode
+from orbit_lite.security.record import Revoke, encode
 from orbit_lite.security.registrar import INVITED
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.services import GrpcRaftTransport, raft_services
@@ -43,7 +44,7 @@ from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
 
-__all__ = ["NodeConsensus", "ReplicatedState"]
+__all__ = ["MOST_VOTERS", "NodeConsensus", "ReplicatedState", "Voters", "next_voter"]
 
 _log = logging.getLogger("orbit_lite.node")
 
@@ -52,6 +53,14 @@ _HAND_OVER = 1.0
 
 #: So many actors of an entry are looked up; more probably live on all members.
 _FEW = 8
+#: As etcd and Consul advise; a majority of seven survives the loss of three.
+MOST_VOTERS: Final = 7
+
+#: Seconds between two checks of the members, and how long a node may be silent and still be promoted.
+_PAUSE = 0.25
+_FRESH = 1.0
+#: Seconds for a change to be committed.
+_STEP = 4.0
 
 
 class ReplicatedState:
@@ -308,3 +317,55 @@ def _founders(node_id: NodeId, config: NodeConfig) -> Mapping[NodeId, str]:
     if any(seed == derived_seed_id(url) for seed, url in config.seed_nodes.items()):
         return {}  # a founder must be known by its name, not only by its address
     return {node_id: "", **config.seed_nodes}
+
+
+def next_voter(voters: int, followers: Iterable[FollowerStatus]) -> NodeId | None:
+    """Return the learner that should vote next, or None. voters: how many there are, the leader included."""
+    wanted = 1 + voters % 2
+    ready = [
+        follower.node_id
+        for follower in followers
+        if not follower.is_voter and follower.state is ProgressState.REPLICATE and follower.silence < _FRESH
+    ]
+    return min(ready) if len(ready) >= wanted and voters + wanted <= MOST_VOTERS else None
+
+
+class Voters:
+    """Promotes new nodes to voters, if that lets the cluster survive the loss of one more node. Only the leader acts.
+
+    Two voters are no safer than one: the loss of either stops the cluster. So nodes are promoted in pairs, and the
+    number of voters grows from one to three, five and seven. A cluster of one keeps running when a second node joins
+    and leaves. Other nodes stay learners, which also host actors. Operators can promote any member.
+    """
+
+    def __init__(self, consensus: RaftConsensus, *, may_vote: Callable[[NodeId], bool]) -> None:
+        """may_vote: whether a node was admitted as a voter."""
+        self._consensus = consensus
+        self._may_vote = may_vote
+        self._tasks = Tasks()
+
+    def start(self) -> None:
+        """Start promoting learners, once consensus has started."""
+        self._tasks.spawn(self._run(), "voters")
+
+    async def close(self) -> None:
+        """Stop promoting learners."""
+        await self._tasks.cancel()
+
+    async def _run(self) -> None:
+        consensus = self._consensus
+        while consensus.is_running:
+            node_id = None
+            if consensus.is_leader():
+                status = consensus.status()
+                followers = [one for one in status.followers if one.is_voter or self._may_vote(one.node_id)]
+                node_id = next_voter(len(status.configuration.voters), followers)
+            if node_id is None:
+                await asyncio.sleep(_PAUSE)
+                continue
+            try:
+                await consensus.promote(node_id, timeout=_STEP)
+                _log.info("node %s votes in cluster %s now", node_id, consensus.cluster_id)
+            except OrbitError as error:  # it has left, or another node leads
+                _log.info("node %s does not vote yet: %s", node_id, error)
+                await asyncio.sleep(_PAUSE)

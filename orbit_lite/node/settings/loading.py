@@ -2,6 +2,9 @@
 
 Each value comes from the command line, else from the environment, else from the file, else from variables that other
 programs set (`NODE_ID`, `POD_NAME`, `PORT`), else it has its default. We keep the origin of each value.
+
+`SETTINGS` has each setting's names in the file, in the environment and in NodeConfig. We make it from the fields of the
+configuration classes, so a new field is a new setting. `orbit-lite config` and docs/reference/configuration.md use it.
 """
 
 from __future__ import annotations
@@ -18,16 +21,52 @@ from typing import Any
 
 from orbit_lite import _compat
 from orbit_lite._text import decode, path_of, trim
-from orbit_lite.config import Config, shown, suggestion
+from orbit_lite.config import Config, Kind, shown, suggestion
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import Json
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.node.settings.table import SETTINGS, Setting
 
-__all__ = ["SEARCH_PATH", "LoadedConfig", "Reload", "load_config", "reloadable"]
+__all__ = ["SEARCH_PATH", "SETTINGS", "LoadedConfig", "Reload", "Setting", "load_config", "reloadable"]
 
 #: Where to look for the configuration file if none is named; the first that exists is read.
 SEARCH_PATH: tuple[Path, ...] = (Path("config/orbit-lite.toml"), Path("/etc/orbit/orbit-lite.toml"))
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """One setting.
+
+    key: dotted path in the file. attribute: its name in NodeConfig, `section.field` within a section. env: its
+    variables; the first that is set wins. fallback_env: variables that other programs set; the file overrides them.
+    reloadable: a running node can take a new value.
+    """
+
+    key: str
+    attribute: str
+    kind: Kind
+    env: tuple[str, ...]
+    fallback_env: tuple[str, ...] = ()
+    reloadable: bool = False
+
+
+def _settings(cls: type[Config], key: str, prefix: str, attribute: str, without: tuple[str, ...]) -> Iterator[Setting]:
+    """Yield the settings of a class. key, prefix, attribute: its name prefixes in all three places."""
+    for field in dataclasses.fields(cls):  # type: ignore[arg-type]  # each child is a dataclass
+        about, name = field.metadata, field.name
+        if name in without:
+            continue
+        path, variable = about["key"] or key + name, prefix + name.upper()
+        if "section" in about:
+            inner = about["prefix"] or f"{variable}_"
+            yield from _settings(about["section"], f"{path}.", inner, f"{attribute}{name}.", about["without"])
+            continue
+        own = () if about["variable"] is None else (about["variable"] or variable,)
+        yield Setting(
+            path, attribute + name, about["kind"], own + about["also"], about["fallbacks"], about["reloadable"]
+        )
+
+
+SETTINGS: tuple[Setting, ...] = tuple(_settings(NodeConfig, "", "ORBIT_", "", ()))
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,6 @@ Shard 0 is the `OrbitNode` itself, with Raft, the directory, the records and eve
 only run actors. Calls between shards are ordinary gRPC calls over Unix sockets, see `node.routes`.
 
     shard 0                                        each other shard
-    supervisor   starts, replaces ── carriers ──►  shard     runs the actors
+    supervisor   starts, replaces ──── slot ────►  shard     runs the actors
     proxy        serves the ports ◄─── link ────►  remote    Directory and Records, through shard 0
 """

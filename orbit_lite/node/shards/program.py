@@ -16,7 +16,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from orbit_lite.errors import ConfigurationError, SerializationError
-from orbit_lite.node.settings.modules import describe_failure
+from orbit_lite.node._setup import describe_failure
 from orbit_lite.node.shards.packing import pack, unpack
 
 __all__ = ["Registration", "export", "load", "registration_of"]

@@ -31,10 +31,9 @@ from orbit_lite.node.parts import Part, Parts
 from orbit_lite.node.process import process_samples
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards.link import Link
-from orbit_lite.node.shards.logs import Forwarder, set_levels
 from orbit_lite.node.shards.program import Registration, load
 from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
-from orbit_lite.node.shards.reports import Report, plain
+from orbit_lite.node.shards.reports import Forwarder, Report, plain, set_levels
 from orbit_lite.node.shards.system import ShardActors
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.credentials import CredentialFiles

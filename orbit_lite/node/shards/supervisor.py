@@ -7,10 +7,15 @@ import contextlib
 import dataclasses
 import gc
 import logging
+import os
+import shutil
 import socket
 import sys
+import tempfile
 from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from itertools import chain
+from pathlib import Path
 from typing import Any, Final, cast
 
 from orbit_lite import __version__
@@ -22,15 +27,12 @@ from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.hosting import GrpcHosting
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
-from orbit_lite.node.shards._folder import socket_folder
-from orbit_lite.node.shards.carriers import carrier_of
 from orbit_lite.node.shards.link import Link
-from orbit_lite.node.shards.logs import levels
 from orbit_lite.node.shards.program import Registration, export, registration_of
 from orbit_lite.node.shards.proxy import Proxy
-from orbit_lite.node.shards.reports import Report, merge
+from orbit_lite.node.shards.reports import Report, levels, merge
 from orbit_lite.node.shards.shard import Plan
-from orbit_lite.node.shards.slot import Slot
+from orbit_lite.node.shards.slot import Slot, carrier_of
 from orbit_lite.node.shards.system import NodeActors
 from orbit_lite.rpc.server._binding import listen
 from orbit_lite.security.bearer import Authenticate
@@ -49,6 +51,10 @@ _PATIENCE: Final = 1.0
 #: Seconds beyond a drain's time limit after which a shard that does not answer is killed.
 _OVERTIME: Final = 5.0
 _ISSUED_INTERVAL: Final = 10.0
+_PREFIX: Final = "orbit-shards-"
+_LOCK: Final = "lock"
+#: Most bytes of a temporary folder's path that leave room for ours: a socket's path has about 100.
+_LONGEST_PARENT: Final = 64
 
 
 class Supervisor:
@@ -116,7 +122,7 @@ class Supervisor:
 
     def _listen_privately(self) -> Iterator[socket.socket]:
         """Yield a Unix socket for each shard, in a new folder that only this user can enter."""
-        folder = self._folder.enter_context(socket_folder(self._config.data_dir))
+        folder = self._folder.enter_context(_socket_folder(self._config.data_dir))
         for index in range(len(self._ids)):
             self._sockets.append(f"unix:{folder}/{index}")
             yield self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=socket.AF_UNIX))
@@ -300,3 +306,31 @@ class Supervisor:
         """Yield the samples of the whole node. own: shard 0's samples."""
         up = Sample("orbit_shard_up", 1, {"shard": "0"})
         return merge(chain(own, [up], *(slot.samples() for slot in self.slots)))
+
+
+@contextmanager
+def _socket_folder(data_dir: Path | None) -> Iterator[str]:
+    """Yield a new folder that only this user can enter, and remove it afterwards. Raises OSError.
+
+    If all processes of a node are killed at once, none can remove it. So its node holds a lock in it, which ends with
+    the process, and each node that starts removes the folders whose lock is free.
+    """
+    import fcntl  # noqa: PLC0415  # Windows has none, and no shards
+
+    try:
+        parent = tempfile.gettempdir()
+    except FileNotFoundError:  # in a container whose root is read-only
+        parent = os.path.abspath(data_dir or "")
+    if len(os.fsencode(parent)) > _LONGEST_PARENT:
+        parent = "/tmp"  # noqa: S108  # the folder's name is random
+    for other in Path(parent).glob(f"{_PREFIX}*"):
+        # Earlier releases take no lock, so a folder without the file may be in use.
+        with suppress(OSError):
+            if not other.is_symlink() and other.stat().st_uid == os.geteuid():
+                with (other / _LOCK).open("r+b") as lock:
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    shutil.rmtree(other)
+    with tempfile.TemporaryDirectory(prefix=_PREFIX, dir=parent) as folder, Path(folder, "new").open("wb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        Path(folder, "new").rename(Path(folder, _LOCK))  # so nobody finds it unlocked
+        yield folder

@@ -5,7 +5,7 @@ back and changes nothing unless the same node answers there with the same store.
 nobody can move a member by a claim alone.
 
 A request does what it can in a few seconds and says whether anything is left to do. The node retries it until it is
-settled, even if the leader changes meanwhile. Then the node is a learner; `node.cluster.voters` decides who votes.
+settled, even if the leader changes meanwhile. Then the node is a learner; `Voters` decides who votes.
 """
 
 from __future__ import annotations

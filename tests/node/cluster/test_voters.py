@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from orbit_lite.model import NodeId
-from orbit_lite.node.cluster.voters import next_voter
+from orbit_lite.node.cluster.consensus import next_voter
 from orbit_lite.raft import FollowerStatus
 from orbit_lite.raft.core.progress import ProgressState
 

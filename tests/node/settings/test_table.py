@@ -5,8 +5,8 @@ import operator
 from collections.abc import Iterator
 
 from orbit_lite.config import Config
+from orbit_lite.node.settings.loading import SETTINGS
 from orbit_lite.node.settings.node_config import NodeConfig
-from orbit_lite.node.settings.table import SETTINGS
 
 
 def fields(config: Config, prefix: str = "") -> Iterator[str]:

@@ -42,7 +42,7 @@ from orbit_lite.model.shards import read_ports, shard_of, shard_tags
 from orbit_lite.rpc import Channel, current_call, current_deadline
 from orbit_lite.security import JoinToken
 from orbit_lite.security.enrolment import join
-from orbit_lite.security.entries import Revoke, encode
+from orbit_lite.security.record import Revoke, encode
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services import AdminClient
