@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Protocol
 from weakref import ref
 
+from orbit_lite._text import ip_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.tls import Caller
@@ -52,9 +53,7 @@ class Peer:
         """Whether the peer is on this machine: a Unix socket or a loopback address."""
         if self.host is None:
             return True
-        try:
-            address = ipaddress.ip_address(self.host.partition("%")[0])
-        except ValueError:
+        if (address := ip_of(self.host.partition("%")[0])) is None:
             return False
         mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
         return (mapped or address).is_loopback
