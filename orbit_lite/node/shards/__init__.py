@@ -7,3 +7,7 @@ only run actors. Calls between shards are ordinary gRPC calls over Unix sockets,
     supervisor   starts, replaces ──── slot ────►  shard     runs the actors
     proxy        serves the ports ◄─── link ────►  remote    Directory and Records, through shard 0
 """
+
+from orbit_lite import _lazy
+
+_lazy.offer(__name__)
