@@ -200,7 +200,7 @@ def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
     parts: dict[str, list[ActiveMethod]] = {}
     for activity in answers:
         for method in activity.methods:
-            parts.setdefault(method.name, []).append(method)
+            parts.setdefault(_plain_name(method.name), []).append(method)
     rows: list[tuple[int, int, Json]] = []
     for name, methods in parts.items():
         latencies, errors = together(method.latencies for method in methods), sum(method.errors for method in methods)
@@ -216,6 +216,12 @@ def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
         rows.append((errors, slow, row))
     rows.sort(key=lambda row: row[:2], reverse=True)
     return [row for _, _, row in rows[:_MOST_METHODS]]
+
+
+def _plain_name(method: str) -> str:
+    """Return `ship` for a workflow's `ship$start`. Its other calls stay apart, since a `ship$wait` may take long."""
+    name, _, operation = method.removesuffix("$start").partition("$")
+    return f"{name.removesuffix('.')} ({operation})" if operation else name
 
 
 def _transaction(view: TransactionView) -> Json:

@@ -97,3 +97,10 @@ def test_the_deletion_of_an_ended_run_counts_as_waiting_only_if_it_fails():
 
 def test_the_number_of_waiting_calls_is_not_guessed_from_the_first_ones():
     assert shown(member(ONE), recorded=[deletion_of_a_run()], recorded_count=500)["waiting_count"] is None
+
+
+def test_the_calls_of_a_workflow_have_plain_names() -> None:
+    names = "Order.ship", "Order.ship$start", "Order.ship$wait", "Order.$workflow"
+    state = shown(member(ONE, methods=tuple(ActiveMethod(name, 0, {5: 1}) for name in names)))
+    calls = {row["method"]: row["calls"] for row in state["methods"]}
+    assert calls == {"Order.ship": 2, "Order.ship (wait)": 1, "Order (workflow)": 1}
