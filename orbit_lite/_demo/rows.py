@@ -166,22 +166,11 @@ def _scan_quoted(text: str, start: int) -> tuple[str | None, int]:
 # ---------------------------------------------------------------- rows → transfers
 
 
-@dataclass(frozen=True, slots=True)
-class _Columns:
-    """The index of each column; note is None if the file has none. width: number of columns."""
-
-    sender: int
-    receiver: int
-    amount: int
-    note: int | None
-    width: int
-
-
 def _names(row: _Row) -> list[str]:
     return [trim(name).lower() for name in row.fields]
 
 
-def _columns(header: _Row) -> _Columns:
+def _columns(header: _Row) -> list[str]:
     if header.problem:
         raise ParseError(f"the header, line {header.first}: {header.problem}")
     names = _names(header)
@@ -194,8 +183,7 @@ def _columns(header: _Row) -> _Columns:
     doubled = [name for name in (*_REQUIRED, "note") if names.count(name) > 1]
     if doubled:
         raise ParseError(f"the header, line {header.first}, names {_listed(doubled)} more than once")
-    note = names.index("note") if "note" in names else None
-    return _Columns(names.index("from"), names.index("to"), names.index("amount"), note, len(names))
+    return names
 
 
 def _shown(text: str) -> str:
@@ -207,21 +195,22 @@ def _listed(names: Sequence[str]) -> str:
     return " and ".join(f"the column {name!r}" for name in names)
 
 
-def _transfer(row: _Row, columns: _Columns, separator: str) -> Transfer:
+def _transfer(row: _Row, columns: Sequence[str], separator: str) -> Transfer:
     if undecoded := _UNDECODED.search(row.text):
         raise ParseError(f"byte 0x{ord(undecoded[0]) - 0xDC00:02x} is not UTF-8: save the file as UTF-8")
     if row.problem:
         raise ParseError(row.problem)
-    if len(row.fields) != columns.width:
-        raise ParseError(f"{len(row.fields)} columns where the header has {columns.width}")
-    sender = _name("from", row.fields[columns.sender])
-    receiver = _name("to", row.fields[columns.receiver])
-    written = trim(row.fields[columns.amount])
+    if len(row.fields) != len(columns):
+        raise ParseError(f"{len(row.fields)} columns where the header has {len(columns)}")
+    fields = dict(zip(columns, row.fields, strict=True))
+    sender = _name("from", fields["from"])
+    receiver = _name("to", fields["to"])
+    written = trim(fields["amount"])
     has_decimal_comma = separator != "," and _DECIMAL_COMMA.fullmatch(written)  # the reason for another separator
     amount = parse_cents(written.replace(",", ".") if has_decimal_comma else written)
     if sender == receiver:
         raise ParseError(f"from and to are the same account, {quote(sender, 40)!r}")
-    note = "" if columns.note is None else row.fields[columns.note]
+    note = fields.get("note", "")
     if len(note) > NOTE_LIMIT:
         raise ParseError(f"the note has {len(note):,} characters, at most {NOTE_LIMIT:,} are taken")
     if "\x00" in note:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import TypeVar
 
 __all__ = ["ROWS", "make_sample"]
 
@@ -72,8 +71,6 @@ _BAD_ROWS: tuple[tuple[int, bytes], ...] = (
     (1866, "Ada Arden,Søren Arden,99999999999.00,more than there is in the world".encode()),
 )
 
-_T = TypeVar("_T")
-
 
 def make_sample() -> bytes:
     """Return a CSV file."""
@@ -86,7 +83,7 @@ def make_sample() -> bytes:
             lines.append(bad[number])
         sender, receiver = _two(dice, names)
         amount = 1 + _below(dice, 18_000) if number % 3 else 100 * (1 + _below(dice, 400))
-        note = _pick(dice, _NOTES)
+        note = _NOTES[_below(dice, len(_NOTES))]
         row = (sender, receiver, f"{amount // 100}.{amount % 100:02}", note)
         lines.append(",".join(map(_field, row)).encode())
     return b"\n".join(lines) + b"\n"
@@ -94,10 +91,6 @@ def make_sample() -> bytes:
 
 def _below(dice: random.Random, bound: int) -> int:
     return int(dice.random() * bound)  # only the results of random() are guaranteed to be the same in all versions
-
-
-def _pick(dice: random.Random, choices: Sequence[_T]) -> _T:
-    return choices[_below(dice, len(choices))]
 
 
 def _two(dice: random.Random, names: Sequence[str]) -> tuple[str, str]:

@@ -73,6 +73,8 @@ def _hint(error: OrbitError) -> str:
         return "TLS failed: give a current file of this cluster with --cluster-file, or use http:// if it has no TLS"
     if getattr(error, "leader", error) is None:
         return "no node leads; `orbit-lite health` says why"
+    if isinstance(error, ConfigurationError) and "there is no store" in error.message:
+        return "--data-dir must be the node's server.data_dir; the store is in its folder raft"
     if isinstance(cause := error.__cause__, OSError) and cause.errno in _WRONG_PATHS:
         return ""
     if isinstance(error, InvocationFailed):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable
-from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -14,7 +13,6 @@ from orbit_lite._text import decode, trim
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli._telling import warn
 from orbit_lite.cli.output import is_terminal
-from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Json
 
@@ -24,7 +22,6 @@ if TYPE_CHECKING:
 
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
-_NO_SUCH_STORE = "--data-dir must be the node's server.data_dir; the store is in its folder raft"
 paused_option = click.option(
     "--paused", is_flag=True, help="Let scheduled calls and runs wait for `orbit-lite resume`."
 )
@@ -69,20 +66,6 @@ def read_passphrase(file: Path) -> str:
     if not passphrase:
         raise ConfigurationError(f"{file}: its first line must be the passphrase, and is empty")
     return passphrase
-
-
-def names_store(verb: Callable[..., int | None]) -> Callable[..., int]:
-    """Let a verb say what --data-dir must be, if it finds no store there."""
-
-    @wraps(verb)
-    def with_hint(*arguments: object, as_json: bool, **options: object) -> int:
-        try:
-            return verb(*arguments, as_json=as_json, **options) or 0
-        except ConfigurationError as error:
-            hint = _NO_SUCH_STORE if "there is no store" in str(error) else ""
-            return Problem.of(error, hint=hint).show(as_json=as_json)
-
-    return with_hint
 
 
 def store_of(data_dir: Path) -> Path:

@@ -13,7 +13,6 @@ from orbit_lite.cli._backup.shared import (
     key_options,
     key_sources,
     members_document,
-    names_store,
     paused_option,
     span,
     store_of,
@@ -47,7 +46,6 @@ _data_dir = click.option(
 @click.option("--data-dir", type=UserPath(), metavar="DIR", help="The data_dir of a stopped node.")
 @click.option("--backup", "file", type=UserPath(), metavar="FILE", help="File from `snapshot --out`.")
 @json_option
-@names_store
 def inspect(*, data_dir: Path | None, file: Path | None, as_json: bool) -> None:
     """Check every byte of a node's store, or of a backup, and show what is in it. Changes nothing."""
     from orbit_lite.storage import describe
@@ -149,7 +147,6 @@ def restore(*, file: Path, as_json: bool, **options: Any) -> None:
 @click.option("--unsafe", is_flag=True, help="Required, since acknowledged data may be lost.")
 @click.option("--yes", is_flag=True, help="Do it. Without this, only show what may be lost.")
 @json_option
-@names_store
 def recover(
     *, data_dir: Path, node_id: str, cluster_id: str | None, paused: bool, unsafe: bool, yes: bool, as_json: bool
 ) -> int:
@@ -228,7 +225,6 @@ def _recovery_document(report: RecoveryReport, folder: Path) -> dict[str, Json]:
 @click.command("lower-term", short_help="Repair a node whose term is impossibly high.")
 @_data_dir
 @json_option
-@names_store
 def lower_term(*, data_dir: Path, as_json: bool) -> int:
     """Repair a node's store whose term is so high that no election can have led to it.
 

@@ -16,7 +16,7 @@ import click
 
 from orbit_lite._text import moment
 from orbit_lite.cli._asking import asks_node
-from orbit_lite.cli._backup.shared import key_sources, members_document, names, names_store, read_passphrase, span
+from orbit_lite.cli._backup.shared import key_sources, members_document, names, read_passphrase, span
 from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli._telling import warn
@@ -101,7 +101,6 @@ def backup(
 
 
 @ended_by_sigterm()
-@names_store
 def take(
     source: Remote | Path, file: Path, place: KeyPlace | None = None, *, replace: bool, everything: bool, as_json: bool
 ) -> int:
@@ -118,6 +117,8 @@ def take(
                 taken = copy_store(source, file, place, everything=everything, progress=meter)
             else:
                 taken = run(download(source, file, place, meter))
+    except ConfigurationError as error:
+        return Problem.of(error).show(as_json=as_json)
     except OrbitError as error:
         if error.code is not Status.UNIMPLEMENTED:
             raise

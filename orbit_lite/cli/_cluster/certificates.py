@@ -74,6 +74,7 @@ def cert(context: click.Context) -> None:
 @asks_node
 def status(*, node: Remote, as_json: bool) -> None:
     """List the cluster's authorities, certificates and open invitations."""
+    from orbit_lite.model import Identity
     from orbit_lite.security.tokens import ID_LENGTH
 
     report = ask(node, lambda its: its.enrolment.report(timeout=node.timeout))
@@ -90,7 +91,7 @@ def status(*, node: Remote, as_json: bool) -> None:
     trusted = {one.digest for one in report.authorities}
     certificates = [
         (
-            _shown(one.identity),
+            Identity.parse(one.identity),
             _left(one.expires, now),
             one.authority[:8],
             "revoked" if one.is_revoked else "valid" if one.authority in trusted else "not trusted",
@@ -111,12 +112,6 @@ def status(*, node: Remote, as_json: bool) -> None:
             for one in report.invitations
         ]
         print_table(["invitation", "roles", "expires in", "for"], invitations)
-
-
-def _shown(uri: str) -> str:
-    from orbit_lite.model import Identity
-
-    return str(Identity.parse(uri))
 
 
 def _left(expires: int, now: float) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -59,27 +59,23 @@ async def _top(endpoint: str, timeout: float, *, as_json: bool) -> None:
 
 async def looks(endpoint: str, timeout: float) -> AsyncGenerator[dict[str, Any], None]:
     """Yield the state of the cluster about once a second. Raises OrbitError when no node answers any more."""
+    from orbit_lite._admin.status.activity import ActivityClient
+
     endpoints = [endpoint]
     while True:
         try:
-            async for state in _looks_of(endpoints[0], timeout):
-                others = (node["url"] for node in state["nodes"] if node["state"] != "down" and not node["is_self"])
-                endpoints = [endpoints[0], *others]
-                yield state
+            async with connected(endpoints[0], timeout) as channel:
+                number = 0
+                while True:
+                    number, text = await ActivityClient(channel).look(number, timeout=timeout)
+                    state = json.loads(text)
+                    others = (node["url"] for node in state["nodes"] if node["state"] != "down" and not node["is_self"])
+                    endpoints = [endpoints[0], *others]
+                    yield state
         except OrbitError:
             if len(endpoints) == 1:
                 raise
             del endpoints[0]
-
-
-async def _looks_of(endpoint: str, timeout: float) -> AsyncIterator[dict[str, Any]]:
-    from orbit_lite._admin.status.activity import ActivityClient
-
-    number = 0
-    async with connected(endpoint, timeout) as channel:
-        while True:
-            number, text = await ActivityClient(channel).look(number, timeout=timeout)
-            yield json.loads(text)
 
 
 # ---------------------------------------------------------------- the picture

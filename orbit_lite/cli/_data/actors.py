@@ -367,8 +367,5 @@ def cancel(*, actor: AddressableReference, name: str, node: Remote, as_json: boo
     print_result({"cancelled": name}, f"{quote(name)} is cancelled", as_json=as_json)
 
 
-actors.add_command(_transfer.export)
-actors.add_command(_transfer.import_)
-actors.add_command(_transfer.audit)
-for _command in _repair.COMMANDS:
+for _command in (_transfer.export, _transfer.import_, _transfer.audit, *_repair.COMMANDS):
     actors.add_command(_command)

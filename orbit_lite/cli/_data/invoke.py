@@ -16,8 +16,7 @@ from orbit_lite.cli.places import place_of
 from orbit_lite.errors import ConversionError, quote
 
 if TYPE_CHECKING:
-    from orbit_lite._client.client import OrbitClient
-    from orbit_lite.model import AddressableReference, Json
+    from orbit_lite.model import Json
 
 __all__ = ["argument", "invoke"]
 
@@ -76,16 +75,27 @@ def invoke(
     An argument that is valid JSON (12, true, null, '"text"', '{"a": [1]}') is passed as JSON, any other as text. Put --
     before text that begins with a dash. For a type without keys (--key-kind none), KEY is "-".
     """
+    from orbit_lite._client.client import OrbitClient
+
     actor = actor_of(actor_type, key, key_kind)
     parsed: list[Json] = [text if as_text else argument(text) for text in arguments]
     for text, value in zip(arguments, parsed, strict=True):
         if not as_text and value == text and text[:1] in ("{", "[", '"'):
             warn(f"{quote(text)!r} is not JSON, so it is passed as text")
-    if gives_many:
-        run(_stream(actor, method, parsed, endpoint=endpoint, timeout=timeout))
-        return
-    result = run(_invoke(actor, method, parsed, endpoint=endpoint, timeout=timeout))
-    print_json(result, indent=None if as_json else 2)
+
+    async def call() -> None:
+        place, limit = place_of(endpoint), min(timeout, 3600.0)
+        client = OrbitClient((place.url,), cluster_file=place.file, connection_timeout=limit, request_timeout=timeout)
+        async with client:
+            target = client.actor(actor.addressable_type, actor.key)
+            if gives_many:
+                async for value in target.stream(method, *parsed, timeout=timeout):
+                    print_json(value, indent=None)
+                    sys.stdout.flush()  # each value appears as soon as it arrives
+            else:
+                print_json(await target.invoke(method, *parsed, timeout=timeout), indent=None if as_json else 2)
+
+    run(call())
 
 
 def argument(text: str) -> Json:
@@ -96,27 +106,3 @@ def argument(text: str) -> Json:
         return load_json("argument", text)
     except ConversionError:
         return text
-
-
-def _client(endpoint: str, timeout: float) -> OrbitClient:
-    from orbit_lite._client.client import OrbitClient
-
-    place, limit = place_of(endpoint), min(timeout, 3600.0)
-    return OrbitClient((place.url,), cluster_file=place.file, connection_timeout=limit, request_timeout=timeout)
-
-
-async def _invoke(
-    actor: AddressableReference, method: str, arguments: list[Json], *, endpoint: str, timeout: float
-) -> Json:
-    async with _client(endpoint, timeout) as client:
-        return await client.actor(actor.addressable_type, actor.key).invoke(method, *arguments, timeout=timeout)
-
-
-async def _stream(
-    actor: AddressableReference, method: str, arguments: list[Json], *, endpoint: str, timeout: float
-) -> None:
-    """Print each value on a line as soon as it arrives."""
-    async with _client(endpoint, timeout) as client:
-        async for value in client.actor(actor.addressable_type, actor.key).stream(method, *arguments, timeout=timeout):
-            print_json(value, indent=None)
-            sys.stdout.flush()

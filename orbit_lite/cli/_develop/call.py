@@ -5,21 +5,19 @@ from __future__ import annotations
 import base64
 import binascii
 import sys
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
 
 from orbit_lite._text import decode, path_of
+from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import connected, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
 from orbit_lite.errors import ConversionError, IoError, ParseError, quote
 
 if TYPE_CHECKING:
-    from orbit_lite.codec.descriptors import DescriptorPool, MethodDescriptor
     from orbit_lite.model import Json
-    from orbit_lite.rpc import Channel
 
 __all__ = ["call", "parse_header", "read_data", "split_method"]
 
@@ -59,8 +57,8 @@ def call(
     if plaintext and address.lower().startswith(("https:", "grpcs:")):
         raise click.UsageError(f"--plaintext contradicts {address}")
     if what in ("list", "describe"):
-        work = _list if what == "list" else _describe
-        run(work(address, symbol, timeout=timeout, as_json=as_json))
+        document, text = run(_reflect(address, what, symbol, timeout))
+        print_result(document, text, as_json=as_json)
         return
     if symbol is not None:
         raise click.UsageError(f"unexpected argument {symbol!r}; pass the request by --data")
@@ -110,34 +108,21 @@ def parse_header(text: str) -> tuple[str, str | bytes]:
 # ---------------------------------------------------------------- reflection
 
 
-async def _list(address: str, service: str | None, *, timeout: float, as_json: bool) -> None:
+async def _reflect(address: str, what: str, symbol: str | None, timeout: float) -> tuple[object, str]:
+    """Return the answer to `list` or `describe`, as a document and as text."""
     from orbit_lite.services import ReflectionClient
 
     async with connected(address, timeout) as channel:
         reflection = ReflectionClient(channel, timeout=timeout)
-        if service is None:
-            names = list(await reflection.list_services())
-        else:
-            pool = await reflection.pool_for(service)
-            names = [method.path.removeprefix("/") for method in pool.service(service).methods]
-    if as_json:
-        print_json(names)
-    else:
-        print(*names, sep="\n")
-
-
-async def _describe(address: str, symbol: str | None, *, timeout: float, as_json: bool) -> None:
-    from orbit_lite.services import ReflectionClient
-
-    async with connected(address, timeout) as channel:
-        reflection = ReflectionClient(channel, timeout=timeout)
-        symbols = [symbol] if symbol else await reflection.list_services()
-        pool = await reflection.pool_for(*symbols)
-    declarations = {name: pool.describe(name) for name in symbols}
-    if as_json:
-        print_json(declarations)
-    else:
-        print(*declarations.values(), sep="\n\n")
+        names = [symbol] if symbol else list(await reflection.list_services())
+        if what == "describe":
+            pool = await reflection.pool_for(*names)
+            declarations = {name: pool.describe(name) for name in names}
+            return declarations, "\n\n".join(declarations.values())
+        if symbol is not None:
+            pool = await reflection.pool_for(symbol)
+            names = [method.path.removeprefix("/") for method in pool.service(symbol).methods]
+        return names, "\n".join(names)
 
 
 # ---------------------------------------------------------------- the call
@@ -152,6 +137,9 @@ async def _call(
     timeout: float,
     as_json: bool,
 ) -> None:
+    """Print the replies as JSON. Raises OrbitError."""
+    from orbit_lite.codec.json import from_json, to_json
+    from orbit_lite.rpc import MetadataError
     from orbit_lite.services import ReflectionClient
 
     service, method_name = split_method(name)
@@ -160,10 +148,16 @@ async def _call(
         method = pool.service(service).method(method_name)
         if method.client_streaming:
             raise ParseError(f"{service}/{method_name} takes a stream of requests; call can only send a single one")
-        replies = _replies(channel, pool, method, request, metadata, timeout=timeout)
-        async with aclosing(replies):
-            async for reply in replies:
-                print_json(reply, indent=None if as_json or method.server_streaming else 2)
+        request_type, reply_type = pool.message(method.input_type), pool.message(method.output_type)
+        message = from_json(request_type, request, types=pool.message)
+        try:
+            stream = channel.request(method.path, method, request_type, reply_type, timeout=timeout, metadata=metadata)
+        except MetadataError as error:
+            raise ParseError(f"header: {error}") from error
+        async with stream as open_stream:
+            await open_stream.send_message(message, end=True)
+            async for reply in open_stream:
+                print_json(to_json(reply, types=pool.message), indent=None if as_json or method.server_streaming else 2)
 
 
 def split_method(name: str) -> tuple[str, str]:
@@ -173,28 +167,3 @@ def split_method(name: str) -> tuple[str, str]:
     if not service or not method:
         raise ParseError(f"method {quote(name)!r}: write package.Service/Method, or list, or describe")
     return service, method
-
-
-async def _replies(
-    channel: Channel,
-    pool: DescriptorPool,
-    method: MethodDescriptor,
-    request: Json,
-    metadata: Sequence[tuple[str, str | bytes]],
-    *,
-    timeout: float,
-) -> AsyncGenerator[Json, None]:
-    """Yield the replies as JSON. Raises OrbitError."""
-    from orbit_lite.codec.json import from_json, to_json
-    from orbit_lite.rpc import MetadataError
-
-    request_type, reply_type = pool.message(method.input_type), pool.message(method.output_type)
-    message = from_json(request_type, request, types=pool.message)
-    try:
-        stream = channel.request(method.path, method, request_type, reply_type, timeout=timeout, metadata=metadata)
-    except MetadataError as error:
-        raise ParseError(f"header: {error}") from error
-    async with stream as open_stream:
-        await open_stream.send_message(message, end=True)
-        async for reply in open_stream:
-            yield to_json(reply, types=pool.message)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -17,7 +17,7 @@ from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
     from orbit_lite.rpc import Channel
-    from orbit_lite.services import HealthClient, ServingStatus
+    from orbit_lite.services import ServingStatus
 
 __all__ = ["health"]
 
@@ -62,34 +62,27 @@ async def _health(service: str, *, watch: bool, endpoint: str, timeout: float, a
         async with connected(endpoint, timeout) as channel:
             exit_status = _CALL_FAILED
             client = HealthClient(channel)
-            if watch:
-                return await _watch(client, service, channel, timeout, as_json=as_json)
-            status = await client.check(service, timeout=timeout)
-            exit_status = _exit_status(status)
-            problems = await _problems(channel, timeout) if exit_status == _NOT_SERVING else ()
-            _print(service, status.name, problems, as_json=as_json)
-            return exit_status
+            if not watch:
+                return await _report(service, await client.check(service, timeout=timeout), channel, as_json=as_json)
+            async with aclosing(client.watch(service, poll_interval=_POLL_INTERVAL)) as statuses:
+                async for status in statuses:  # a watch never ends by itself
+                    await _report(service, status, channel, as_json=as_json)
     except OrbitError as error:
         Problem.of(error).show(as_json=as_json)
-        return exit_status
+    return exit_status
 
 
-async def _watch(client: HealthClient, service: str, channel: Channel, timeout: float, *, as_json: bool) -> int:
-    async with aclosing(client.watch(service, poll_interval=_POLL_INTERVAL)) as statuses:
-        async for status in statuses:
-            problems = await _problems(channel, timeout) if _exit_status(status) == _NOT_SERVING else ()
-            _print(service, status.name, problems, as_json=as_json)
-    return _CALL_FAILED  # a watch never ends by itself
+async def _report(service: str, status: ServingStatus, channel: Channel, *, as_json: bool) -> int:
+    """Print a status, and return the exit status. Ask a node why it is not ready: the health protocol cannot say."""
+    exit_status = {"SERVING": _SERVING, "SERVICE_UNKNOWN": _CALL_FAILED}.get(status.name, _NOT_SERVING)
+    problems: tuple[str, ...] = ()
+    if exit_status == _NOT_SERVING:
+        from orbit_lite._admin.status.service import AdminClient
 
-
-async def _problems(channel: Channel, timeout: float) -> tuple[str, ...]:
-    """Ask the node why it is not ready, since the health protocol cannot say. Return nothing for other servers."""
-    from orbit_lite._admin.status.service import AdminClient
-
-    try:
-        return (await AdminClient(channel).status(timeout=timeout)).problems
-    except OrbitError:
-        return ()
+        with suppress(OrbitError):  # the server may be no node
+            problems = (await AdminClient(channel).status()).problems
+    _print(service, status.name, problems, as_json=as_json)
+    return exit_status
 
 
 def _print(service: str, status: str, problems: tuple[str, ...], *, as_json: bool) -> None:
@@ -100,9 +93,3 @@ def _print(service: str, status: str, problems: tuple[str, ...], *, as_json: boo
     print(status)
     for problem in problems:
         print(f"reason: {quote(problem, 500)}", file=sys.stderr)
-
-
-def _exit_status(status: ServingStatus) -> int:
-    if status.name == "SERVING":
-        return _SERVING
-    return _CALL_FAILED if status.name == "SERVICE_UNKNOWN" else _NOT_SERVING

@@ -6,10 +6,11 @@ import asyncio
 import shlex
 import signal
 import sys
-import tempfile
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 import click
@@ -32,19 +33,15 @@ _MOST_BYTES = 64 << 20  # the input is kept in memory
 if TYPE_CHECKING:
     from orbit_lite._demo.cluster import NodeProcess
 
-    _AmountType = click.ParamType[int]
-else:
-    _AmountType = click.ParamType
+
+def _cents(_: click.Context, __: click.Parameter, amount: str | None) -> int | None:
+    try:
+        return None if amount is None else parse_cents(amount)
+    except ParseError as error:
+        raise click.BadParameter(error.message) from error
 
 
-class _Amount(_AmountType):
-    name = "amount"
-
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        try:
-            return value if isinstance(value, int) else parse_cents(str(value))
-        except ParseError as error:
-            self.fail(error.message, param, ctx)
+_amount_option = partial(click.option, callback=_cents, metavar="AMOUNT")
 
 
 @click.command(short_help="Run a demo: a bank on a cluster of nodes.")
@@ -60,10 +57,8 @@ class _Amount(_AmountType):
     show_default=True,
     help="How the nodes find each other and the accounts. etcd starts an etcd, which must be installed.",
 )
-@click.option(
-    "--opening", type=_Amount(), default="1000.00", show_default=True, help="Opening balance of each account."
-)
-@click.option("--limit", type=_Amount(), help="Refuse transfers that would lift an account above this balance.")
+@_amount_option("--opening", default="1000.00", show_default=True, help="Opening balance of each account.")
+@_amount_option("--limit", help="Refuse transfers that would lift an account above this balance.")
 @click.option("--in-flight", type=WholeNumber(1, 1000), default=256, show_default=True, help="Transfers at a time.")
 @click.option("--timeout", type=Duration(), default="60s", show_default=True, help="Time limit of each actor call.")
 @click.option("--kill/--no-kill", default=None, help="Kill two nodes while transfers run.  [default: with 3 or more]")
@@ -119,53 +114,40 @@ def demo(
 
         _let_sigterm_cancel()
         progress = Progress(quiet=as_json)
-        with tempfile.TemporaryDirectory(prefix="orbit-demo-", ignore_cleanup_errors=True) as folder:
-            async with (
-                _directory(directory, Path(folder), progress.say) as settings,
-                Cluster(
-                    nodes,
-                    "orbit_lite.cli.demo.bank",
-                    Path(folder),
-                    log_level=log_level,
-                    settings={"ORBIT_SHARDS": str(shards), **settings},
-                ) as cluster,
-            ):
-                leader = await cluster.leader()
-                how = "without TLS, since this machine has no `openssl`" if cluster.cluster_file is None else "with TLS"
-                progress.say(f"{nodes} nodes run {how}, {leader.name} leads")
-                if shards > 1:
-                    progress.say(f"Each node has {shards} shards")
-                progress.say(f"Watch them: {cluster.safest(leader).page}")
-                limits = Limits(limit, in_flight, timeout)
-                playing = play(sheet, cluster, progress, opening=opening, kill=is_killing, limits=limits)
-                result = await cluster.guard(playing)
-                report = Report(name, sheet, opening, result, limit)
-                if as_json:
-                    print_json(await _compat.load("demo").with_old_fields(document(report), cluster))
-                else:
-                    print_report(report, everything=everything)
-                if is_staying:
-                    _tell_how_to_ask(cluster.safest(leader), sheet.accounts, cluster.cluster_file)
-                    await cluster.guard(asyncio.Event().wait())
+        settings = {"ORBIT_SHARDS": str(shards)}
+        async with AsyncExitStack() as stack:
+            folder = Path(stack.enter_context(TemporaryDirectory(prefix="orbit-demo-", ignore_cleanup_errors=True)))
+            if directory == "etcd":
+                from orbit_lite.testing.etcd import LocalEtcd
+
+                etcd = await stack.enter_async_context(LocalEtcd(folder / "etcd"))
+                progress.say(f"The directory is at {etcd.url}")
+                settings["ORBIT_DIRECTORY"] = etcd.url
+            cluster = Cluster(nodes, "orbit_lite.cli.demo.bank", folder, log_level=log_level, settings=settings)
+            await stack.enter_async_context(cluster)
+            leader = await cluster.leader()
+            how = "without TLS, since this machine has no `openssl`" if cluster.cluster_file is None else "with TLS"
+            progress.say(f"{nodes} nodes run {how}, {leader.name} leads")
+            if shards > 1:
+                progress.say(f"Each node has {shards} shards")
+            progress.say(f"Watch them: {cluster.safest(leader).page}")
+            limits = Limits(limit, in_flight, timeout)
+            playing = play(sheet, cluster, progress, opening=opening, kill=is_killing, limits=limits)
+            result = await cluster.guard(playing)
+            report = Report(name, sheet, opening, result, limit)
+            if as_json:
+                print_json(await _compat.load("demo").with_old_fields(document(report), cluster))
+            else:
+                print_report(report, everything=everything)
+            if is_staying:
+                _tell_how_to_ask(cluster.safest(leader), sheet.accounts, cluster.cluster_file)
+                await cluster.guard(asyncio.Event().wait())
         return 0 if report.is_success else FAILED
 
     try:
         return run(perform())
     except asyncio.CancelledError:
         return TERMINATED
-
-
-@asynccontextmanager
-async def _directory(kind: str, folder: Path, say: Callable[[str], None]) -> AsyncIterator[dict[str, str]]:
-    """Run the server that the directory needs, and yield the nodes' settings. Raises ConfigurationError without it."""
-    if kind == "raft":
-        yield {}
-        return
-    from orbit_lite.testing.etcd import LocalEtcd
-
-    async with LocalEtcd(folder / "etcd") as etcd:
-        say(f"The directory is at {etcd.url}")
-        yield {"ORBIT_DIRECTORY": etcd.url}
 
 
 def _tell_how_to_ask(node: NodeProcess, accounts: Sequence[str], file: Path | None) -> None:
