@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from orbit_lite.errors import quote
@@ -36,6 +37,7 @@ class _Backup(NamedTuple):
     complete: float
 
 
+@dataclass(eq=False, repr=False)
 class LogFeedService(lite.LogFeedBase):
     """Reads the log in memory, so a backup costs the member's disk nothing.
 
@@ -43,20 +45,13 @@ class LogFeedService(lite.LogFeedBase):
     has_records: False if the state of actors is in a database.
     """
 
-    def __init__(
-        self,
-        consensus: RaftConsensus,
-        *,
-        allow_remote: bool,
-        addresses: Callable[[], Mapping[NodeId, str]],
-        authority: Callable[[], str],
-        has_records: bool,
-    ) -> None:
-        self._consensus = consensus
-        self._allow_remote = allow_remote
-        self._addresses = addresses
-        self._authority = authority
-        self._has_records = has_records
+    consensus: RaftConsensus
+    allow_remote: bool
+    addresses: Callable[[], Mapping[NodeId, str]]
+    authority: Callable[[], str]
+    has_records: bool
+
+    def __post_init__(self) -> None:
         self._backups: dict[str, _Backup] = {}
 
     def samples(self) -> Iterator[Sample]:
@@ -65,9 +60,9 @@ class LogFeedService(lite.LogFeedBase):
             yield Sample("orbit_backup_complete_timestamp_seconds", backup.complete, {"folder": name})
 
     async def read_log(self, read_log_request: lite.ReadLogRequest) -> lite.ReadLogResponse:
-        request, consensus = read_log_request, self._consensus
-        refuse_remote("copy what it stores", allow=self._allow_remote)
-        if not self._has_records:
+        request, consensus = read_log_request, self.consensus
+        refuse_remote("copy what it stores", allow=self.allow_remote)
+        if not self.has_records:
             raise FailedPrecondition(
                 "the state of actors is in PostgreSQL, not in the log: use that database's point-in-time recovery"
             )
@@ -83,7 +78,7 @@ class LogFeedService(lite.LogFeedBase):
             self._note(request, request.after)
         if request.wants_entries:
             await consensus.read()  # a member that is cut off must not say that nothing has happened
-        addresses = self._addresses()
+        addresses = self.addresses()
         response = lite.ReadLogResponse(
             cluster=cluster,
             node_id=str(consensus.node_id),
@@ -91,7 +86,7 @@ class LogFeedService(lite.LogFeedBase):
                 str(one): consensus.get_address(one) or addresses.get(one, "") for one in consensus.get_cluster_nodes()
             },
             now_ms=unix_ms(),
-            authority=self._authority(),
+            authority=self.authority(),
             oldest=consensus.core.first_index,
         )
         after = consensus.applied_index if request.after is None else request.after
@@ -100,7 +95,7 @@ class LogFeedService(lite.LogFeedBase):
         return response
 
     def _add_entries(self, request: lite.ReadLogRequest, after: int, response: lite.ReadLogResponse) -> None:
-        log, applied = self._consensus.core.log, self._consensus.applied_index
+        log, applied = self.consensus.core.log, self.consensus.applied_index
         term, timestamp_ms = self._stamp(after)
         is_other_time = (
             0 not in (timestamp_ms, request.after_timestamp_ms) and timestamp_ms != request.after_timestamp_ms
@@ -117,7 +112,7 @@ class LogFeedService(lite.LogFeedBase):
 
     def _stamp(self, index: int) -> tuple[int, int]:
         """Return the term and the time of an entry; 0 for what the log does not have."""
-        log = self._consensus.core.log
+        log = self.consensus.core.log
         is_there = log.first_index <= index <= log.last_index
         return log.term(index) or 0, log.slice(index, index)[0].timestamp_ms if is_there else 0
 
@@ -127,11 +122,11 @@ class LogFeedService(lite.LogFeedBase):
         self._backups[name] = _Backup(after, time.monotonic(), time.time() - request.behind_ms / 1000)
         if len(self._backups) > _BACKUPS:
             del self._backups[next(iter(self._backups))]
-        self._consensus.core._needed_by_backups = self._needed
+        self.consensus.core._needed_by_backups = self._needed
 
     def _needed(self) -> Iterator[int]:
         """Yield the next entry of each backup that the log is kept for."""
-        log = self._consensus.core.log
+        log = self.consensus.core.log
         for after, heard, _ in self._backups.values():
             is_in_reach = log.base_index <= after <= log.last_index and log.wire_bytes_behind(after) <= _KEPT_BYTES
             if is_in_reach and time.monotonic() - heard <= _KEPT_SECONDS:

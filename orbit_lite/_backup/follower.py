@@ -13,6 +13,7 @@ import statistics
 import time
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from typing import Final, NoReturn
@@ -45,6 +46,7 @@ _SKEW_MS: Final = 2_000
 _NO_KEYS: Final = "without --passphrase-file or --keys, all clients need new cluster files after a restore"
 
 
+@dataclass(eq=False, repr=False)
 class Follower:
     """Keeps an archive up to date.
 
@@ -53,24 +55,18 @@ class Follower:
     the progress of one base. Raises IoError if the keys would replace another file.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        node: Remote,
-        place: KeyPlace,
-        *,
-        keep: float,
-        tell: Callable[[str, bool], None],
-        meter: Callable[[], AbstractContextManager[Progress]],
-    ) -> None:
-        if place.file is not None:
-            _check_replaceable(place.file, folder)
-        self._folder = folder.absolute()
-        self._keep_ms = round(keep * 1000)
-        self._node = node
-        self._place = place
-        self._tell = tell
-        self._meter = meter
+    folder: Path
+    node: Remote
+    place: KeyPlace
+    keep: float
+    tell: Callable[[str, bool], None]
+    meter: Callable[[], AbstractContextManager[Progress]]
+
+    def __post_init__(self) -> None:
+        if self.place.file is not None:
+            _check_replaceable(self.place.file, self.folder)
+        self.folder = self.folder.absolute()
+        self._keep_ms = round(self.keep * 1000)
         self._appending = asyncio.Lock()
         self._tasks = asyncio.TaskGroup()
         self._urls: dict[str, str] = {}  # of the members that have answered, by their ids
@@ -94,24 +90,24 @@ class Follower:
 
         Raises OrbitError if it cannot begin, or cannot write entries. Other failures are warnings.
         """
-        with as_io_error(self._folder, "Mend that, and start the backup again"):
-            if not (known := is_archive(self._folder)) and self._folder.exists() and _has_others(self._folder):
-                raise ConfigurationError(f"{self._folder} has other files: name a new or empty folder")
-            cluster = await self._greet(self._node.url, Archive(self._folder) if known else None)
-            make_directory(self._folder, mode=0o700)
-            lock = Lock(self._folder / "lock")
+        with as_io_error(self.folder, "Mend that, and start the backup again"):
+            if not (known := is_archive(self.folder)) and self.folder.exists() and _has_others(self.folder):
+                raise ConfigurationError(f"{self.folder} has other files: name a new or empty folder")
+            cluster = await self._greet(self.node.url, Archive(self.folder) if known else None)
+            make_directory(self.folder, mode=0o700)
+            lock = Lock(self.folder / "lock")
             try:
-                if not is_archive(self._folder):
-                    ArchiveWriter.create(self._folder, cluster)
+                if not is_archive(self.folder):
+                    ArchiveWriter.create(self.folder, cluster)
                 await self._follow()
             finally:
                 lock.release()
 
     async def _greet(self, url: str, archive: Archive | None) -> str:
         """Return the cluster of a node that lets us follow. A node that is down does not stop a backup that resumes."""
-        request = lite.ReadLogRequest(backup=str(self._folder), cluster=archive.cluster if archive else "")
+        request = lite.ReadLogRequest(backup=str(self.folder), cluster=archive.cluster if archive else "")
         try:
-            async with self._node.at(url).connect() as channel:
+            async with self.node.at(url).connect() as channel:
                 try:
                     response = await lite.LogFeedStub(channel).read_log(request)
                 except OrbitError as error:
@@ -127,12 +123,12 @@ class Follower:
         return response.cluster
 
     async def _follow(self) -> NoReturn:
-        self._archive = archive = ArchiveWriter(self._folder)
+        self._archive = archive = ArchiveWriter(self.folder)
         if archive.tip is not None:
             self._restorable_ms = archive.tip.complete_ms or archive.tip.last_timestamp_ms
         try:
             async with self._tasks:
-                self._meet({self._node.url, *archive.members})
+                self._meet({self.node.url, *archive.members})
                 self._tasks.create_task(self._keep_bases())
         except BaseExceptionGroup as errors:
             raise errors.exceptions[0] from None
@@ -142,13 +138,13 @@ class Follower:
         """Tell of a problem once, until it is over."""
         if subject not in self._problems:
             self._problems.add(subject)
-            self._tell(text, True)
+            self.tell(text, True)
 
-    def _is_over(self, *subjects: str) -> bool:
-        """Forget problems. Return whether there was one."""
-        found = self._problems.intersection(subjects)
-        self._problems -= found
-        return bool(found)
+    def _is_over(self, subject: str) -> bool:
+        """Forget a problem. Return whether there was one."""
+        was_known = subject in self._problems
+        self._problems.discard(subject)
+        return was_known
 
     def _now(self) -> int:
         """Return the median of the members' clocks, so that one wrong clock does no harm. Ours breaks a tie."""
@@ -166,7 +162,7 @@ class Follower:
     async def _keep_polling(self, url: str) -> None:
         while url in self._members:
             try:
-                async with self._node.at(url).connect() as channel:
+                async with self.node.at(url).connect() as channel:
                     while url in self._members:
                         if await self._poll(url, lite.LogFeedStub(channel)):
                             await asyncio.sleep(_POLL)
@@ -186,7 +182,7 @@ class Follower:
         """Call a member once, and save what it sends. Return whether to pause."""
         tip, was_cut = self._archive.tip, self._is_cut
         request = lite.ReadLogRequest(
-            backup=str(self._folder),
+            backup=str(self.folder),
             cluster=self._archive.cluster,
             wants_entries=self._source in (url, "") or time.monotonic() - self._fetched > _PATIENCE,
             behind_ms=max(0, self._now() - self._restorable_ms),
@@ -203,7 +199,7 @@ class Follower:
         self._note_clock(url, sorted((response.now_ms - sent_ms - took_ms, 0, response.now_ms - sent_ms))[1])
         now_ms = self._now()
         if self._is_over(url):
-            self._tell(f"{url} answers again", False)
+            self.tell(f"{url} answers again", False)
         self._oldest[url] = response.oldest
         async with self._appending:
             if not request.wants_entries or self._archive.tip is not tip:
@@ -235,7 +231,7 @@ class Follower:
         if not self._is_cut and all(self._oldest.get(member, 0) > index for member in self._members):
             self._is_cut = True
             self._problems.add("behind")
-            self._tell(
+            self.tell(
                 f"no member has entry {index} any more, since the backup was away for too long: the moments from then "
                 "until the next base cannot be restored",
                 True,
@@ -252,7 +248,7 @@ class Follower:
         if self._base is not None and self._base.through <= batch.last and self._base.taken_ms <= batch.complete_ms:
             self._restorable_ms = batch.complete_ms
             if self._is_over("behind"):
-                self._tell("up to date", False)
+                self.tell("up to date", False)
 
     async def _note_members(self, url: str, response: lite.ReadLogResponse) -> None:
         """Poll each member at the URL at which it has sent entries, or else at the one that the cluster knows."""
@@ -287,14 +283,14 @@ class Follower:
 
     def _resumed_base(self) -> Base | None:
         """Return the newest base if it and all entries since are intact."""
-        archive = Archive(self._folder)
+        archive = Archive(self.folder)
         for base in archive.bases()[-1:]:
             try:
                 read_backup(base.path)
                 for _ in archive.entries(base, None, lambda _: None):
                     pass
             except (NotKept, StoreCorrupt, StoreFailed) as error:
-                self._tell(f"{error}: taking a new base", True)
+                self.tell(f"{error}: taking a new base", True)
             else:
                 self._changes_bytes += sum(path.stat().st_size for _, path in archive.segments(base.through))
                 return base
@@ -305,7 +301,7 @@ class Follower:
         return (
             base is None
             or not base.path.exists()
-            or (self._place.is_wanted and self._authority != self._saved_authority)
+            or (self.place.is_wanted and self._authority != self._saved_authority)
             or self._now() - base.taken_ms >= min(_DAY_MS, self._keep_ms / 2)
             or self._changes_bytes >= max(_CHANGES_BYTES, base.path.stat().st_size)
         )
@@ -314,8 +310,8 @@ class Follower:
         archive, source, authority, before = self._archive, self._source, self._authority, self._changes_bytes
         self._begins_segment = True  # so that the earlier entries can be deleted by themselves
         try:
-            with self._meter() as progress:
-                taken = await download(self._node.at(source), archive.draft, self._place, progress)
+            with self.meter() as progress:
+                taken = await download(self.node.at(source), archive.draft, self.place, progress)
             if taken.has_authority and not taken.keys:
                 self._warn("keys", _NO_KEYS)
             base = archive.add_base(taken.report.through, self._now())
@@ -324,7 +320,7 @@ class Follower:
         if base.through >= self._chain:
             self._base, self._saved_authority = base, authority
             self._changes_bytes -= before
-        self._tell(f"took a base of {base.path.stat().st_size:,} bytes from {source}", False)
+        self.tell(f"took a base of {base.path.stat().st_size:,} bytes from {source}", False)
 
 
 class _Unwritable(Exception):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from contextlib import aclosing, closing, contextmanager
+from contextlib import ExitStack, aclosing, closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO
@@ -16,7 +16,6 @@ from orbit_lite._backup.past import Past
 from orbit_lite._backup.verify import Checked
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite.errors import ConfigurationError, ConnectError, OrbitError, TimeoutError
-from orbit_lite.raft import LogStore, StateMachines
 from orbit_lite.rpc import Channel
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.cluster_file import write_private
@@ -104,12 +103,12 @@ def copy_store(data_dir: Path, out: Path, place: KeyPlace, *, everything: bool, 
     before = describe(raft_directory(data_dir))
     if before.configuration is not None and len(before.configuration.members) == 1:
         everything = True  # what a lone node has written is committed, though a crash keeps it from noting that
-    with (
-        SqliteLogStore.open(raft_directory(data_dir), create=False) as store,
-        _records(data_dir, store) as machines,
-        as_io_error(out),
-        replacing(out) as file,
-    ):
+    with SqliteLogStore.open(raft_directory(data_dir), create=False) as store, ExitStack() as stack:
+        machines = {}
+        if (folder := data_dir / ACTORS).is_dir():  # the node has records of actors
+            machines[ACTORS] = stack.enter_context(closing(RecordsMachine(folder, owner=store.store_id)))
+        stack.enter_context(as_io_error(out))
+        file = stack.enter_context(replacing(out))
         states = {
             name: (index, _metered(pieces, lambda: progress("writing", file.tell())))
             for name, (index, pieces) in states_for_backup(store, before.snapshot, machines).items()
@@ -128,16 +127,6 @@ def _metered(pieces: Iterator[bytes], tell: Callable[[], None]) -> Iterator[byte
     for piece in pieces:
         tell()
         yield piece
-
-
-@contextmanager
-def _records(data_dir: Path, store: LogStore) -> Iterator[StateMachines]:
-    """Open the records of the node's actors, if it has any."""
-    if not (folder := data_dir / ACTORS).is_dir():
-        yield {}
-        return
-    with closing(RecordsMachine(folder, owner=store.store_id)) as records:
-        yield {ACTORS: records}
 
 
 def _check(file: IO[bytes], place: KeyPlace, progress: Progress) -> tuple[Checked, SecurityRecord]:

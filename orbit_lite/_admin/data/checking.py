@@ -22,6 +22,7 @@ from orbit_lite._actors.workflows.execution import catch_up, has_only_new_steps
 from orbit_lite._actors.workflows.loop import workflow_context
 from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.runs import ENDED, RUNS, STEPS, RunRow, StepRow
+from orbit_lite._admin.data.import_checks import check_collection
 from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._values.arguments import parse_arguments
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
@@ -146,7 +147,7 @@ class Check:
             if (declared := self._collections[hosted.name].get(name)) is None:
                 hint = f"if it was renamed, write `saved_as={quote(name)!r}`"
                 self._note(f"collection {quote(name)}", f"the class lacks it; {hint}", is_warning=True)
-            elif self._try(f"collection {quote(name)}", partial(_check_rows, declared, space.header or b"", rows)):
+            elif self._try(f"collection {quote(name)}", partial(check_collection, declared, space)):
                 return
             self._told.add(name)
 
@@ -210,16 +211,6 @@ def _needed_by(cls: type) -> list[str]:
         for one in parameters
         if one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
     ]
-
-
-def _check_rows(declared: Declared, header: bytes, rows: Mapping[bytes, bytes]) -> None:
-    declared.check_header(header)
-    for key, value in rows.items():
-        name = declared.row_name(key)
-        try:
-            declared.values.load(value)
-        except OrbitError as error:
-            raise InvocationFailed.because(f"{name}: {error.message}") from error
 
 
 def _instance(hosted: ActorType, actor: AddressableReference) -> Any:

@@ -17,7 +17,7 @@ from orbit_lite.model import Change
 from orbit_lite.model._limits import LARGEST_STATE, change_problem, schedule_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
 
-__all__ = ["Checks"]
+__all__ = ["Checks", "check_collection"]
 
 _RUN_ROWS: Final = {RUNS: RunRow.read, STEPS: StepRow.read, INBOX: Signal.read, SIGNALS: Signal.read}
 
@@ -90,7 +90,7 @@ class Checks:
             self._declared[name] = {one._declared.space: one._declared for one in members if one._declared}
         for space_name, space in part.spaces.items():
             if (declared := self._declared[name].get(space_name)) is not None:
-                _check_collection(declared, space)
+                check_collection(declared, space)
         return () if part.state is None else self._editor.index_keys(name, part.state)
 
 
@@ -120,7 +120,8 @@ def _check_run_rows(name: str, space: SpaceChange) -> None:
             raise ParseError(f"collection {name!r} has a damaged row at {key.hex()}: {quote(str(error))}") from None
 
 
-def _check_collection(declared: Declared, space: SpaceChange) -> None:
+def check_collection(declared: Declared, space: SpaceChange) -> None:
+    """Raise OrbitError unless the collection loads this header and these rows."""
     try:
         declared.check_header(space.header or b"")
     except (ValueError, TypeError):

@@ -49,8 +49,11 @@ _END = b"\xff"
 _Position = tuple[AddressableReference, bytes]
 
 
-class Runs:
-    """The runs of the cluster, as one node sees them. allow_remote: see `refuse_remote`."""
+class Runs(lite.RunsBase):
+    """The runs of the cluster, as one node sees them.
+
+    The service admits the callers who may see the state of actors. allow_remote: see `refuse_remote`.
+    """
 
     def __init__(
         self, system: ActorSystem, records: Records, kept: RecordsAdministration, *, allow_remote: bool
@@ -62,10 +65,16 @@ class Runs:
         self._paused = 0
         self._counted_for: object = None
         self._tasks = Tasks()
-        service = RunsService(self, allow_remote=allow_remote)
-        self.part = Part("runs", services=[service], close=self._tasks.cancel, samples=self._samples)
+        self._check_caller = partial(refuse_remote, allow=allow_remote)
+        self.part = Part("runs", services=[self], close=self._tasks.cancel, samples=self._samples)
 
     # ------------------------------------------------------------ listing
+
+    async def list_runs(self, list_runs_request: lite.ListRunsRequest) -> lite.ListRunsResponse:
+        self._check_caller("see runs")
+        asked = list_runs_request
+        only = optional(fields(asked), "actor", AddressableReferenceConverter.from_proto)
+        return await self.list(asked.type, only, asked.statuses, asked.limit, asked.after)
 
     async def list(
         self, actor_type: str, only: AddressableReference | None, statuses: Sequence[str], limit: int, after: str
@@ -136,6 +145,11 @@ class Runs:
             raise ClusterError(problem, code=Status.NOT_FOUND)
         return RunRow.read(data)
 
+    async def get_run(self, get_run_request: lite.GetRunRequest) -> lite.GetRunResponse:
+        self._check_caller("see runs")
+        asked = get_run_request
+        return await self.get(_actor(asked), asked.id, asked.limit, asked.before)
+
     async def get(self, actor: AddressableReference, id: str, limit: int, before: bytes) -> lite.GetRunResponse:
         """Return a run with its last steps; see GetRunRequest. Raises OrbitError."""
         run, limit = await self._find(actor, id), min(limit or _PAGE, _PAGE)
@@ -149,8 +163,12 @@ class Runs:
         earlier = page.rows[-1][0] if page.has_more else b""
         return lite.GetRunResponse(_run(actor, run), run.arguments, run.result, steps, earlier)
 
-    async def change(self, actor: AddressableReference, id: str, operator: str, *, cancel: bool) -> None:
+    async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:
         """Cancel an open run, or resume a paused one, and log who has asked. Raises OrbitError."""
+        self._check_caller("change runs")
+        asked, call = change_run_request, current_call()
+        operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
+        actor, id, cancel = _actor(asked), asked.id, asked.cancel
         run, name = await self._find(actor, id), f"run {quote(id)!r} of {quote(str(actor))}"
         if run.status in ENDED or not (cancel or run.status == "paused"):
             raise ClusterError(f"{name} is {run.status}, so it cannot be {'cancelled' if cancel else 'resumed'}")
@@ -158,20 +176,23 @@ class Runs:
         # Before the call, which may take effect without an answer. No template: the log drops repetitions of one.
         _log.warning(f"operator {quote(operator)} asks to {operation} {name}")
         await self._system.invoke(actor, WORKFLOW, [operation, id])
+        return lite.ChangeRunResponse()
 
     # ------------------------------------------------------------ paused runs
 
-    async def count_paused(self) -> int:
+    async def count_paused_runs(
+        self, count_paused_runs_request: lite.CountPausedRunsRequest
+    ) -> lite.CountPausedRunsResponse:
         """Return how many runs are paused. Raises OrbitError."""
         self._paused = await self._kept._count_paused(_MOST_COUNTED)
-        return self._paused
+        return lite.CountPausedRunsResponse(self._paused)
 
     def _samples(self) -> Iterator[Sample]:
         """Yield the last count, and renew it if it may have changed, so that nodes that nobody asks do nothing."""
 
         async def count() -> None:
             with suppress(OrbitError):
-                await self.count_paused()
+                self._paused = await self._kept._count_paused(_MOST_COUNTED)
                 self._counted_for = situation
 
         parked = self._kept.count_recorded()[1]
@@ -181,37 +202,6 @@ class Runs:
                 asyncio.get_running_loop()
                 self._tasks.spawn(count(), "count paused runs")
         yield Sample("orbit_workflow_runs_paused", min(self._paused, parked))
-
-
-class RunsService(lite.RunsBase):
-    """Admits the callers who may see the state of actors."""
-
-    def __init__(self, runs: Runs, *, allow_remote: bool) -> None:
-        self._runs = runs
-        self._check_caller = partial(refuse_remote, allow=allow_remote)
-
-    async def list_runs(self, list_runs_request: lite.ListRunsRequest) -> lite.ListRunsResponse:
-        self._check_caller("see runs")
-        asked = list_runs_request
-        only = optional(fields(asked), "actor", AddressableReferenceConverter.from_proto)
-        return await self._runs.list(asked.type, only, asked.statuses, asked.limit, asked.after)
-
-    async def get_run(self, get_run_request: lite.GetRunRequest) -> lite.GetRunResponse:
-        self._check_caller("see runs")
-        asked = get_run_request
-        return await self._runs.get(_actor(asked), asked.id, asked.limit, asked.before)
-
-    async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:
-        self._check_caller("change runs")
-        asked, call = change_run_request, current_call()
-        operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
-        await self._runs.change(_actor(asked), asked.id, operator, cancel=asked.cancel)
-        return lite.ChangeRunResponse()
-
-    async def count_paused_runs(
-        self, count_paused_runs_request: lite.CountPausedRunsRequest
-    ) -> lite.CountPausedRunsResponse:
-        return lite.CountPausedRunsResponse(await self._runs.count_paused())
 
 
 def _cursor(actor: AddressableReference, key: bytes) -> str:

@@ -38,7 +38,6 @@ class DataService(lite.DataBase):
         self.editor = Editor(node, journal, store)
         self.part = Part("data", services=[self], close=self._close)
         self._imports = Tasks()
-        self._journal = journal
         self._check_caller = partial(refuse_remote, allow=node.config.allow_remote_drain)
 
     async def _close(self) -> None:
@@ -48,7 +47,7 @@ class DataService(lite.DataBase):
     async def export(self, export_request: lite.ExportRequest) -> AsyncIterator[lite.ExportChunk]:
         self._check_caller("export actors")
         chosen = export_request.types, export_request.actors
-        async with aclosing(exported_chunks(self._journal, self.editor.store, *chosen)) as chunks:
+        async with aclosing(exported_chunks(self.editor.journal, self.editor.store, *chosen)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
@@ -94,7 +93,7 @@ class DataService(lite.DataBase):
 
     async def list_audit(self, list_audit_request: lite.ListAuditRequest) -> lite.ListAuditResponse:
         self._check_caller("see audit records")
-        return await audit_page(self._journal, list_audit_request.limit, list_audit_request.before)
+        return await audit_page(self.editor.journal, list_audit_request.limit, list_audit_request.before)
 
     async def hold(self, hold_request: lite.HoldRequest) -> lite.HoldResponse:
         check_node(current_call())

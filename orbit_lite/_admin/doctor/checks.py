@@ -10,7 +10,7 @@ import enum
 import math
 import statistics
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from orbit_lite._admin.status.diagnosis import Contact, Examination, Stall
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
@@ -82,27 +82,15 @@ class Patient:
         return () if self.examination is None else self.examination.contacts
 
 
-@dataclass(frozen=True, slots=True)
 class _Cluster:
-    patients: Sequence[Patient]
-    raft: RaftReport | None = field(init=False)
+    """examined: the members that answer. raft: the report of the member that knows the most, and was not removed."""
 
-    def __post_init__(self) -> None:
-        """Trust the member that knows the most, and not one that was removed."""
-        reports = [patient.raft for patient in self.patients if patient.raft is not None and not _is_removed(patient)]
-        best = max(reports, key=lambda report: (report.role == "leader", report.term, report.commit), default=None)
-        object.__setattr__(self, "raft", best)
-
-    @property
-    def examined(self) -> Iterator[tuple[Patient, Examination]]:
-        """Yield the members that answer."""
-        for patient in self.patients:
-            if patient.examination is not None:
-                yield patient, patient.examination
-
-    @property
-    def voters(self) -> list[str]:
-        return [] if self.raft is None else [str(member.node_id) for member in self.raft.members if member.voter]
+    def __init__(self, patients: Sequence[Patient]) -> None:
+        reports = [patient.raft for patient in patients if patient.raft is not None and not _is_removed(patient)]
+        self.patients = patients
+        self.examined = [(patient, patient.examination) for patient in patients if patient.examination is not None]
+        self.raft = max(reports, key=lambda report: (report.role == "leader", report.term, report.commit), default=None)
+        self.voters = [] if self.raft is None else [str(member.node_id) for member in self.raft.members if member.voter]
 
     @property
     def has_quorum(self) -> bool:

@@ -26,6 +26,7 @@ Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 
 _TEXT = "text/plain; charset=utf-8"
+_FOR_ALL = ("/", "/livez", "/readyz", "/healthz", "/metrics", "/version", "/events")
 _FOR_OPERATORS = ("/actions", "/actors", "/runs")
 #: Bytes of a request's body, and the seconds in which it must arrive.
 _LARGEST_BODY, _PATIENCE = 1 << 20, 10.0
@@ -91,14 +92,6 @@ class Application:
         self._subject = subject
         self._document = Document.load()
         self._places = most_watchers
-        self._routes: Mapping[str, Callable[[Mapping[str, str], str], _Answer]] = {
-            "/": self._page,
-            "/livez": self._live,
-            "/readyz": self._ready,
-            "/healthz": self._ready,
-            "/metrics": self._metrics,
-            "/version": self._version,
-        }
 
     async def __call__(self, scope: Mapping[str, Any], receive: Receive, send: Send) -> None:
         """Answer one request."""
@@ -111,14 +104,14 @@ class Application:
         elif scope["path"] == "/events":
             await self._stream(scope["method"], receive, send)
         else:
-            await _send(send, self._routes[scope["path"]](headers, scope["query_string"].decode("latin-1")))
+            await _send(send, self._get(scope["path"], headers, is_verbose=b"verbose" in scope["query_string"]))
 
     def _refusal(self, scope: Mapping[str, Any], headers: Mapping[str, str]) -> _Answer | None:
         host = headers.get("host")  # browsers always send it, and simple load balancers do not
         if host is not None and not is_our_name(host, self._subject.names):
             return _Answer(421, f"{quote(host)} is no name of this node: add it to http_hosts\n".encode())
-        if scope["path"] not in self._routes and scope["path"] not in ("/events", *_FOR_OPERATORS):
-            return _Answer(404, " ".join(["There are", *self._routes, "/events\n"]).encode())
+        if scope["path"] not in (*_FOR_ALL, *_FOR_OPERATORS):
+            return _Answer(404, f"There are {' '.join(_FOR_ALL)}\n".encode())
         methods = ("POST",) if scope["path"] in _FOR_OPERATORS else ("GET", "HEAD")
         if scope["method"] not in methods:
             return _Answer(405, f"Use {methods[0]}.\n".encode(), headers={"allow": ", ".join(methods)})
@@ -128,21 +121,20 @@ class Application:
 
     # ------------------------------------------------------------ answers
 
-    def _page(self, _: Mapping[str, str], __: str) -> _Answer:
-        policy = {"content-security-policy": self._document.policy}
-        return _Answer(200, self._document.html, "text/html; charset=utf-8", policy)
-
-    def _live(self, _: Mapping[str, str], query: str) -> _Answer:
-        health = self._subject.readiness()
-        return _health([] if health.is_live else health.problems, "live", (), is_verbose="verbose" in query)
-
-    def _ready(self, _: Mapping[str, str], query: str) -> _Answer:
+    def _get(self, path: str, headers: Mapping[str, str], *, is_verbose: bool) -> _Answer:
         subject = self._subject
-        return _health(subject.readiness().problems, "ready", subject.warnings(), is_verbose="verbose" in query)
-
-    def _metrics(self, headers: Mapping[str, str], _: str) -> _Answer:
-        kind, text = expose(self._subject.samples(), headers.get("accept", ""))
-        return _Answer(200, text.encode(), kind)
+        if path == "/":
+            policy = {"content-security-policy": self._document.policy}
+            return _Answer(200, self._document.html, "text/html; charset=utf-8", policy)
+        if path == "/metrics":
+            kind, text = expose(subject.samples(), headers.get("accept", ""))
+            return _Answer(200, text.encode(), kind)
+        if path == "/version":
+            return _Answer(200, json.dumps(subject.about()).encode() + b"\n", "application/json")
+        health = subject.readiness()
+        if path == "/livez":
+            return _health([] if health.is_live else health.problems, "live", (), is_verbose=is_verbose)
+        return _health(health.problems, "ready", subject.warnings(), is_verbose=is_verbose)
 
     async def _act(self, scope: Mapping[str, Any], headers: Mapping[str, str], receive: Receive) -> _Answer:
         if not scope.get("client") or not ip_address(scope["client"][0]).is_loopback:
@@ -163,9 +155,6 @@ class Application:
             status = 403 if isinstance(error, AuthenticationError) else 400 if isinstance(error, ParseError) else 409
             return _Answer(status, f"{error.message} ({error.orb_code})\n".encode())
         return _Answer(200, f"{outcome}\n".encode())
-
-    def _version(self, _: Mapping[str, str], __: str) -> _Answer:
-        return _Answer(200, json.dumps(self._subject.about()).encode() + b"\n", "application/json")
 
     # ------------------------------------------------------------ the stream
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from orbit_lite._actors.calls.probation import Probation
@@ -24,68 +25,62 @@ __all__ = ["Containment"]
 _MOST_TOLD: Final = 20
 
 
+@dataclass(eq=False, repr=False)
 class Containment:
     """Runs the watchdog of shard 0, and speaks for all shards.
 
     voters: returns the addresses that can keep stuck actors from moving. make_pool: see `Watchdog`.
     """
 
-    def __init__(
-        self,
-        node: Node,
-        routes: Routes,
-        probation: Probation,
-        stalls: Stalls,
-        *,
-        voters: Callable[[], Sequence[str]],
-        make_pool: Callable[[], ConnectionPool],
-    ) -> None:
+    node: Node
+    routes: Routes
+    probation: Probation
+    stalls: Stalls
+    voters: Callable[[], Sequence[str]]
+    make_pool: Callable[[], ConnectionPool]
+
+    def __post_init__(self) -> None:
         #: Ends the process, from any thread. Only a program that is nothing but a node sets it.
         self.exit: Callable[[], None] | None = None
-        self._node = node
-        self._routes = routes
-        self._probation = probation
-        self._stalls = stalls
-        self._voters = voters
         self.part = Watchdog(
-            node.actors,
-            node.config,
-            note=stalls.note,
+            self.node.actors,
+            self.node.config,
+            note=self.stalls.note,
             recipients=self._recipients,
-            make_pool=make_pool,
+            make_pool=self.make_pool,
             on_limit=self._give_up,
         ).part
 
     def _recipients(self) -> Sequence[Recipient]:
-        others = self._routes.others[:_MOST_TOLD]
+        others = self.routes.others[:_MOST_TOLD]
         told: list[Recipient] = [(url, lambda channel, stall, _: send_stall(channel, stall)) for url in others]
-        return [*((url, self._hold) for url in self._voters()), *told]
+        return [*((url, self._hold) for url in self.voters()), *told]
 
     async def _hold(self, channel: Any, _: Stall, actors: Sequence[AddressableReference]) -> None:
         if actors:
-            report = stuck_report(self._node.node_id, actors)
+            report = stuck_report(self.node.node_id, actors)
             await channel.unary_unary(STUCK_PATH, report, lite.StuckReply)
 
     def _give_up(self) -> None:
-        config = self._node.config
-        is_in_cluster = config.raft or config.directory is not None or self._routes.others
+        config = self.node.config
+        is_in_cluster = config.raft or config.directory is not None or self.routes.others
         if self.exit is not None and config.exit_on_stall and is_in_cluster:
             self.exit()
 
     def note(self, stall: Stall) -> None:
         """Take the report of a shard or of another member. A shard on a thread ends only with its node."""
-        self._stalls.note(stall)
-        config = self._node.config
-        is_ours = split_shard(NodeId.parse(stall.node_id))[0] == self._node.node_id
+        self.stalls.note(stall)
+        config = self.node.config
+        is_ours = split_shard(NodeId.parse(stall.node_id))[0] == self.node.node_id
         if is_ours and config.shard_carrier == "thread" and stall.seconds >= config.stall_timeout:
             self._give_up()
 
     async def judge(self, life: str, mark: str) -> bool | None:
         """Return the verdict of the shard that knows the life; see `Probation.verdict`. Raises OrbitError."""
-        if (own := self._probation.verdict(life, mark)) is not None:
+        if (own := self.probation.verdict(life, mark)) is not None:
             return own
-        verdicts = await self._node._ask_shards("verdict", life, mark)
+        verdicts = await self.node._ask_shards("verdict", life, mark)
         known: bool | None = next((verdict for verdict in verdicts if verdict is not None), None)
-        if known is None and len(verdicts) < self._node.shards - 1:
+        if known is None and len(verdicts) < self.node.shards - 1:
             raise ClusterError("a shard does not answer yet", retryable=True)
         return known

@@ -61,6 +61,7 @@ class _Report:
     is_over: threading.Event = field(default_factory=threading.Event)
 
 
+@dataclass(eq=False, repr=False)
 class Watchdog:
     """Watches the event loop of these actors.
 
@@ -68,22 +69,14 @@ class Watchdog:
     else must know. make_pool: connects to them. on_limit: is called once `stall_timeout` has passed.
     """
 
-    def __init__(
-        self,
-        actors: ActorSystem,
-        config: Settings,
-        *,
-        note: Callable[[Stall], None] = lambda _: None,
-        recipients: Callable[[], Sequence[Recipient]],
-        make_pool: Callable[[], ConnectionPool],
-        on_limit: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._actors = actors
-        self._config = config
-        self._note = note
-        self._recipients = recipients
-        self._make_pool = make_pool
-        self._on_limit = on_limit
+    actors: ActorSystem
+    config: Settings
+    recipients: Callable[[], Sequence[Recipient]]
+    make_pool: Callable[[], ConnectionPool]
+    note: Callable[[Stall], None] = lambda _: None
+    on_limit: Callable[[], None] = lambda: None
+
+    def __post_init__(self) -> None:
         self._beaten = 0.0
         self._base: CodeType | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -91,7 +84,7 @@ class Watchdog:
         self.part = Part("watchdog", start=self._start, close=self._close)
 
     def _start(self) -> None:
-        if self._config.shard_carrier == "interpreter" and self._config.shards != 1:
+        if self.config.shard_carrier == "interpreter" and self.config.shards != 1:
             return  # Python reads the stacks of all interpreters at once, without holding their GILs
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
         self._cpu_time: Callable[[], float] = float  # always 0
@@ -144,13 +137,13 @@ class Watchdog:
             share_gil(self, is_needed=False)
 
     def _renew(self, report: _Report, culprit: Culprit, seconds: float) -> None:
-        is_too_long = seconds >= self._config.stall_timeout
+        is_too_long = seconds >= self.config.stall_timeout
         report.stall = replace(report.stall, seconds=seconds)
         report.actors = () if is_too_long else self._stuck_actors(culprit)
-        if culprit.call is not None and self._actors._probation is not None:
-            self._actors._probation.blame(culprit.call)
+        if culprit.call is not None and self.actors._probation is not None:
+            self.actors._probation.blame(culprit.call)
         if is_too_long:
-            self._on_limit()
+            self.on_limit()
 
     def _sleep(self) -> float | None:
         """Wait for the next look. Return the seconds in which the loop could have run; None: there is no next look."""
@@ -169,12 +162,12 @@ class Watchdog:
         if time.monotonic() - self._beaten < 1.25 * _TICK or not self._loop.is_running():
             return None
         culprit = culprit_of(sys._current_frames().get(self._thread), self._base)
-        return culprit if culprit is None or culprit.call is None or culprit.call.owner is self._actors else None
+        return culprit if culprit is None or culprit.call is None or culprit.call.owner is self.actors else None
 
     def _stuck_actors(self, culprit: Culprit) -> Sequence[AddressableReference]:
         """Return the actors whose code still runs: the culprit's, and those of `@blocking` methods."""
         calls = [] if culprit.call is None else [culprit.call]
-        return list(dict.fromkeys(call.reference for call in (*calls, *self._actors._threads.calls)))
+        return list(dict.fromkeys(call.reference for call in (*calls, *self.actors._threads.calls)))
 
     def _describe(self, culprit: Culprit, seconds: float) -> Stall:
         call = culprit.call
@@ -184,7 +177,7 @@ class Watchdog:
         if len(stack) > 2 * _FRAMES:
             stack[_FRAMES:-_FRAMES] = ["…"]
         return Stall(
-            node_id=str(self._actors.node_id),
+            node_id=str(self.actors.node_id),
             at=time.time() - seconds,
             seconds=seconds,
             method="" if call is None else f"{call.reference.addressable_type}.{call.method}",
@@ -195,17 +188,17 @@ class Watchdog:
     # ------------------------------------------------------------ the threads of one stall
 
     def _keep_noting(self, report: _Report) -> None:
-        self._note(report.stall)
+        self.note(report.stall)
         while not report.is_over.wait(_REPEAT):
-            self._note(report.stall)
-        self._note(replace(report.stall, has_ended=True))
+            self.note(report.stall)
+        self.note(replace(report.stall, has_ended=True))
 
     def _keep_sending(self, report: _Report) -> None:
-        if recipients := self._recipients():
+        if recipients := self.recipients():
             asyncio.run(self._send_all(report, recipients))
 
     async def _send_all(self, report: _Report, recipients: Sequence[Recipient]) -> None:
-        async with self._make_pool() as pool:
+        async with self.make_pool() as pool:
             await asyncio.gather(*(self._send(report, pool, *recipient) for recipient in recipients))
 
     async def _send(

@@ -12,7 +12,7 @@ from orbit_lite._admin.status.activity import ActivityClient, NodeActivity
 from orbit_lite._admin.status.chronicle import Event
 from orbit_lite._admin.status.overview import ClusterState, WatchedMember, overview, short_name
 from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
-from orbit_lite.model import Directory, NodeId, NodeView
+from orbit_lite.model import Directory, NodeId
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.telemetry.activity import KEPT_SECONDS
 
@@ -100,20 +100,15 @@ class ClusterWatch:
     async def _look_once(self) -> int:
         """Poll all members. Return the seconds until the next poll."""
         views = self._directory.members()
-        self._members = {view.node.id: self._member(view) for view in views}
+        self._members = {view.node.id: self._members.get(view.node.id) or WatchedMember(view) for view in views}
+        for view in views:
+            self._members[view.node.id].view = view
         members, interval = list(self._members.values()), math.ceil(len(views) / _RATE) or 1
         began = time.time()  # not all answers cover a later second
         await asyncio.gather(*(self._ask(member, min(_PATIENCE * interval, _LONGEST)) for member in members))
         self._latest = json.dumps(overview(await self._state(began, members)), separators=(",", ":"))
         self._looked = time.monotonic()
         return interval
-
-    def _member(self, view: NodeView) -> WatchedMember:
-        known = self._members.get(view.node.id)
-        if known is None:
-            return WatchedMember(view)
-        known.view = view
-        return known
 
     async def _ask(self, member: WatchedMember, timeout: float) -> None:
         """Fetch the member's activity since the last poll, and align it with this node's clock."""

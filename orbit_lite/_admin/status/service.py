@@ -131,7 +131,7 @@ class NodeAdminService(lite.NodeAdminBase):
 
     def __init__(self, administration: NodeAdministration, *, allow_remote: bool = False) -> None:
         self._administration = administration
-        self._allow_remote = allow_remote
+        self._check_caller = partial(refuse_remote, allow=allow_remote)
         self._views: Sequence[NodeView] | None = None
         self._listing = lite.ListNodesResponse()
 
@@ -207,9 +207,6 @@ class NodeAdminService(lite.NodeAdminBase):
             reason=text(state, "reason", _LONGEST_REASON),
         )
         return TransactionViewConverter.to_proto(view)
-
-    def _check_caller(self, what: str) -> None:
-        refuse_remote(what, allow=self._allow_remote)
 
     async def drain(self, drain_request: lite.DrainRequest) -> lite.DrainResponse:
         """Drain the node, and stop it if asked to. Raises PermissionDenied for callers from other machines."""
