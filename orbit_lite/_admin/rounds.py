@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
 from orbit_lite._admin.clients import Clients, ask, members_of
-from orbit_lite._admin.rebalance.service import Progress, request_rebalance
-from orbit_lite.errors import ConnectError, OrbitError, quote
-from orbit_lite.model import NodeId
+from orbit_lite._admin.rebalance import Progress, request_rebalance
+from orbit_lite._admin.status.service import AdminClient
+from orbit_lite.errors import ConnectError, OrbitError, Status, quote
+from orbit_lite.model import NodeId, NodeStatus
+from orbit_lite.raft import ChangeRefused
 from orbit_lite.security import ClusterFile
-from orbit_lite.services import RaftReport
+from orbit_lite.services import RaftAdminClient, RaftReport
 from orbit_lite.services._remote import Remote
 from orbit_lite.telemetry.recorder import Event
 
 #: Nodes that move actors at the same time. All of them may send theirs to one new node.
 _NODES_AT_ONCE = 8
+#: Seconds in which a voter must answer.
+_PATIENCE = 3.0
 
 
 async def events_of_all(node: Remote) -> tuple[dict[str, Sequence[Event]], dict[str, str]]:
@@ -95,3 +99,66 @@ async def rebalance_all(
     if rate and not failed:  # an actor that moves to a dead node is unavailable until that node's lease ends
         await asyncio.gather(*(move(name, rate) for name, node in nodes.items() if node.planned))
     return nodes, failed
+
+
+async def keep_majority(node: Remote, *, removed: NodeId | None = None) -> None:
+    """Raise ChangeRefused if the cluster cannot spare the node, or else the one that is to be removed.
+
+    The command decides, not the node: so it also protects the nodes of earlier releases, which an upgrade drains.
+    """
+    try:
+        report = await ask(node, lambda its: its.raft.status())
+    except OrbitError as error:
+        # The node takes no part in consensus, or will refuse the change itself, which needs the same role.
+        if error.code in (Status.UNIMPLEMENTED, Status.PERMISSION_DENIED):
+            return
+        raise
+    leaving = removed or report.node_id
+    voters = {member.node_id: member for member in report.members if member.voter}
+    if len(voters) < 3 or leaving not in voters:
+        return
+    urls = {name: node.url if name == report.node_id else member.address for name, member in voters.items()}
+    answers = await asyncio.gather(*(_state(name, node.at(url, _PATIENCE)) for name, url in urls.items()))
+    states = dict(zip(urls, answers, strict=True))
+    if None in states.values():
+        reached = await _reached_by(node)
+        states |= {name: "" if str(name) in reached else "does not answer" for name in urls if states[name] is None}
+    missing = {name: state for name, state in states.items() if state}
+    if takes_majority(voters, missing, leaving, is_removed=removed is not None):
+        lacking = ", ".join(f"{name} {state}" for name, state in missing.items())
+        raise ChangeRefused(
+            f"without {leaving} the cluster would lose its majority and stop: of its {len(voters)} voters, {lacking}. "
+            "Wait until `orbit-lite doctor` finds all members well, or add --force"
+        )
+
+
+def takes_majority(
+    voters: Collection[NodeId], missing: Collection[NodeId], leaving: NodeId, *, is_removed: bool
+) -> bool:
+    """Return whether a majority of the voters is there now, and would not be without the one that is leaving."""
+    there = len(voters) - len(missing)
+    return leaving not in missing and there > len(voters) // 2 and there - 1 <= (len(voters) - is_removed) // 2
+
+
+async def _state(node_id: NodeId, voter: Remote) -> str | None:
+    """Return why a voter does not count, or an empty text. None: it does not answer this machine."""
+    try:
+        async with voter.connect() as channel:
+            report = await RaftAdminClient(channel).status()
+            status = (await AdminClient(channel).status()).node.status
+    except OrbitError:
+        return None
+    if report.node_id != node_id:
+        return None
+    if report.failure:
+        return "has left consensus"
+    return "" if status is NodeStatus.ACTIVE else "is drained"
+
+
+async def _reached_by(node: Remote) -> set[str]:
+    """Return the members that answer a node. This machine may reach only that one, for example through a tunnel."""
+    try:
+        contacts = (await ask(node, lambda its: its.diagnosis.examine())).contacts
+    except OrbitError:
+        return set()
+    return {contact.node_id for contact in contacts if contact.answers == contact.node_id}

@@ -15,9 +15,8 @@ from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.runs import Runs
 from orbit_lite._admin.node import Node
-from orbit_lite._admin.page.actions import perform, runs_for_page
+from orbit_lite._admin.page.actions import Browsing, perform, runs_for_page
 from orbit_lite._admin.page.application import Application
-from orbit_lite._admin.page.browsing import Browsing
 from orbit_lite._admin.page.port import AdminPort
 from orbit_lite._admin.status.activity import ActivityService, NodeActivity
 from orbit_lite._admin.status.chronicle import Standing

@@ -16,8 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from orbit_lite._backup.file import IN_DATABASE, BackupReport
-from orbit_lite._backup.key_sources import KeySources
-from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, with_keys
+from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, KeySources, with_keys
 from orbit_lite._backup.machine import RESTORES, restored
 from orbit_lite._backup.moments import Moment
 from orbit_lite._backup.past import Past

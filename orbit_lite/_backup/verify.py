@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from orbit_lite._backup.archive import Archive
 from orbit_lite._backup.file import Backup, BackupReport, Progress
-from orbit_lite._backup.key_sources import KeySources, NoPassphrase
+from orbit_lite._backup.keys import KeySources, NoPassphrase
 from orbit_lite._backup.moments import is_intact, reading
 from orbit_lite._backup.past import Past
 from orbit_lite._backup.restore import check_keys

@@ -125,7 +125,7 @@ RELOCATED = {
     "node.cluster.cluster": "node._wiring",
     "node.cluster.home_watch": "directory.replicated._home_watch",
     "node.cluster.joining": "services.raft._joining",
-    "node.cluster.rebalancing": "_admin.rebalance.rebalancer",
+    "node.cluster.rebalancing": "_admin.rebalance",
     "node.cluster.schema_lease": "node.cluster.database",
     "node.cluster.two_phase": "_two_phase.holds",
     "node.cluster.voters": "node.cluster.consensus",
@@ -229,7 +229,7 @@ RELOCATED = {
     "services.admin": "_admin.status.service",
     "services.admin.activity": "_admin.status.activity",
     "services.admin.diagnosis": "_admin.status.diagnosis",
-    "services.admin.rebalancing": "_admin.rebalance.service",
+    "services.admin.rebalancing": "_admin.rebalance",
     "services.admin.reports": "_admin.status.reports",
     "services.admin.service": "_admin.status.service",
     "services.admin_reports": "services",
@@ -265,7 +265,7 @@ RELOCATED = {
     "web.application": "_admin.page.application",
     "web.callers": "_admin.page.callers",
     "web.connection": "_admin.page.connection",
-    "web.document": "_admin.page.document",
+    "web.document": "_admin.page.application",
     "web.port": "_admin.page.port",
 }
 

@@ -27,7 +27,7 @@ from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._admin.data.repair import RepairService
 from orbit_lite._admin.data.runs import Runs
 from orbit_lite._admin.data.service import DataService
-from orbit_lite._admin.rebalance.rebalancer import Rebalancer
+from orbit_lite._admin.rebalance import Rebalancer
 from orbit_lite._admin.stalls.containment import Containment
 from orbit_lite._admin.status.administration import Administration
 from orbit_lite._admin.status.diagnosis import DiagnosisService

@@ -11,14 +11,14 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite._admin.data.offline import export_moment
-from orbit_lite._backup import feed as _log_feed
 from orbit_lite._backup import follower as _follower
+from orbit_lite._backup import online
 from orbit_lite._backup.archive import Archive
 from orbit_lite._backup.follower import Follower
 from orbit_lite._backup.moments import Until, open_moment
 from orbit_lite._backup.take import KeyPlace
 from orbit_lite.cli._asking import remote
-from orbit_lite.cli._meter import Meter
+from orbit_lite.cli._telling import Meter
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.raft import RaftConfig, StoreCorrupt, StoreLocked
@@ -113,7 +113,7 @@ def complete_ms(node):
 
 
 async def test_the_log_is_kept_for_a_backup_that_is_away(node, backup, monkeypatch):
-    monkeypatch.setattr(_log_feed, "_BATCH_ENTRIES", 2)
+    monkeypatch.setattr(online, "_BATCH_ENTRIES", 2)
     async with backup.following(node):
         moments = [await credit(node)]
         await backup.until(lambda: complete_ms(node) > moments[0])
@@ -130,7 +130,7 @@ async def test_the_log_is_kept_for_a_backup_that_is_away(node, backup, monkeypat
 async def test_a_gap_is_told_and_its_moments_are_refused(node, backup, monkeypatch):
     async with backup.following(node):
         await backup.wait_for(before := await credit(node))
-    monkeypatch.setattr(_log_feed, "_KEPT_SECONDS", -1)
+    monkeypatch.setattr(online, "_KEPT_SECONDS", -1)
     lost = await credit(node)
     await compact(node)
     async with backup.following(node):

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from orbit_lite._actors.registry import check_names
-from orbit_lite._actors.state import StateType, show_state
+from orbit_lite._actors.state import BadState, StateCodec, StateType, show_state
 from orbit_lite._admin.data.audit import operator_of_call
 from orbit_lite._admin.data.editor import Edit, Editor
 from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._admin.data.renaming import Rename
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
-from orbit_lite._admin.data.setting import with_fields
 from orbit_lite._admin.node import Node
 from orbit_lite._store.prepared import committed_state
+from orbit_lite._values.base import refused
+from orbit_lite._values.build import Conversion
+from orbit_lite._values.fields import fields_of
+from orbit_lite._values.plain import Misfit
+from orbit_lite._values.record import UPGRADES, pack
+from orbit_lite.config import suggestion
 from orbit_lite.converters.json_text import load_json_strictly
 from orbit_lite.converters.records import change_to_proto
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, Status, quote
@@ -24,7 +30,7 @@ from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.services.callers import refuse_remote
 from orbit_proto.orbit import lite
 
-__all__ = ["RepairService"]
+__all__ = ["RepairService", "with_fields"]
 
 #: Actors that one commit deletes.
 _BATCH = 500
@@ -133,3 +139,42 @@ def _shown(record: bytes | None, states: StateType) -> str:
         return "" if record is None else show_state(record, states)
     except OrbitError:
         return ""
+
+
+def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) -> bytes:
+    """Return a record with these fields, as today's class names them. record: None to replace all. Raises OrbitError.
+
+    The record itself need not load: the fields may be what repairs it.
+    """
+    if not isinstance(form := states.form, Conversion):
+        saved: Any = {} if record is None else form.to_json(states.load(record))
+        return form.encode(form.from_json(states.cls, saved | given))
+    given, upgrades, old = dict(given), len(states.upgrades), StateCodec(states)
+    if given.pop(UPGRADES, upgrades) != upgrades:
+        raise ParseError(f"leave out {UPGRADES}, and give the fields as today's class has them")
+    try:
+        fields = {} if record is None else old._fields(record)
+    except Misfit as error:
+        raise BadState(f"{refused('the saved state', error).message}: give the whole state, with --replace") from error
+    try:
+        merged = pack(fields | given, upgrades, old._run)
+        new = StateCodec(states)
+        state = new._load(form, new._fields(merged))
+    except Exception as error:  # the constructors of users' classes may raise anything
+        raise BadState(refused("the state", error).message) from error
+    if new.has_unknown:  # a class keeps such fields, so a misspelt name would change nothing
+        names = [field.name for field in fields_of(states.cls)]
+        if wrong := sorted(given.keys() - names - fields.keys()):
+            raise ParseError(f"{states.cls.__name__} has no field {quote(wrong[0])!r}{suggestion(wrong[0], names)}")
+        if not _may_have_unknown(states, record):
+            raise ParseError(f"a value has a field that its class in {states.cls.__name__} lacks: check the names")
+    return new.write(state, None)
+
+
+def _may_have_unknown(states: StateType, record: bytes | None) -> bool:
+    if record is None:
+        return False
+    with suppress(OrbitError):
+        (codec := StateCodec(states)).read(record)
+        return codec.has_unknown
+    return True

@@ -1,31 +1,59 @@
-"""What an operator can ask for on the admin page. None of the changes can lose data."""
+"""What an operator can ask for on the admin page: changes to the cluster, runs, and actors with their calls.
+
+Keys, states and values go to the page as text, since JavaScript would round large integers.
+"""
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Mapping
+from decimal import Decimal
+from functools import partial
 
+from orbit_lite._actors.state import show_state
+from orbit_lite._actors.turns.declared import position_of_key, positions_in
+from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.runs import Runs, run_document, step_document
+from orbit_lite._admin.data.saved import latest_rows
 from orbit_lite._admin.node import Node
+from orbit_lite._admin.status.administration import Administration
+from orbit_lite._admin.status.purposes import purpose_of
+from orbit_lite._store.keys import value_of
 from orbit_lite.converters import AddressableReferenceConverter
-from orbit_lite.errors import ClusterError, ParseError, quote
-from orbit_lite.model import NodeId
+from orbit_lite.converters.json_text import load_json
+from orbit_lite.errors import ClusterError, ConversionError, Executed, OrbitError, ParseError, quote
+from orbit_lite.model import AddressableReference, Identity, InvocationRequest, NodeId, RecordedCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model._rows import ScanRows
+from orbit_lite.model.messages import is_internal
+from orbit_lite.rpc.context import CallContext, Peer, call_scope
+from orbit_lite.rpc.wire.metadata import NOTHING
 from orbit_lite.services.raft.admin import RaftAdminClient
 
-__all__ = ["perform", "runs_for_page"]
+__all__ = ["Browsing", "perform", "runs_for_page"]
 
 _log = logging.getLogger("orbit_lite.node")
 
-_TIMEOUT = 10.0  # seconds
+_TRANSFER_TIMEOUT = 10.0  # seconds
 #: Maximum number of parked calls that one request retries.
 _MOST_RETRIED = 100
 _MOST_RUNS = 20
+#: Actors, rows or scheduled calls in one answer.
+_PAGE = 20
+_TIMEOUT = 30.0  # seconds
+#: How the headers of collections begin.
+_LIST, _DICT = b'["list"', b'["dict"'
+
+_Document = dict[str, object]
 
 
 async def perform(node: Node, records: RecordsAdministration, operator: str, request: Mapping[str, str]) -> str:
-    """Carry out an authorized request, log it, and return a sentence for the operator. Raises OrbitError."""
+    """Carry out an authorized request, log it, and return a sentence for the operator. Raises OrbitError.
+
+    None of these changes can lose data.
+    """
     match request:
         case {"do": "sign-in"}:
             outcome = f"Signed in as {quote(operator)}."
@@ -64,7 +92,121 @@ async def _transfer_leadership(node: Node, target: NodeId) -> None:
     if leader == target:
         return
     if consensus.is_leader():
-        await consensus.transfer_leadership(target, timeout=_TIMEOUT)
+        await consensus.transfer_leadership(target, timeout=_TRANSFER_TIMEOUT)
     else:
         channel = node.pool.channel(consensus.get_address(leader), retry=False)
-        await RaftAdminClient(channel).transfer(target, timeout=_TIMEOUT)
+        await RaftAdminClient(channel).transfer(target, timeout=_TRANSFER_TIMEOUT)
+
+
+class Browsing:
+    """Answers the requests of one node's page."""
+
+    def __init__(self, node: Node, records: RecordsAdministration, editor: Editor) -> None:
+        self._editor = editor
+        self._node = node
+        self._records = records
+
+    async def serve(self, operator: Identity, request: Mapping[str, str]) -> _Document:
+        """Return the answer to an authorized request. Raises OrbitError."""
+        match request:
+            case {"do": "types"}:
+                return {"types": await self._records._types()}
+            case {"do": "find", "type": actor_type, "prefix": prefix, "after": after}:
+                return await self._find(actor_type, prefix, actor_from_text(after) if after else None)
+            case {"do": "show", "actor": actor}:
+                return await self._show(actor_from_text(actor))
+            case {"do": "rows", "actor": actor, "collection": collection, "after": after}:
+                return await self._rows(actor_from_text(actor), collection, after)
+            case {"do": "call", "actor": actor, "method": method, "arguments": arguments}:
+                return await self._call(operator, actor_from_text(actor), method, arguments)
+        raise ParseError("expected do=types, find, show, rows or call, with their fields")
+
+    async def _find(self, actor_type: str, prefix: str, after: AddressableReference | None) -> _Document:
+        found = await self._records.find(actor_type, prefix, _PAGE + 1, after)
+        items = [{"address": actor_to_text(actor), "name": _name(actor)} for actor in found[:_PAGE]]
+        return {"items": items, "cursor": items[-1]["address"] if len(found) > _PAGE else ""}
+
+    async def _show(self, actor: AddressableReference) -> _Document:
+        report = await Administration(self._node, self._records).actor(actor)
+        hosted = self._node.actors.registry.get(actor.addressable_type)
+        methods = [] if hosted is None else [one for one in hosted.methods.values() if "$" not in one.name]
+        return {
+            "name": _name(actor),
+            "home": report.home,
+            "silent": report.silent,
+            "version": report.version,
+            "bytes": report.state_bytes,
+            "state": _indented(json.loads(report.state)) if report.state else "",
+            "collections": [
+                {"name": name, "count": len(positions_in(one.header)) if one.header.startswith(_LIST) else one.size}
+                for name, one in sorted((await self._records._spaces(actor)).items())
+                if one.header.startswith((_LIST, _DICT))
+            ],
+            "calls": [_scheduled(recorded) for recorded in report.calls],
+            "methods": {one.name: one.parameters for one in methods if not one.gives_many},
+        }
+
+    async def _rows(self, actor: AddressableReference, collection: str, after: str) -> _Document:
+        space = (await self._records._spaces(actor)).get(collection)
+        if space is None or not space.header.startswith((_LIST, _DICT)):
+            raise ClusterError(f"{_name(actor)} has no collection {quote(collection)!r}")
+        try:
+            start = bytes.fromhex(after) + b"\0" if after else b""
+        except ValueError as error:
+            raise ParseError(f"{quote(after)!r} is no cursor of rows") from error
+        question = partial(ScanRows, space=collection, start=start, limit=_PAGE)
+        page = await latest_rows(self._node.actors.transactions.records, actor, question)
+        items = [
+            {
+                "key": str(position_of_key(key)) if space.header.startswith(_LIST) else _key_text(value_of(key)),
+                "value": json.dumps(json.loads(show_state(data, None))["value"], ensure_ascii=False),
+            }
+            for key, data in page.rows
+            if data is not None
+        ]
+        return {"items": items, "cursor": page.rows[-1][0].hex() if page.has_more else ""}
+
+    async def _call(self, operator: Identity, actor: AddressableReference, method: str, arguments: str) -> _Document:
+        """Call a method in the operator's name, so that the rules for callers apply, and the method sees who calls."""
+        try:
+            values = load_json("arguments", f"[{arguments}]")
+        except ConversionError as error:
+            raise ParseError('write the arguments as JSON with commas between them, such as 100, "text"') from error
+        if not isinstance(values, list) or is_internal(InvocationRequest(actor, method)):
+            raise ParseError(f"only nodes call {quote(method)}")
+        with call_scope(CallContext("/orbit.lite.Actors/Invoke", Peer("127.0.0.1"), NOTHING, identity=operator)):
+            if (allow := self._node.protection.allow) is not None:
+                allow(actor.addressable_type, method)
+            await self._editor.note(operator.name, f"call {method} on the admin page", actor)
+            try:
+                return {"result": _indented(await self._node.actors.invoke(actor, method, values, timeout=_TIMEOUT))}
+            except OrbitError as error:
+                doubt = " The method may have run." if error.executed is Executed.MAYBE else ""
+                return {"problem": f"{error.message} ({error.orb_code}){doubt}"}
+
+
+def _name(actor: AddressableReference) -> str:
+    return quote(str(actor), 2000)
+
+
+def _indented(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False, indent=2)
+
+
+def _key_text(key: object) -> str:
+    if isinstance(key, tuple):
+        return f"({', '.join(map(_key_text, key))})"
+    return f"{key:f}" if isinstance(key, Decimal) else repr(key) if isinstance(key, str | bytes) else str(key)
+
+
+def _scheduled(recorded: RecordedCall) -> _Document:
+    call = recorded.call
+    action = purpose_of(call) or f"{call.method}({call.arguments[1:-1]})"
+    return {
+        "name": call.name,
+        "call": f"{_name(call.target)} {action}",
+        "at": recorded.at,
+        "every": call.every,
+        "attempts": recorded.attempts,
+        "problem": recorded.problem,
+    }

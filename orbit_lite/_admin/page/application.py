@@ -7,20 +7,22 @@ since the port has no TLS. POST /runs needs such a caller, too, and the token if
 from __future__ import annotations
 
 import asyncio
+import base64
+import hashlib
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
+from importlib import resources
 from ipaddress import ip_address
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol, Self, TypeAlias
 from urllib.parse import parse_qsl
 
 from orbit_lite._admin.page.callers import is_from_elsewhere, is_our_name
-from orbit_lite._admin.page.document import Document
 from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, quote
 from orbit_lite.telemetry import Sample, expose
 
-__all__ = ["Application", "Subject"]
+__all__ = ["Application", "Document", "Subject"]
 
 Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
@@ -36,6 +38,7 @@ _COMMON = {
     "referrer-policy": "no-referrer",
     "x-content-type-options": "nosniff",
 }
+_SCRIPTS = ("charts.js", "view.js", "actions.js", "runs.js", "actors.js", "live.js")
 
 
 class Health(Protocol):
@@ -222,3 +225,38 @@ async def _send(send: Send, answer: _Answer) -> None:
     length = {"content-length": str(len(answer.body))}
     await _begin(send, answer.status, answer.kind, {**answer.headers, **length})
     await _continue(send, answer.body, more=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """The page as one HTML document: styles and scripts are inlined, so that it needs no external resources.
+
+    policy: the Content-Security-Policy that lets only the page's own styles and scripts work.
+    """
+
+    html: bytes
+    policy: str
+
+    @classmethod
+    def load(cls) -> Self:
+        """Read the files of the page, and put them together."""
+        folder = resources.files(__package__) / "static"
+        style = (folder / "style.css").read_text(encoding="utf-8")
+        script = "\n".join((folder / name).read_text(encoding="utf-8") for name in _SCRIPTS)
+        html = (folder / "index.html").read_text(encoding="utf-8")
+        html = html.replace("/* style.css */", style).replace("/* scripts */", script)
+        rules = (
+            "default-src 'none'",
+            f"style-src '{_digest(style)}'",
+            f"script-src '{_digest(script)}'",
+            "connect-src 'self'",
+            "img-src data:",
+            "base-uri 'none'",
+            "form-action 'none'",
+            "frame-ancestors 'none'",
+        )
+        return cls(html.encode(), "; ".join(rules))
+
+
+def _digest(text: str) -> str:
+    return "sha256-" + base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()

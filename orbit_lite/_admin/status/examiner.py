@@ -1,11 +1,13 @@
-"""Measures a running node for `orbit-lite doctor`: its disk, its event loop, and how it reaches the other members."""
+"""Measures a running node for `orbit-lite doctor`: its disk, event loop and code, and how it reaches other members."""
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import shutil
 import statistics
+import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,16 +17,16 @@ from pathlib import Path
 
 import orbit_lite
 from orbit_lite._admin.node import Node
-from orbit_lite._admin.status.code import CodeDigests
 from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination
 from orbit_lite._admin.status.service import AdminClient
 from orbit_lite._admin.status.stalls import Stalls
+from orbit_lite.actors import ActorRegistry
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeView
 from orbit_lite.rpc import Unimplemented
 from orbit_lite.telemetry.recorder import Event, Recorder
 
-__all__ = ["Examiner"]
+__all__ = ["CodeDigests", "Examiner"]
 
 #: Seconds in which another member, or the disk, must answer.
 _PATIENCE = 2.0
@@ -169,3 +171,37 @@ def _try_disk(folder: Path) -> tuple[float | None, int | None]:
         return statistics.median(times), free
     except OSError:  # usually because the disk is full
         return None, free
+
+
+class CodeDigests:
+    """by_type: a digest of the modules that define the actor's class, its bases and its state's class.
+
+    Files are read when a type is registered: a deploy replaces them while the node still runs the old code. A type
+    without a source file has no digest.
+    """
+
+    def __init__(self, registry: ActorRegistry) -> None:
+        self.by_type: dict[str, str] = {}
+        self._registry = registry
+        self._modules: dict[str, bytes] = {}
+        registry._watchers[self._note] = None
+        self._note()
+
+    def _note(self) -> None:
+        for actor_type in map(self._registry.get, self._registry.types):
+            if actor_type is None or actor_type.name in self.by_type:
+                continue
+            classes = [*actor_type.cls.__mro__, *([] if actor_type.state is None else [actor_type.state.cls])]
+            names = dict.fromkeys(cls.__module__ for cls in classes)
+            digests = [self._of(name) for name in names if name.partition(".")[0] not in sys.stdlib_module_names]
+            if any(digests):
+                self.by_type[actor_type.name] = hashlib.sha256(b"".join(digests)).hexdigest()[:8]
+
+    def _of(self, module: str) -> bytes:
+        """Return the digest of a module's file, whatever its lines end with; empty if it cannot be read."""
+        if module not in self._modules:
+            self._modules[module] = b""
+            with suppress(OSError):
+                if file := getattr(sys.modules.get(module), "__file__", None):
+                    self._modules[module] = hashlib.sha256(b"\n".join(Path(file).read_bytes().splitlines())).digest()
+        return self._modules[module]

@@ -22,9 +22,8 @@ from orbit_lite.cli._backup.shared import (
     store_of,
 )
 from orbit_lite.cli._data.transfer import chosen_actors, import_file, warn_unchecked
-from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._paths import UserPath
-from orbit_lite.cli._telling import confirm, print_result, warn
+from orbit_lite.cli._telling import Meter, confirm, print_result, warn
 from orbit_lite.cli.options import ended_by_sigterm, key_kind_option, run
 from orbit_lite.cli.output import print_json, print_pairs
 from orbit_lite.cli.places import place_of

@@ -17,7 +17,7 @@ from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Json
 
 if TYPE_CHECKING:
-    from orbit_lite._backup.key_sources import KeySources
+    from orbit_lite._backup.keys import KeySources
     from orbit_lite.raft import Configuration, Member
 
 
@@ -43,7 +43,7 @@ def key_sources(
     keys: Path | None = None, passphrase_file: Path | None = None, *, without_keys: bool = False, may_ask: bool = False
 ) -> KeySources:
     """Return what the `key_options` say. may_ask: for the passphrase, at a terminal."""
-    from orbit_lite._backup.key_sources import KeySources, NoPassphrase
+    from orbit_lite._backup.keys import KeySources, NoPassphrase
 
     def passphrase() -> str:
         if passphrase_file is not None:

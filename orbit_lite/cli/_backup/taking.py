@@ -17,9 +17,8 @@ import click
 from orbit_lite._text import moment
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli._backup.shared import key_sources, members_document, names, read_passphrase, span
-from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._paths import UserPath
-from orbit_lite.cli._telling import warn
+from orbit_lite.cli._telling import Meter, warn
 from orbit_lite.cli.options import ended_by_sigterm, run
 from orbit_lite.cli.output import print_json, print_pairs
 from orbit_lite.cli.places import place_of
@@ -27,7 +26,7 @@ from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError, Status, quote
 
 if TYPE_CHECKING:
-    from orbit_lite._backup.key_sources import KeySources
+    from orbit_lite._backup.keys import KeySources
     from orbit_lite._backup.take import KeyPlace
     from orbit_lite._backup.verify import Checked
     from orbit_lite.services._remote import Remote

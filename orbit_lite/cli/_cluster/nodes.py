@@ -262,7 +262,7 @@ def drain(*, stop: bool, force: bool, timeout: float | None, endpoint: str, as_j
 
     Refuses if a cluster of three or more voters lacks one already, and would lose its majority without this node.
     """
-    from orbit_lite._admin.majority import keep_majority
+    from orbit_lite._admin.rounds import keep_majority
 
     node = remote(endpoint, DEFAULT_TIMEOUT)
     if not force:

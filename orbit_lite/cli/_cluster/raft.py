@@ -173,7 +173,7 @@ def remove(*, member: str, force: bool, node: Remote, as_json: bool) -> None:
 
     Refuses if a cluster of three or more voters lacks one already, and would lose its majority without NODE.
     """
-    from orbit_lite._admin.majority import keep_majority
+    from orbit_lite._admin.rounds import keep_majority
 
     node_id = NodeId.parse(member)
     if not force:

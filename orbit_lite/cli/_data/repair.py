@@ -12,8 +12,7 @@ import click
 
 from orbit_lite.cli._asking import asks_node, names_actor
 from orbit_lite.cli._data.transactions import operator_name
-from orbit_lite.cli._meter import Meter
-from orbit_lite.cli._telling import actor_document, confirm, counted, tell_cut
+from orbit_lite.cli._telling import Meter, actor_document, confirm, counted, tell_cut
 from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option, run
 from orbit_lite.cli.output import json_text, print_json, print_table
 from orbit_lite.cli.problems import FAILED, Problem

@@ -14,9 +14,8 @@ import click
 
 from orbit_lite._text import moment
 from orbit_lite.cli._asking import asks_node
-from orbit_lite.cli._meter import Meter
 from orbit_lite.cli._paths import UserPath
-from orbit_lite.cli._telling import counted, print_result, warn
+from orbit_lite.cli._telling import Meter, counted, print_result, warn
 from orbit_lite.cli.options import WholeNumber, actor_of, ended_by_sigterm, key_kind_option, run
 from orbit_lite.cli.output import is_terminal, print_json, print_table, unescaped
 from orbit_lite.cli.problems import KEY_HINT

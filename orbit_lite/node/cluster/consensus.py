@@ -11,9 +11,8 @@ from functools import partial
 from typing import Any, Final
 
 from orbit_lite._admin.status.readiness import ConsensusFacts
-from orbit_lite._backup.feed import LogFeedService
 from orbit_lite._backup.machine import PAUSED, RESTORES, RESUME, RestoresMachine
-from orbit_lite._backup.online import backup
+from orbit_lite._backup.online import LogFeedService, backup
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._store.rules import ENTRY_VERSION
 from orbit_lite._two_phase.ledger import DECISIONS

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode
-from orbit_lite._admin.rebalance import rebalancer as rebalancing
+from orbit_lite._admin import rebalance as rebalancing
 from orbit_lite.actors import ActorContext, actor
 from orbit_lite.cli.main import main
 from orbit_lite.directory import Placement, cold_start

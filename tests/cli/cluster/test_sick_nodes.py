@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._admin import majority as _majority
+from orbit_lite._admin import rounds
 from orbit_lite.model import NodeId
 
 Orbit = Callable[..., Any]
@@ -28,7 +28,7 @@ def test_a_change_is_refused_exactly_if_it_ends_a_majority(is_removed: bool) -> 
         for missing in (set(some) for size in range(count) for some in combinations(voters, size)):
             left = voters - {leaving} if is_removed else voters
             ends = 2 * len(voters - missing) > count and 2 * len(voters - missing - {leaving}) <= len(left)
-            assert _majority.takes_majority(voters, missing, leaving, is_removed=is_removed) == ends
+            assert rounds.takes_majority(voters, missing, leaving, is_removed=is_removed) == ends
 
 
 @pytest.mark.slow
@@ -43,7 +43,7 @@ def test_drain_and_remove_keep_the_majority_unless_forced(
         """Only the node itself can tell that the others are there."""
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_majority, "_state", unreachable)
+        patch.setattr(rounds, "_state", unreachable)
         while orbit("drain", "-e", three.url).status:  # until it knows the addresses of the others
             pass
     assert "(default:n3) is drained" in orbit("drain", "-e", two.url).err

@@ -173,7 +173,7 @@ def test_sigterm_leaves_no_half_file_behind(orbit, file, tmp_path, monkeypatch, 
             assert callable(signal.getsignal(signal.SIGTERM)), "it would end the process at once"
             signal.raise_signal(signal.SIGTERM)
 
-    monkeypatch.setattr("orbit_lite.cli._meter.Meter.__call__", terminate)
+    monkeypatch.setattr("orbit_lite.cli._telling.Meter.__call__", terminate)
     with pytest.raises(SystemExit, match="143"):
         orbit(*command.split())
     assert {*tmp_path.iterdir()} == before

@@ -1,1 +1,0 @@
-"""Rebalancing: operators move actors to nodes that have joined."""
