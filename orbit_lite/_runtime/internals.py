@@ -9,9 +9,12 @@ import asyncio
 import sys
 import threading
 from collections import deque
+from collections.abc import Callable
 from contextvars import Context
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVarTuple
+
+_Ts = TypeVarTuple("_Ts")
 
 # ---------------------------------------------------------------- the running loop and the current task
 
@@ -98,7 +101,7 @@ class ManualLoop(asyncio.SelectorEventLoop):
 
     _make_self_pipe = _write_to_self
 
-    def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:
+    def add_signal_handler(self, sig: int, callback: Callable[[*_Ts], object], *args: *_Ts) -> None:
         """Make that pipe after all, since signals arrive through it."""
         if not hasattr(self, "_csock"):
             super()._make_self_pipe()  # type: ignore[misc]
