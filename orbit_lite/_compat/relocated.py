@@ -1,7 +1,10 @@
 """Where the modules and names of earlier releases are now. The keys are old paths below `orbit_lite`."""
 
 #: Modules that have moved, and their new paths. The package that had one must end with `_lazy.offer(__name__)`.
+#: A private path stands here if users may have pickled its values.
 RELOCATED = {
+    "actors._workflows": "_actors.workflows",
+    "actors._workflows.handle": "_actors.workflows.handle",
     "actors.actor_config": "_actors.actor_config",
     "actors.arguments": "_values.arguments",
     "actors.at_once": "_actors.calls.at_once",
@@ -99,6 +102,8 @@ RELOCATED = {
     "directory.static": "directory",
     "directory.ttl": "directory",
     "durable": "_store",
+    "durable._events": "_actors.subscriptions.events",
+    "durable._find": "_actors.queries.query",
     "http2.blocks": "http2.fields",
     "http2.config": "http2.http2_config",
     "http2.sending": "http2.connection",

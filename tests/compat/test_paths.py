@@ -99,3 +99,17 @@ def test_the_library_imports_nothing_by_an_old_path():
             elif isinstance(node, ast.ImportFrom):
                 assert not old & {node.module, *(f"{node.module}.{alias.name}" for alias in node.names)}, file
                 assert not old_places(node.module).keys() & {alias.name for alias in node.names}, file
+
+
+@pytest.mark.parametrize(
+    "old",
+    [
+        "durable._find Results",
+        "durable._find IndexStatus",
+        "durable._events Event",
+        "actors._workflows.handle RunStatus",
+    ],
+)
+def test_a_cached_result_of_release_0_2_finds_its_class(old):
+    module, name = old.split()
+    assert pickle.loads(f"corbit_lite.{module}\n{name}\n.".encode()).__name__ == name  # noqa: S301
