@@ -145,8 +145,9 @@ CODES: dict[str, Explanation] = {
         "A change was refused, and nothing of it is saved. The actor has moved or was changed elsewhere, a task or "
         "thread may not write to the actor now, or a member's release is too old for the change.",
         "The message says which, and `retryable` whether repeating can help.",
-        "After a move, repeat the call: proxies do that by themselves where it is safe. Let a task "
-        "[call its actor](guides/actors.md#start-a-task) instead. Upgrade a member that the message names.",
+        "After a move, repeat the call: proxies do that by themselves where it is safe. Upgrade a member that the "
+        "message names, or remove its `compatible_with`. A task must call its actor to change it: see "
+        "[Start a task](guides/actors.md#start-a-task).",
     ),
     "ORB-1309": Explanation(
         "StateUnknown",

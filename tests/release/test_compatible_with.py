@@ -1,10 +1,12 @@
 """The setting `compatible_with` holds new formats back. test_upgrade.py starts the earlier release on the data."""
 
+import asyncio
 from decimal import Decimal
 
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
+from orbit_lite.cli.main import main
 from orbit_lite.errors import CommitRefused, ConfigurationError
 from orbit_lite.raft import RaftConfig
 from releases.bank import Account, Pages
@@ -92,3 +94,9 @@ async def test_one_member_with_the_setting_holds_the_others_back(store, tmp_path
 def test_a_value_that_is_no_release_is_refused_with_the_list_of_releases(value):
     with pytest.raises(ConfigurationError, match=r"compatible_with.*one of 0\.1\.0, 0\.2\.0"):
         held_at(value)
+
+
+async def test_doctor_names_the_nodes_that_hold_formats_back(capsys):
+    async with held_at("0.2.0") as node:
+        await asyncio.to_thread(main, ["doctor", "--json", "--endpoint", node.url])
+    assert f"compatible_with=0.2.0 on {node.node_id} holds later formats back" in capsys.readouterr().out

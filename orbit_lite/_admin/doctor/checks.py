@@ -325,6 +325,13 @@ def _versions(cluster: _Cluster) -> _Found:
         known = sorted(set(versions.values()) - {""})
         shown = [f"{', '.join(name for name in versions if versions[name] == version)} {version}" for version in known]
         yield Verdict.ADVICE, "; ".join(shown), "restart the older ones with the new version, one by one"
+    for release in sorted({found.compatible_with for _, found in cluster.examined} - {""}):
+        held = ", ".join(patient.name for patient, found in cluster.examined if found.compatible_with == release)
+        yield (
+            Verdict.ADVICE,
+            f"compatible_with={release} on {held} holds later formats back",
+            f"remove that setting once you need no way back to {release}",
+        )
 
 
 # ---------------------------------------------------------------- each of them

@@ -83,7 +83,7 @@ class Examination:
 
     now: Unix time. problems: why it is not ready. loop_lag: its worst event loop lag. sync: how long a small write to
     `data_dir` takes to reach the disk. contacts: other members. etcd: its endpoints. stalls: the recent
-    ones of any member. code: a digest of each actor type's source.
+    ones of any member. code: a digest of each actor type's source. compatible_with: that setting, if it is set.
     """
 
     node_id: str
@@ -101,6 +101,7 @@ class Examination:
     etcd: tuple[Contact, ...] = ()
     stalls: tuple[Stall, ...] = ()
     code: Mapping[str, str] = field(default_factory=dict, hash=False)
+    compatible_with: str = ""
 
 
 class Diagnosable(Protocol):

@@ -89,6 +89,7 @@ class Examiner:
             node_id=str(node.node_id),
             cluster_id=node.config.cluster_id,
             version=orbit_lite.__version__,
+            compatible_with=node.config.compatible_with or "",
             now=time.time(),
             problems=node.readiness().problems,
             data_dir=str(node.config.data_dir or ""),

@@ -837,6 +837,11 @@ class ExamineResponse(orbit_lite.codec.Message):
     By actor type: a digest of its source code, as it was when the type was registered.
     """
 
+    compatible_with: str = betterproto.string_field(23)
+    """
+    The release whose stored formats the node keeps. Empty: it holds none back.
+    """
+
 
 @dataclass(eq=False, repr=False)
 class Stall(orbit_lite.codec.Message):
