@@ -8,8 +8,6 @@ from typing import Any, Protocol
 
 from orbit_lite.telemetry import Sample
 
-__all__ = ["Drained", "Part"]
-
 
 class Drained(Protocol):
     """How many calls of a part finished during its drain, and how many were cancelled."""

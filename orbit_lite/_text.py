@@ -10,8 +10,6 @@ from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
 
-__all__ = ["as_utf8", "decode", "duration", "ip_of", "moment", "path_of", "trim", "wide_encoding"]
-
 #: PowerShell's `>` and Excel's "Unicode text" write UTF-16. UTF-32 comes first, since one of its marks begins alike.
 _MARKS = {
     "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),

@@ -10,8 +10,6 @@ import json
 import re
 from hashlib import sha256
 
-__all__ = ["is_from_key", "key_mark", "keyed_id"]
-
 _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
 
 

@@ -21,8 +21,6 @@ from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import CommitRefused, Executed
 from orbit_lite.telemetry import Sample
 
-__all__ = ["Job", "Threads", "current_job", "has_working_threads"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")

@@ -17,8 +17,6 @@ from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security._protection import Protection
 from orbit_lite.telemetry import Sample
 
-__all__ = ["Node", "Settings"]
-
 
 class Settings(Protocol):
     """Fields of `NodeConfig`."""

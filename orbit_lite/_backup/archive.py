@@ -33,8 +33,6 @@ from orbit_lite.raft import StoreCorrupt
 from orbit_lite.storage.files import replacing, sync, sync_directory
 from orbit_lite.storage.rows import _load_entries
 
-__all__ = ["Archive", "ArchiveWriter", "Base", "Batch", "NotKept", "is_archive"]
-
 _VERSION: Final = 1
 _MANIFEST: Final = "archive.json"
 _BASE: Final = re.compile(r"base-([0-9]{1,19})-([0-9]{1,19})")

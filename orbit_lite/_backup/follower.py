@@ -31,8 +31,6 @@ from orbit_lite.services._remote import Remote
 from orbit_lite.storage.files import Lock, as_io_error, make_directory
 from orbit_proto.orbit import lite
 
-__all__ = ["Follower"]
-
 #: Seconds between two polls of a member, and without entries until other members are asked for them, too.
 _POLL: float = 1.0
 _PATIENCE: Final = 2.5

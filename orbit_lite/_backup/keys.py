@@ -34,8 +34,6 @@ from orbit_lite.security.cluster_file import ClusterFile, read_private
 from orbit_lite.security.tokens import fingerprint
 from orbit_lite.storage._data_dir import CLUSTER_FILE
 
-__all__ = ["AUTHORITY_FILE", "Keys", "with_keys"]
-
 #: The file in a voter's `data_dir` with the CA.
 AUTHORITY_FILE: Final = "authority.pem"
 

@@ -13,8 +13,6 @@ from orbit_lite.errors import ParseError
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 
-__all__ = ["PAUSED", "RESTORES", "RESUME", "RestoresMachine", "restored"]
-
 #: The machine's name in the log.
 RESTORES: Final = "orbit-lite.restores"
 #: The entry that ends the pause.

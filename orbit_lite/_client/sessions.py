@@ -24,8 +24,6 @@ from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.errors import ConnectError
 from orbit_lite.services.actors.shards import Probes
 
-__all__ = ["Session", "Sessions"]
-
 #: Seconds between two rounds of a session's upkeep.
 _UPKEEP = 60.0
 #: Seconds that `close` waits for the loops of other threads, which may be blocked. They close when they continue.

@@ -16,8 +16,6 @@ from weakref import WeakKeyDictionary, WeakSet
 from orbit_lite._runtime.internals import running_loop
 from orbit_lite.background import in_forked_child
 
-__all__ = ["before_close", "reset_after_fork"]
-
 
 def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
     """Await `close()` in the loop when the program closes the loop. Return a function that cancels this.

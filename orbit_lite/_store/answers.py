@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 from typing import Final, NamedTuple
 
-__all__ = ["Failure", "failure_in"]
-
 #: Begins the text of a failure, and no JSON text.
 _MARK: Final = "!"
 #: Begins the first line of a violation, and no `InvocationFailed.raised`.

@@ -17,8 +17,6 @@ from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry.tracing import Moment
 from orbit_proto.orbit import lite
 
-__all__ = ["Commit"]
-
 #: Most bytes that the encoding adds to an answer, a row or an index key, and to a change or a space besides its name.
 _PER_ITEM: Final = 12
 _PER_CHANGE: Final = 80

@@ -18,8 +18,6 @@ from orbit_lite.converters.records import actor_from_text, call_from_proto
 from orbit_lite.model import AddressableReference, LaterCall
 from orbit_lite.model._rows import SpaceChange
 
-__all__ = ["Choice", "Part", "Snapshot", "StoredActor", "parts_of"]
-
 #: Bytes after which a part ends, and what a row or a call counts besides its own.
 _PART_BYTES: Final = 1 << 20
 _PER_ITEM: Final = 100

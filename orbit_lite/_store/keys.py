@@ -41,8 +41,6 @@ from orbit_lite._values.fields import hint_of
 from orbit_lite._values.plain import Misfit, name_of
 from orbit_lite.errors import ConfigurationError
 
-__all__ = ["AWARE", "NAIVE", "NONE", "Keys", "after", "keys_of", "value_of"]
-
 NONE: Final = b"\x08"
 _NUMBER: Final = b"\x10"
 _TEXT: Final = b"\x20"

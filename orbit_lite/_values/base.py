@@ -12,19 +12,6 @@ from typing import Any
 from orbit_lite._values.plain import Misfit, name_of, shown
 from orbit_lite.errors import SerializationError, quote
 
-__all__ = [
-    "ARGUMENT",
-    "DEEPEST",
-    "RESULT",
-    "STATE",
-    "Converter",
-    "Run",
-    "Use",
-    "misfit",
-    "placed",
-    "refused",
-]
-
 #: How often a class may contain itself, and a JSON value another.
 DEEPEST = 200
 #: Frames of Python's stack that writing a deep value must leave free, since it may be read from a deeper call.

@@ -22,8 +22,6 @@ from orbit_lite._values.texts import TEXTS, of_text
 from orbit_lite._values.unions import of_union
 from orbit_lite.errors import ConfigurationError
 
-__all__ = ["Conversion", "conversion_of", "members_of"]
-
 _Default = Callable[[], Any] | None
 
 

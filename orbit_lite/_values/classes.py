@@ -21,8 +21,6 @@ from orbit_lite.errors import OrbitError, quote
 if TYPE_CHECKING:
     from orbit_lite._values.build import Builder
 
-__all__ = ["generated_fields", "of_class", "of_message", "of_named_tuple", "of_typed_dict", "refusal", "set_fields"]
-
 
 def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]], builder: Builder) -> Converter:
     """Return the converter of a dataclass or of an attrs class. parts: its fields with their converters."""

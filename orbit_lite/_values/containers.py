@@ -20,8 +20,6 @@ from orbit_lite._values.scalars import SCALARS
 from orbit_lite.errors import quote
 from orbit_lite.model.json import kind_of, parse_strictly, write_json
 
-__all__ = ["ANY", "ARRAYS", "MAPS", "of_array", "of_map"]
-
 #: Annotation → the class of the values that are read for it.
 ARRAYS: dict[object, type] = {
     **{cls: cls for cls in (list, tuple, set, frozenset, deque)},

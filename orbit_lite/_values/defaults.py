@@ -21,8 +21,6 @@ from uuid import UUID
 from orbit_lite._values.fields import fields_of, hooks_of, is_record
 from orbit_lite._values.messages import codec_of
 
-__all__ = ["has_constant_hooks", "instructions", "is_constant"]
-
 #: Modules whose classes make equal values from equal arguments, unless one of `_CHANGING` is called.
 _MODULES = frozenset({"builtins", "collections", "datetime", "decimal", "fractions", "pathlib", "uuid", "zoneinfo"})
 _CHANGING = frozenset({"now", "utcnow", "today", "astimezone", "cwd", "home"})

@@ -15,18 +15,6 @@ from typing import Annotated, Any, NamedTuple, Self, TypeVar, Union, get_args, g
 
 from orbit_lite.errors import ConfigurationError
 
-__all__ = [
-    "Field",
-    "annotations_of",
-    "fields_of",
-    "hint_of",
-    "hooks_of",
-    "is_model",
-    "is_record",
-    "substituted",
-    "users_function",
-]
-
 _LIBRARIES = ("attr", "collections", "dataclasses", "enum", "pydantic")
 
 

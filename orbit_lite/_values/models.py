@@ -28,8 +28,6 @@ from orbit_lite.model.json import write_json
 if TYPE_CHECKING:
     from orbit_lite._values.build import Builder
 
-__all__ = ["of_field", "of_model", "of_special", "refers_to"]
-
 
 def of_model(cls: Any, builder: Builder) -> Converter:
     """Return the converter of a model."""

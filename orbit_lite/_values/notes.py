@@ -12,8 +12,6 @@ from typing import Any
 from orbit_lite._values.base import Run
 from orbit_lite.model.json import write_json
 
-__all__ = ["Path", "attach", "detach", "difference", "note_of", "noted", "parts_of", "place_of"]
-
 Path = tuple[str | int, ...]
 _Note = dict[str, Any]
 

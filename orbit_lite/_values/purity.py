@@ -22,8 +22,6 @@ from orbit_lite._values.fields import fields_of, hooks_of, is_record, users_func
 from orbit_lite._values.messages import codec_of
 from orbit_lite._values.snapshot import IMMUTABLE
 
-__all__ = ["CHANGING", "is_pure"]
-
 #: The methods by which Python's containers change.
 CHANGING = (
     *("__delitem__", "__iadd__", "__iand__", "__imul__", "__ior__", "__isub__", "__ixor__", "__setitem__", "add"),

@@ -16,8 +16,6 @@ from orbit_lite._values.notes import attach, detach, parts_of, place_of
 from orbit_lite._values.plain import Misfit, shown
 from orbit_lite.model.json import parse_strictly, write_json
 
-__all__ = ["UPGRADES", "Upgrade", "pack", "unpack", "upgraded"]
-
 #: Turns the fields of a state, which are JSON values, into those of the next version: it changes or returns them.
 Upgrade = Callable[[dict[str, Any]], Mapping[str, Any] | None]
 

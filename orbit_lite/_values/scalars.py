@@ -11,8 +11,6 @@ from orbit_lite._values.plain import Misfit
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.json import write_json
 
-__all__ = ["SCALARS", "of_enum", "of_literal", "of_scalar"]
-
 
 def _float(value: Any) -> float:
     if isinstance(value, float):

@@ -20,8 +20,6 @@ from orbit_lite._values.messages import codec_of
 from orbit_lite._values.scalars import SCALARS
 from orbit_lite._values.texts import TEXTS
 
-__all__ = ["IMMUTABLE", "Snapshot", "snapshot_of"]
-
 IMMUTABLE = (*SCALARS, *TEXTS, Enum)
 _MAPS = (dict, OrderedDict, Counter, defaultdict)
 _ARRAYS = (list, tuple, set, frozenset, deque)

@@ -15,8 +15,6 @@ from orbit_lite._values.base import Converter, Run, misfit
 from orbit_lite._values.plain import Misfit, name_of, plain_of
 from orbit_lite.errors import ConfigurationError
 
-__all__ = ["of_union"]
-
 
 @dataclass(frozen=True, slots=True)
 class _Member:

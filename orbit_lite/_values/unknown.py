@@ -13,8 +13,6 @@ from orbit_lite._values.base import STATE, Run
 from orbit_lite._values.notes import parts_of
 from orbit_lite.model.json import write_json
 
-__all__ = ["UNKNOWN", "inherit", "keep", "with_unknown"]
-
 #: Attribute for the unknown fields of a dataclass that has a `__dict__`. So they stay with it in calls and copies, too.
 UNKNOWN = "__orbit_unknown__"
 

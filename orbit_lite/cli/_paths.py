@@ -10,8 +10,6 @@ import click
 from orbit_lite._text import path_of
 from orbit_lite.errors import quote
 
-__all__ = ["UserPath"]
-
 
 class UserPath(click.Path):
     """A path that may begin with `~`, which no shell expands in `--option=~/x` or in a file of variables."""

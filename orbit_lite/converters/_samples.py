@@ -8,8 +8,6 @@ from orbit_lite.converters.presence import Fields, each
 from orbit_lite.telemetry.metrics import Sample
 from orbit_proto.orbit import lite
 
-__all__ = ["samples_in", "samples_to_proto"]
-
 
 def samples_to_proto(samples: Iterable[Sample]) -> list[lite.Sample]:
     return [

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["CLOCK_DRIFT", "usable"]
-
 #: Share by which the node ends its lease early, because its clock may be this much slower than those of others.
 CLOCK_DRIFT = 0.1
 

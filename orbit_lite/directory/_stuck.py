@@ -7,8 +7,6 @@ from typing import Final
 
 from orbit_lite.model import AddressableReference, NodeId
 
-__all__ = ["HOLD", "MOST_HELD", "StuckReports"]
-
 #: Seconds after a stuck node's last report in which its actors start nowhere else, and the most actors in a report.
 HOLD: Final = 3.0
 MOST_HELD: Final = 64

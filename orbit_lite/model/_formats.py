@@ -6,8 +6,6 @@ from collections.abc import Mapping
 
 from orbit_lite.errors import ConfigurationError, OrbitError
 
-__all__ = ["NEWER", "RELEASED", "allowed_version", "check_format", "past_release"]
-
 #: The end of every message about a format that this program does not know yet.
 NEWER = "this release is too old for it: use a newer one"
 

@@ -29,8 +29,6 @@ from orbit_lite.errors import (
 from orbit_lite.model.messages import Attempt
 from orbit_lite.model.records import ANSWERS_KEPT
 
-__all__ = ["GIVEN_UP", "SCHEDULED_ATTEMPTS", "Caller", "Retries", "scheduled_pause"]
-
 #: A node's retries of a call that nothing makes it wait for: a few seconds, in which a restarting node hands off its
 #: actors.
 _NODE_RETRIES = 6

@@ -20,8 +20,6 @@ from pathlib import Path
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError
 
-__all__ = ["ProgramFiles", "Reloader"]
-
 #: Seconds between two looks at the files.
 _POLL = 0.25
 #: Seconds for a node to stop. Its event loop may be stuck in the very code that has been changed.

@@ -16,8 +16,6 @@ from orbit_lite.model._formats import check_format
 from orbit_lite.security.cluster_file import write_private
 from orbit_lite.storage.files import as_io_error
 
-__all__ = ["ORIGIN_FILE", "Origin"]
-
 ORIGIN_FILE: Final = "restored.json"
 _FORMAT: Final = 1
 

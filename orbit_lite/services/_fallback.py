@@ -27,8 +27,6 @@ from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import check_node
 from orbit_proto.orbit import lite
 
-__all__ = ["FallbackService", "HealthyMembers"]
-
 _Answer = TypeVar("_Answer")
 
 #: Seconds that one member gets for its answer, and that all get together.

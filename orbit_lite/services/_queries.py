@@ -24,8 +24,6 @@ from orbit_lite.rpc import ConnectionPool, current_call, current_deadline
 from orbit_lite.services.actors.service import for_caller
 from orbit_proto.orbit import lite
 
-__all__ = ["QueriesService", "ask_host", "ask_node"]
-
 #: Marks a question that a node has forwarded, so that it goes no further.
 _FORWARDED = "orbit-forwarded"
 _ID_FIELDS: Mapping[Any, str] = {StringKey: "key", Int64Key: "number", Int32Key: "short_number"}

@@ -33,8 +33,6 @@ from orbit_lite.rpc.context import call_scope
 from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
 from orbit_proto.orbit import lite
 
-__all__ = ["SubscriptionsService", "for_subscriber", "subscribe_at"]
-
 _WATCH: Final = "/orbit.lite.Subscriptions/Watch"
 _EVENTS: Final = "/orbit.lite.Subscriptions/Events"
 #: Seconds between two checks whether the subscribers may still call.

@@ -10,8 +10,6 @@ import sqlite3
 from pathlib import Path
 from typing import Final
 
-__all__ = ["vacuum"]
-
 #: Bytes that stay free for other writes: a full disk stops the node.
 _RESERVE: Final = 64 << 20
 #: SQLite's primary result codes after which the file is as it was: FULL, CANTOPEN (no place for the temporary file).

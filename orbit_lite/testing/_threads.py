@@ -14,8 +14,6 @@ from typing import Any, Final, TypeVar
 
 from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_coroutines
 
-__all__ = ["POLL", "NewThreads", "OnLoop"]
-
 _Result = TypeVar("_Result")
 
 #: Real seconds between two looks at a thread that works.

@@ -16,8 +16,6 @@ from contextvars import Context
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Life, Records
 
-__all__ = ["Claims"]
-
 
 class Claims:
     """may_be_early: set if one log has both the homes and the records."""

@@ -66,8 +66,6 @@ from orbit_lite.model._retries import Caller, Retries
 from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry import OTHER_METHOD, CallStats
 
-__all__ = ["Dispatcher", "is_new_work"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")

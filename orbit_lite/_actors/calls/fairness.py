@@ -11,8 +11,6 @@ from collections.abc import Awaitable
 from contextvars import Context
 from typing import TypeVar
 
-__all__ = ["Fairness"]
-
 _Result = TypeVar("_Result")
 
 #: Seconds and calls in one round of the event loop after which callers yield. Virtual time only has the latter.

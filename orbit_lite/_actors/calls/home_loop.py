@@ -16,8 +16,6 @@ from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError
 
-__all__ = ["HomeLoop"]
-
 _Result = TypeVar("_Result")
 
 #: Seconds that a caller waits beyond its time limit, so that it gets the node's own error if the loop runs.

@@ -37,8 +37,6 @@ from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
 from orbit_lite.model._retries import GIVEN_UP
 from orbit_lite.model.records import is_scheduled
 
-__all__ = ["Probation"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")

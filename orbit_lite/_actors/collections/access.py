@@ -24,8 +24,6 @@ from orbit_lite.errors import ClusterError, InvocationFailed, OrbitError, Overlo
 from orbit_lite.model._limits import LARGEST_IN_FLIGHT
 from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceChange
 
-__all__ = ["Access"]
-
 #: Rows in the first page of a scan without a limit. Each further page is four times as long.
 _FIRST_PAGE: Final = 32
 #: A store in memory never waits, so other tasks get their turn after this many reads.

@@ -19,8 +19,6 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.state_attribute import turns_of
 from orbit_lite._actors.turns.working_rows import WorkingRows
 
-__all__ = ["Collection", "checked_count"]
-
 _T = TypeVar("_T")
 
 

@@ -17,8 +17,6 @@ from orbit_lite._values.build import conversion_of
 from orbit_lite._values.fields import annotations_of, hint_of
 from orbit_lite.errors import ConfigurationError
 
-__all__ = ["Declarable", "check_collections", "construct", "declare_collections", "empty_state", "is_constructing"]
-
 _NAMED = re.compile(r"\bDurable(?:Dict|List)\b")
 
 

@@ -12,8 +12,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from orbit_lite._actors.turns.declared import Misuse
 
-__all__ = ["Pending", "Scan"]
-
 _T = TypeVar("_T")
 
 _set = object.__setattr__  # for speed: `Pending.__setattr__` is a Python call

@@ -30,8 +30,6 @@ from orbit_lite.model._rows import SavedActor
 from orbit_lite.model.json import parse_strictly, write_json
 from orbit_lite.telemetry import Sample
 
-__all__ = ["Queries"]
-
 #: The part of its time for which a query waits for an index, a transaction or a database. Then it says why.
 _PATIENCE = 0.8
 #: Seconds between two attempts meanwhile, at first and at most.

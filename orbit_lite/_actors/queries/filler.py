@@ -22,8 +22,6 @@ from orbit_lite.errors import CommitRefused, OrbitError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Records
 from orbit_lite.model._rows import ActorPage, IndexKey, SavedActor, ScanActors, ScanIndex
 
-__all__ = ["Filler"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Actors in one piece. The event loop runs other work between two pieces.

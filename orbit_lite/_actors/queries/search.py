@@ -35,8 +35,6 @@ from orbit_lite.model._limits import MOST_CONDITIONS
 from orbit_lite.model._rows import PAGE_BYTES, PAGE_ITEMS, ActorPage, SavedActor, ScanActors, ScanIndex
 from orbit_lite.model.json import parse_strictly
 
-__all__ = ["InDoubt", "PageSearch"]
-
 #: Actors that each walk reads in the first round of a race, and the factor for the next one.
 _FIRST, _GROWTH = 32, 8
 #: Full reads after which a race ends with what a walk in order has found.

@@ -13,8 +13,6 @@ from typing import Final, NamedTuple
 
 from orbit_lite.raft.driver import unix_ms
 
-__all__ = ["TOLERANCE_MS", "Clock", "Reading", "monotonic_ms"]
-
 #: A clock that is this close to ours agrees with it.
 TOLERANCE_MS: Final = 500
 

@@ -19,8 +19,6 @@ from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite.errors import ConfigurationError
 
-__all__ = ["blocking"]
-
 _P = ParamSpec("_P")
 _Result = TypeVar("_Result")
 

@@ -10,8 +10,6 @@ from orbit_lite._actors.calls.at_once import AtOnce
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._runtime.internals import context_of_callback, run_handle
 
-__all__ = ["Culprit", "culprit_of"]
-
 _HOOKS = (Cell._activate.__code__, Cell._deactivate.__code__)
 
 

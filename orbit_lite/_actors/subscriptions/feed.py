@@ -23,8 +23,6 @@ from orbit_lite.model._limits import LARGEST_INBOX
 from orbit_lite.model._rows import RowPage, ScanRows, SpaceChange
 from orbit_lite.model._updates import Kind, Topic, Update
 
-__all__ = ["Batch", "Feed", "Inbox", "Outlet"]
-
 #: Bytes that an update takes in an inbox besides its text.
 _PER_UPDATE: Final = 100
 

@@ -16,8 +16,6 @@ from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._updates import Topic, Update
 
-__all__ = ["Relays"]
-
 
 class _Stream:
     """cursor: that of its last update; empty after a draft."""

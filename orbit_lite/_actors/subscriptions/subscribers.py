@@ -31,8 +31,6 @@ from orbit_lite.model.messages import EVENTS_METHOD
 if TYPE_CHECKING:
     from orbit_lite._actors.calls.dispatch import Dispatcher
 
-__all__ = ["Subscribers"]
-
 
 class Subscribers:
     """The subscribers that have reached one actor system."""

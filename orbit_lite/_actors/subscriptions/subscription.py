@@ -34,8 +34,6 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model._updates import Kind, Topic, Update
 
-__all__ = ["PAUSES", "Attempt", "Subscription", "follow", "is_passing"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 _Item = TypeVar("_Item")

@@ -20,8 +20,6 @@ from orbit_lite._actors.turns.writers import Turn
 from orbit_lite.errors import TransactionAborted
 from orbit_lite.model import AddressableReference, Held, Outcome
 
-__all__ = ["Enlistment", "transact_in"]
-
 _Result = TypeVar("_Result")
 
 #: Attempts while calls wait for the actor, if the method has taken effect, or may not hear of its task's error.

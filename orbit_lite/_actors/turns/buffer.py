@@ -23,8 +23,6 @@ from typing import Final, TypeAlias
 from orbit_lite.model._limits import rows_problem
 from orbit_lite.model._rows import PAGE_ITEMS, RowPage, SpaceChange, size_of
 
-__all__ = ["IN_STORE", "NO_CHANGES", "Changes", "Tally", "View", "WriteBuffer"]
-
 #: By space. They are never modified.
 Changes: TypeAlias = Mapping[str, SpaceChange]
 NO_CHANGES: Final[Changes] = {}

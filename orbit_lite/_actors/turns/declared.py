@@ -25,8 +25,6 @@ from orbit_lite._values.record import Upgrade, upgraded
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model._limits import LONGEST_ROW_KEY
 
-__all__ = ["Declared", "Misuse", "key_of_position", "list_header", "position_of_key", "positions_in"]
-
 #: Bytes of a sample key. Of a longer one, the header has only the first byte.
 _LONGEST_SAMPLE = 200
 

@@ -13,8 +13,6 @@ from orbit_lite._actors.call import current_call
 from orbit_lite._values.purity import CHANGING
 from orbit_lite.errors import CommitRefused
 
-__all__ = ["freeze", "refuse_change", "thaw"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 _CONTAINERS = (list, dict, set, deque, bytearray)

@@ -18,8 +18,6 @@ from orbit_lite._values.methods import refusal
 from orbit_lite.errors import InvalidQuery, Status, TransactionAborted, quote
 from orbit_lite.model import AddressableReference, Json, Outcome
 
-__all__ = ["Joined", "Scope", "current_scope", "refuse_query", "refuse_stream", "scope_of"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 _Result = TypeVar("_Result")

@@ -10,8 +10,6 @@ from orbit_lite._actors.turns.frozen import refuse_change
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.turns.writers import Turns, current_turn, open_runs
 
-__all__ = ["StateAttribute", "turns_of"]
-
 _ABSENT: Any = object()
 #: For speed: Python 3.11 binds the method of an imported name anew for each call.
 _get_turn, _get_scope = current_turn.get, current_scope.get

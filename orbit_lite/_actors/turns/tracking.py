@@ -29,8 +29,6 @@ from orbit_lite._values.snapshot import Snapshot, snapshot_of
 from orbit_lite.model._limits import LARGEST_ROW
 from orbit_lite.model._rows import SpaceChange
 
-__all__ = ["Kept", "Live", "Tracked"]
-
 #: A space and a key.
 _Row: TypeAlias = tuple[str, bytes]
 

@@ -22,8 +22,6 @@ from orbit_lite.model._rows import SpaceChange
 if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
 
-__all__ = ["WorkingRows"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Seconds after a turn at which its result has been sent, so that the values in it can be dropped.

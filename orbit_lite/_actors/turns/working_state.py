@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
     from orbit_lite._actors.turns.state_attribute import StateAttribute
 
-__all__ = ["Savepoint", "WorkingState"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 

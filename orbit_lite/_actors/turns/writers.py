@@ -54,8 +54,6 @@ if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
     from orbit_lite._actors.transactions.enlistment import Enlistment
 
-__all__ = ["Turn", "Turns", "current_turn", "current_workflow", "open_runs"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 #: The space with the runs of the actor's workflows. Its header counts the open ones.

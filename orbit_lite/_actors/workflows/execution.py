@@ -37,8 +37,6 @@ from orbit_lite.model._limits import LARGEST_RUN_VALUE
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
 
-__all__ = ["Execution"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Milliseconds for which a run waits in memory, instead of scheduling a call.

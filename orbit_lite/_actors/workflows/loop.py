@@ -34,8 +34,6 @@ from orbit_lite._runtime.internals import (
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.replay import Replay
 
-__all__ = ["Suspended", "WorkflowLoop", "refuse_in_workflow", "running_workflow", "workflow_context"]
-
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Callbacks in a row after which the code is taken to spin.

@@ -26,8 +26,6 @@ from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model._limits import MOST_STEPS
 
-__all__ = ["Replay", "Request", "StartOver"]
-
 #: Outcomes in a row that `guess` makes up.
 _MOST_GUESSES = 100
 _IF_UNCHANGED = ". If the code is the same, they come from a clock, chance, or an object that a step has changed"

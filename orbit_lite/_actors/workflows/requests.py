@@ -33,20 +33,6 @@ from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, SerializationError, quote
 from orbit_lite.model._limits import LARGEST_RUN_VALUE, LONGEST_NAME, LONGEST_SHARED_STEP
 
-__all__ = [
-    "Child",
-    "Place",
-    "Step",
-    "check_name",
-    "check_size",
-    "signal",
-    "sleep",
-    "start_over",
-    "step",
-    "text_of",
-    "wait",
-]
-
 #: Levels of an argument that its digest covers.
 _DEPTH = 8
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})

@@ -43,8 +43,6 @@ from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
 
-__all__ = ["Runs", "Workflows"]
-
 _Result = TypeVar("_Result")
 _View = dict[str, Any]
 

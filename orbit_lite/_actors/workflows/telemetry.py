@@ -18,8 +18,6 @@ from orbit_lite.model import AddressableReference
 from orbit_lite.telemetry import tracing
 from orbit_lite.telemetry.metrics import CallStats, Sample
 
-__all__ = ["Telemetry"]
-
 _STEPS = "orbit_workflow_step_duration_seconds"
 
 

@@ -15,8 +15,6 @@ from orbit_lite.model.json import parse_json, write_json
 from orbit_lite.rpc import current_call
 from orbit_proto.orbit import lite
 
-__all__ = ["AUDIT", "MOST_NAMED", "audit_actor", "audit_page", "audit_state", "new_audit_record", "operator_of_call"]
-
 #: The type of these actors.
 AUDIT: Final = "$audit"
 #: Actors that a record names, and the characters of its texts.

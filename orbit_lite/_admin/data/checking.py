@@ -30,8 +30,6 @@ from orbit_lite.model import AddressableReference, Change, LaterCall, NodeId
 from orbit_lite.model._rows import SpaceChange
 from orbit_lite.model.messages import WORKFLOW
 
-__all__ = ["Check", "Finding"]
-
 
 class Finding(NamedTuple):
     """subject: the part of the actor. is_warning: the class works with it, but perhaps not as meant."""

@@ -29,8 +29,6 @@ from orbit_lite.model._limits import LARGEST_STATE, transaction_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_proto.orbit import lite
 
-__all__ = ["Edit", "Editor", "Session"]
-
 _log = logging.getLogger("orbit_lite.node")
 
 #: Seconds before each new attempt at a commit that an activation or an unfinished index has refused.

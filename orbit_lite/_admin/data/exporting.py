@@ -17,8 +17,6 @@ from orbit_lite.model._rows import size_of
 from orbit_lite.raft.driver import unix_ms
 from orbit_proto.orbit import lite
 
-__all__ = ["chunks_of", "exported_chunks", "exported_parts"]
-
 _T = TypeVar("_T")
 
 #: Bytes after which a chunk or a batch of parts ends, and what an actor counts besides its data.

@@ -23,8 +23,6 @@ from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.rpc.wire.errors import Unimplemented
 from orbit_proto.orbit import lite
 
-__all__ = ["Fences"]
-
 #: Most seconds for which a node holds actors. Another node is asked for as long, unless its lease ends first.
 LONGEST_HOLD: Final = 15.0
 #: Seconds in which a running call can end before the change.

@@ -17,8 +17,6 @@ from orbit_lite.model import Change
 from orbit_lite.model._limits import LARGEST_STATE, change_problem, schedule_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
 
-__all__ = ["Checks", "check_collection"]
-
 _RUN_ROWS: Final = {RUNS: RunRow.read, STEPS: StepRow.read, INBOX: Signal.read, SIGNALS: Signal.read}
 
 

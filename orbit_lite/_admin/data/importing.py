@@ -26,8 +26,6 @@ from orbit_lite.errors import ClusterError, IoError, OrbitError, ParseError, Sta
 from orbit_lite.model._rows import ActorPage, IndexKey, ScanActors, ScanIndex
 from orbit_proto.orbit import lite
 
-__all__ = ["Import"]
-
 #: Most actors in one commit, and the bytes of their lines after which it takes no more.
 _BATCH: Final = 1_000
 _BATCH_BYTES: Final = 1 << 20

@@ -26,8 +26,6 @@ from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
 from orbit_lite.model._rows import SpaceChange
 from orbit_lite.model.json import parse_strictly, write_json
 
-__all__ = ["END", "START", "end_line", "line_of", "read_line", "start_line"]
-
 _T = TypeVar("_T")
 
 #: The fields that mark the first and the last line. The first one has the version of the format.

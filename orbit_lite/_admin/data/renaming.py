@@ -31,8 +31,6 @@ from orbit_lite.model._rows import GetRows, IndexKey, SavedActor, SpaceChange
 from orbit_lite.model.messages import WORKFLOW
 from orbit_proto.orbit import lite
 
-__all__ = ["Rename"]
-
 #: What one commit moves, roughly: actors or references, rows, and bytes.
 _BATCH: Final = 250
 _ROWS: Final = MOST_ROWS // 4

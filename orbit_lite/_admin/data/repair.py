@@ -30,8 +30,6 @@ from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.services.callers import refuse_remote
 from orbit_proto.orbit import lite
 
-__all__ = ["RepairService", "with_fields"]
-
 #: Actors that one commit deletes.
 _BATCH = 500
 

@@ -32,8 +32,6 @@ from orbit_lite.services.callers import refuse_remote
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
-__all__ = ["Runs", "run_document", "step_document"]
-
 _log = logging.getLogger("orbit_lite.node")
 
 _STATUSES = frozenset({"running", "waiting", "paused", *ENDED})

@@ -14,8 +14,6 @@ from orbit_lite.model import AddressableReference, Change, Records
 from orbit_lite.model._rows import ActorPage, GetActors, GetRows, RowPage, SavedActor, ScanRows
 from orbit_proto.orbit import lite
 
-__all__ = ["count_into", "is_collection", "latest_rows", "saved_actors", "scan"]
-
 #: Attempts to read the rows of an actor that is activated again and again.
 _ATTEMPTS: Final = 10
 

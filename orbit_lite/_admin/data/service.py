@@ -23,8 +23,6 @@ from orbit_lite.rpc import current_call
 from orbit_lite.services.callers import check_node, refuse_remote
 from orbit_proto.orbit import lite
 
-__all__ = ["DataService"]
-
 _log = logging.getLogger("orbit_lite.node")
 
 #: Seconds between two reports of an import's progress.

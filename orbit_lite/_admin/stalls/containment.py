@@ -19,8 +19,6 @@ from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services.actors._routes import Routes
 from orbit_proto.orbit import lite
 
-__all__ = ["Containment"]
-
 #: Members that hear of a stall, besides those that hold its actors.
 _MOST_TOLD: Final = 20
 

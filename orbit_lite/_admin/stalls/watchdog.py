@@ -34,8 +34,6 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.rpc import ConnectionPool, PooledChannel
 
-__all__ = ["Recipient", "Watchdog"]
-
 #: Seconds between two beats of the loop, and between two looks of the thread.
 _TICK: Final = 0.2
 #: Looks that must find the same work: an actor's, or any other.

@@ -12,8 +12,6 @@ from typing import Final
 from orbit_lite._admin.status.diagnosis import Stall
 from orbit_lite.telemetry import Sample
 
-__all__ = ["Stalls"]
-
 _log = logging.getLogger("orbit_lite.node.watchdog")
 
 #: How many stalls are kept, and for how many seconds after their last report.

@@ -12,8 +12,6 @@ from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.login import raw
 from orbit_lite._text import decode, path_of
 
-__all__ = ["read_password", "tls_context"]
-
 _log = logging.getLogger("orbit_lite.records")
 
 #: A line of .pgpass: host, port, database, user and password. A backslash escapes the next character.

@@ -21,8 +21,6 @@ from pg8000 import converters, core, native
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.login import Login, Refused, raw
 
-__all__ = ["Driver", "Server", "server_error", "start_tls"]
-
 _log = logging.getLogger("orbit_lite.records")
 
 _MOST_PREPARED: Final = 64

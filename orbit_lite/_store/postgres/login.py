@@ -18,8 +18,6 @@ from asn1crypto.x509 import Certificate
 
 from orbit_lite._store.postgres.address import Address
 
-__all__ = ["Login", "Refused", "raw"]
-
 _OK, _CLEARTEXT, _MD5, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 3, 5, 10, 11, 12
 #: The first request of each method, and its name in `require_auth`.
 _METHODS: Final = {_OK: "none", _CLEARTEXT: "password", _MD5: "md5", _SASL: "scram-sha-256"}

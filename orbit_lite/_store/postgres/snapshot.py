@@ -15,8 +15,6 @@ from orbit_lite._store.rows import unpack_spaces
 from orbit_lite.errors import ConfigurationError
 from orbit_proto.orbit import lite
 
-__all__ = ["reading"]
-
 #: The first rows of a query, up to a few megabytes. The server knows a value's size without loading it.
 _PAGE: Final = """
 SELECT * FROM (

@@ -15,8 +15,6 @@ from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.storage.rows import Damaged
 from orbit_proto.orbit import lite
 
-__all__ = ["reading"]
-
 _WITHOUT_ROWS = "SELECT actor, epoch, version, state, checksum, NULL, NULL FROM records"
 _WITH_ROWS = (
     "SELECT actor, epoch, version, state, records.checksum, packed, spaces.checksum"

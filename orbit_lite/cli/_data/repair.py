@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite
 
-__all__ = ["COMMANDS"]
-
 _yes_option = click.option("--yes", is_flag=True, help="Do it. Without this, show what it would do, and ask.")
 
 

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite, shared
 
-__all__ = ["workflows"]
-
 _T = TypeVar("_T")
 
 _SHOWN = 100

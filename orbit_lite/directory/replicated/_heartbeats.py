@@ -21,8 +21,6 @@ from orbit_lite.errors import OrbitError, Status
 from orbit_lite.model import AddressableReference, NodeId, NodeStatus
 from orbit_lite.raft import RaftConsensus
 
-__all__ = ["AskWitness", "Heartbeats"]
-
 _log = logging.getLogger("orbit_lite.directory")
 
 #: Returns another node's answer. Raises OrbitError; UNIMPLEMENTED for a node of an earlier release.

@@ -53,26 +53,6 @@ from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeStatus
 from orbit_lite.model.references import reference_from_json, reference_to_json
 
-__all__ = [
-    "BEATS",
-    "Answer",
-    "Pace",
-    "Renew",
-    "Support",
-    "Testify",
-    "Witness",
-    "expiry",
-    "held_by",
-    "is_expiry",
-    "is_over",
-    "is_replaceable",
-    "is_suspected",
-    "length_of",
-    "plain",
-    "suspicion",
-    "with_length",
-]
-
 #: Heartbeats in the shortest lease.
 BEATS: Final = 5
 

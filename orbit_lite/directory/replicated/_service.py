@@ -16,8 +16,6 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import CallContext, Channel, ConnectionPool, ServerCall
 from orbit_proto.orbit import lite
 
-__all__ = ["STUCK_PATH", "LeasesService", "StuckService", "Witnesses", "stuck_report"]
-
 _SERVICE: Final = "/orbit.lite.Leases/"
 STUCK_PATH: Final = _SERVICE + "ReportStuck"
 

@@ -26,8 +26,6 @@ from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage._data_dir import NAME_FILE
 from orbit_proto.orbit import lite
 
-__all__ = ["Eraser"]
-
 _log = logging.getLogger("orbit_lite.node")
 
 #: The time of this file's last change is that of the last erasure.

@@ -32,8 +32,6 @@ from orbit_lite.raft import StoreFailed
 from orbit_lite.services._fallback import HealthyMembers
 from orbit_proto.orbit import lite
 
-__all__ = ["Fallback", "FallbackJournal"]
-
 _log = logging.getLogger("orbit_lite.node")
 
 _Answer = TypeVar("_Answer")

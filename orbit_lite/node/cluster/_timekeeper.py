@@ -19,8 +19,6 @@ from orbit_lite.model import Directory, NodeId
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.rpc import ConnectionPool, Unimplemented
 
-__all__ = ["Timekeeper"]
-
 _log = logging.getLogger("orbit_lite.node")
 
 #: Members that a node asks. With its own clock, they outvote two wrong ones.

@@ -17,8 +17,6 @@ from orbit_lite.model import NodeId
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.ports import AskingTransport, LogStore, RaftTransport
 
-__all__ = ["await_upgrade", "is_shared_with_first_release"]
-
 _log = logging.getLogger("orbit_lite.raft")
 
 #: Seconds between two rounds of questions.

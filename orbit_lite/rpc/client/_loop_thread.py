@@ -18,8 +18,6 @@ from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError, ConnectError
 from orbit_lite.rpc.client.handover import PATIENCE
 
-__all__ = ["Jobs", "LoopThread", "refuse_coroutines", "refuse_fork", "result_of"]
-
 _log = logging.getLogger("orbit_lite.rpc")
 
 _Result = TypeVar("_Result")

@@ -21,8 +21,6 @@ from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCo
 from orbit_lite.rpc import ClientCall, ServerCall
 from orbit_proto.orbit import lite
 
-__all__ = ["FORWARD", "REPLICATE", "Reply", "RequestStream", "Sender", "append_of", "command_of", "entries_of"]
-
 REPLICATE, FORWARD = "/orbit.lite.RaftPeer/Replicate", "/orbit.lite.RaftPeer/Forward"
 
 #: Takes the answer to a request, or why there is none.

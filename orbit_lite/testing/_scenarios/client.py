@@ -23,8 +23,6 @@ from orbit_lite.testing.cluster import _PATIENCE, _Client
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.network import Network
 
-__all__ = ["PatientClient", "is_checking"]
-
 _Result = TypeVar("_Result")
 
 #: Whether the running code is an invariant, whose calls are not part of the story.

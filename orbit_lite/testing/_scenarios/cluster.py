@@ -13,8 +13,6 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.testing._scenarios.client import is_checking
 from orbit_lite.testing._scenarios.run import ScenarioSimulation
 
-__all__ = ["SimulatedCluster"]
-
 _ActorClass = TypeVar("_ActorClass", bound=type)
 _Check = TypeVar("_Check", bound=Callable[[], object])
 

@@ -13,8 +13,6 @@ from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, Or
 from orbit_lite.testing._scenarios.cluster import SimulatedCluster
 from orbit_lite.testing._scenarios.run import ScenarioSimulation
 
-__all__ = ["simulate"]
-
 _Test = Callable[..., Coroutine[Any, Any, object]]
 
 _SEEDS = 50

@@ -39,8 +39,6 @@ from orbit_lite.testing.simulation.actors.log import Proposal
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_proto.orbit import lite
 
-__all__ = ["ScenarioSimulation"]
-
 #: How often each fault is drawn, and its words.
 _FAULTS = {
     "kill": (12, "{node} is killed {when}"),

@@ -9,8 +9,6 @@ from typing import Any
 from orbit_lite._actors.threads import Job, Threads, current_job
 from orbit_lite.testing.simulation._kernel.process import Process
 
-__all__ = ["SteppedThreads", "sleep"]
-
 #: Virtual seconds until a thread begins, and real seconds for which it may work at a stretch.
 _START, _LONGEST = 0.001, 30.0
 #: Real seconds between two looks at a thread.

@@ -8,8 +8,6 @@ from collections.abc import Callable, Iterator
 from orbit_lite._actors.workflows.runs import RUNS, STEPS, RunRow, StepRow
 from orbit_lite.model import AddressableReference, Change
 
-__all__ = ["Trace", "name_of", "text_of", "time_of"]
-
 #: Lines at the end that are always shown, and faults before them.
 _LAST_LINES, _EARLIER_FAULTS = 25, 5
 #: Characters of a value, and of a line.

@@ -24,8 +24,6 @@ from orbit_lite.testing.simulation._leases.log import TIMEOUT, Log
 from orbit_lite.testing.simulation._leases.node import FAILOVER, Activation, Node
 from orbit_lite.testing.simulation._leases.promises import Promises
 
-__all__ = ["Cluster"]
-
 _ACTORS = [AddressableReference.of("Account", number) for number in range(4)]
 #: Seconds between two calls to each actor on a node.
 _CALL_INTERVAL = 1.0

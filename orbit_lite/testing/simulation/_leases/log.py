@@ -28,8 +28,6 @@ from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.simulation._kernel.network import Call, Network
 from orbit_lite.testing.simulation._kernel.process import Process
 
-__all__ = ["Log"]
-
 _Result = TypeVar("_Result")
 
 #: The two connections between nodes, and the seconds that a call on them may take.

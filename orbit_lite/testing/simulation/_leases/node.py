@@ -14,8 +14,6 @@ from orbit_lite.errors import ClusterError, OrbitError, Status
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.testing.simulation._leases.log import LEASES, Log
 
-__all__ = ["FAILOVER", "GRACE", "Activation", "Node"]
-
 #: Seconds; the default of real nodes, and the part of it in which they end their actors.
 FAILOVER, GRACE = 2.0, 0.2
 

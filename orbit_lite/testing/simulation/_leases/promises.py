@@ -13,8 +13,6 @@ from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation._leases.node import GRACE, Node
 
-__all__ = ["Promises"]
-
 #: Seconds of rounding errors.
 _ROUNDING = 1e-6
 

@@ -20,8 +20,6 @@ from orbit_lite.testing.simulation._leases.log import LEASES, RAFT
 from orbit_lite.testing.simulation._leases.node import FAILOVER, GRACE, Node
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
-__all__ = ["LEASE_EFFECTS", "LEASE_RULES", "run_leases"]
-
 LEASE_RULES = {
     "single activation": "An actor runs on at most one node at a time.",
     "fresh reads": "A method sees all that earlier methods of its actor have saved, on any node.",

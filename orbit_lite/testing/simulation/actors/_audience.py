@@ -20,8 +20,6 @@ from orbit_lite.testing.simulation.actors.bank import ACCOUNTS, BOOK
 from orbit_lite.testing.simulation.actors.member import Member, subscribe_at_any
 from orbit_lite.testing.simulation.actors.network import Host, Network
 
-__all__ = ["Audience", "LiveAccount"]
-
 #: Seconds within which the subscribers come.
 _ARRIVAL = 8.0
 

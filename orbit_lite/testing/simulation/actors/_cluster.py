@@ -19,8 +19,6 @@ from orbit_lite.testing.simulation.actors.log import Log
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.actors.network import Host, Network
 
-__all__ = ["FAULTS", "TROUBLE", "Cluster", "ClusterSimulation"]
-
 #: What may happen to the cluster, and how often each is drawn.
 FAULTS = {
     "kill": 4,

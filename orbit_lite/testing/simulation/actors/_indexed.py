@@ -12,8 +12,6 @@ from orbit_lite._actors.queries.indexes import Indexed, Unique
 from orbit_lite.actors import actor
 from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Book, Operation
 
-__all__ = ["IndexedAccount", "IndexedBook"]
-
 _SEATS = 7
 
 

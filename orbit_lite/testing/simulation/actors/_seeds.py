@@ -11,8 +11,6 @@ from orbit_lite.testing.simulation.actors.rules import BANK_RULES
 from orbit_lite.testing.simulation.actors.run import BANK_FAULTS, run_bank
 from orbit_lite.testing.simulation.run import Report
 
-__all__ = ["ACTOR_EFFECTS", "ACTOR_RULES", "run_actors"]
-
 ACTOR_RULES = BANK_RULES | PROGRAM_RULES | WORKFLOW_RULES
 #: The faults and effects that a batch should have.
 ACTOR_EFFECTS = (*BANK_FAULTS, *PROGRAM_EFFECTS, *WORKFLOW_EFFECTS)

@@ -16,8 +16,6 @@ from orbit_lite.model._rows import ActorPage, RowPage, ScanActors, ScanIndex, Sc
 from orbit_lite.testing.simulation._kernel.world import Violation
 from orbit_proto.orbit import lite
 
-__all__ = ["Commits", "changes_in", "entries_in", "values_in"]
-
 
 class Commits:
     """Follows the log, and tells what each entry has changed."""

@@ -24,8 +24,6 @@ from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, stream_actor
 from orbit_lite.testing.simulation.actors.network import Network
 
-__all__ = ["Clients", "virtual_clock"]
-
 #: Seconds for a request without a limit of its own, and for one that stays open.
 _REQUEST_TIMEOUT, _FOREVER = 10.0, 1e6
 

@@ -12,8 +12,6 @@ from orbit_lite._actors.collections.list import DurableList
 from orbit_lite._actors.queries.indexes import Indexed, Unique
 from orbit_lite.testing.simulation.actors._programs.model import Model
 
-__all__ = ["Changes", "Contents", "EarlierChanges", "edit", "look"]
-
 #: Gets a result as soon as it is there, and the same read of the model.
 _Check: TypeAlias = Callable[[object, Callable[[Model], object]], None]
 

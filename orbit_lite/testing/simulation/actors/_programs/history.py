@@ -16,8 +16,6 @@ from orbit_lite.testing.simulation.actors._programs.model import Edit
 from orbit_lite.testing.simulation.actors._programs.oracle import Change, Unit, broken_rules
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step
 
-__all__ = ["Call", "History", "Place", "Run", "Transact", "Turn"]
-
 NOTED = 4  # kind of step
 
 _DENIED = "`outcome` had said that its id has not committed"

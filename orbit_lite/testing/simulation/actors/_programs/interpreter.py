@@ -18,8 +18,6 @@ from orbit_lite.testing.simulation.actors._programs.history import History, Plac
 from orbit_lite.testing.simulation.actors._programs.model import Edit, Model, model_of
 from orbit_lite.testing.simulation.actors._programs.steps import PERFORMER, Step
 
-__all__ = ["ERRORS", "EarlierPerformer", "Interpreter", "Performer", "Stage"]
-
 #: Seconds for a call or a transaction: longer than a lease.
 _PATIENCE = 5.0
 

@@ -10,8 +10,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-__all__ = ["EDITS", "Edit", "Model", "model_of"]
-
 #: Kinds of edits, and how often each is drawn. Two append no number: a "note" is only a row, and "erase" ends it all.
 EDITS = {
     "put": 6,

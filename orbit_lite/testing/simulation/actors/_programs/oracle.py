@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Container, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 
-__all__ = ["Change", "Unit", "broken_rules"]
-
 
 @dataclass(eq=False, slots=True)
 class Unit:

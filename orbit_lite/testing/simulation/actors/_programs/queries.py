@@ -9,8 +9,6 @@ from typing import TypeAlias
 from orbit_lite._actors.queries.query import Query
 from orbit_lite.testing.simulation.actors._programs.contents import Changes
 
-__all__ = ["ask"]
-
 _States: TypeAlias = Mapping[str, Changes]
 
 

@@ -30,8 +30,6 @@ from orbit_lite.testing.simulation.actors._programs.steps import KEYS, Step, dra
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
-__all__ = ["PROGRAM_EFFECTS", "PROGRAM_RULES", "run_programs"]
-
 #: The name of each rule, and what it says.
 PROGRAM_RULES = {
     "rollback": "nothing is saved of a method or transaction that failed, nor of a read-only method",

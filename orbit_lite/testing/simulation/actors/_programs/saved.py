@@ -17,8 +17,6 @@ from orbit_lite.testing.simulation.actors._programs.model import Model, model_of
 from orbit_lite.testing.simulation.actors._programs.steps import KEYS, PERFORMER
 from orbit_lite.testing.simulation.actors._stored import entries_in, values_in
 
-__all__ = ["Saved"]
-
 
 class Saved:
     """indexed: the fields with an index. moments: the states of the saved actors by key, after each change of them.

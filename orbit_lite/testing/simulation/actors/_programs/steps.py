@@ -9,8 +9,6 @@ from random import Random
 
 from orbit_lite.testing.simulation.actors._programs.model import EDITS
 
-__all__ = ["KEYS", "PERFORMER", "Step", "draw_program", "draw_weights"]
-
 #: The type of the actors, and their keys. Only the last one is ever erased.
 PERFORMER = "Performer"
 KEYS = ("a", "b", "c", "d", "e")

@@ -11,8 +11,6 @@ from orbit_lite._actors.workflows.runs import ENDED, RUNS, STEPS, RunRow, StepRo
 from orbit_lite.model import Change
 from orbit_lite.testing.simulation._kernel.world import World
 
-__all__ = ["SIGNAL", "WORKFLOW_RULES", "Model"]
-
 #: The name of each rule, and what it says.
 WORKFLOW_RULES = {
     "steps": "a step has one outcome, and never begins again once that is saved",

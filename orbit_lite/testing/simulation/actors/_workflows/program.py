@@ -15,8 +15,6 @@ from typing import Any
 from orbit_lite import ActorContext, actor, step_key, workflow
 from orbit_lite.testing.simulation.actors._workflows.model import SIGNAL, Model
 
-__all__ = ["KEYS", "Refusal", "Worker", "draw_rounds", "waits_in"]
-
 KEYS = ("a", "b", "c")
 
 _LEAVES = {"outside": 5, "method": 3, "call": 2, "transaction": 2, "refused": 1, "sleep": 2, "wait": 2, "timed": 2}

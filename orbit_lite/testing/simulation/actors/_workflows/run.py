@@ -24,8 +24,6 @@ from orbit_lite.testing.simulation.actors._workflows.program import KEYS, Refusa
 from orbit_lite.testing.simulation.actors.member import Member
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
-__all__ = ["WORKFLOW_EFFECTS", "run_workflows"]
-
 _Result = TypeVar("_Result")
 
 _FAULTS = {**FAULTS, "ambush at a step": 6}
