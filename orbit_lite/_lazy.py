@@ -12,7 +12,7 @@ from orbit_lite._compat.relocated import MOVED_NAMES
 def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
     """Give a module its lazy names, and add them to its `__all__`. Call it at the module's end.
 
-    The module also gets its names of earlier releases. A package imports a public submodule that is used as its
+    The module also gets its names of earlier releases. A package imports a submodule that is used as its
     attribute, even one that has moved.
 
     Args:
@@ -27,7 +27,7 @@ def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
             home, name_there = places[name]
             value = namespace[name] = getattr(importlib.import_module(home), name_there)
             return value
-        may_be_module = "__path__" in namespace and name.isidentifier() and not name.startswith("_")
+        may_be_module = "__path__" in namespace and name.isidentifier() and not name.startswith("__")
         if may_be_module and importlib.util.find_spec(f"{path}.{name}"):
             return importlib.import_module(f"{path}.{name}")
         raise AttributeError(f"module {path!r} has no attribute {name!r}")
