@@ -37,7 +37,7 @@ class _OldModule(ModuleType):
     #: For each name that has moved elsewhere or was used: the module that has it, and its name there.
     _places: dict[str, tuple[str, str]]
 
-    def _find(self, name: str) -> tuple[ModuleType, str]:
+    def _place_of(self, name: str) -> tuple[ModuleType, str]:
         if name not in self._places:
             new, package = _NEW_PATHS[self.__name__], self.__name__.rpartition(".")[0]
             is_public = name in getattr(sys.modules[package], "__all__", ())
@@ -50,19 +50,19 @@ class _OldModule(ModuleType):
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
         if (path := f"{self.__name__}.{name}") in _NEW_PATHS:
             return importlib.import_module(path)
-        return getattr(*self._find(name))
+        return getattr(*self._place_of(name))
 
     def __setattr__(self, name: str, value: object) -> None:
         if name.startswith("__") or isinstance(value, _OldModule):  # the import system sets these
             super().__setattr__(name, value)
         else:
-            setattr(*self._find(name), value)
+            setattr(*self._place_of(name), value)
 
     def __delattr__(self, name: str) -> None:
         if name in vars(self):
             super().__delattr__(name)
         else:
-            delattr(*self._find(name))
+            delattr(*self._place_of(name))
 
     def __dir__(self) -> list[str]:
         return list(vars(self)["__all__"])
