@@ -17,35 +17,35 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from benchmarks import report, summary
-from benchmarks.actors import actors
-from benchmarks.balancing import balancing
-from benchmarks.codec import codec
-from benchmarks.commit import commit, cost, release, stages
-from benchmarks.data import data
-from benchmarks.directory import directory
-from benchmarks.durable import durable, records, state_in_database, transactions
-from benchmarks.etcd import etcd
-from benchmarks.failover import CASES, failover
-from benchmarks.following import follow
-from benchmarks.foreign import foreign
-from benchmarks.layers import layers
-from benchmarks.live import live
-from benchmarks.memory import memory
-from benchmarks.operating import commands, page
+from benchmarks.actors.actors import actors
+from benchmarks.actors.commit import commit, cost, release, stages
+from benchmarks.actors.durable import durable, records, state_in_database, transactions
+from benchmarks.actors.live import live
+from benchmarks.actors.rows import rows
+from benchmarks.actors.shards import shards
+from benchmarks.actors.workflows import runs, workflows
+from benchmarks.cluster.directory import directory
+from benchmarks.cluster.etcd import etcd
+from benchmarks.cluster.failover import CASES, failover
+from benchmarks.cluster.raft import raft
+from benchmarks.network.balancing import balancing
+from benchmarks.network.codec import codec
+from benchmarks.network.foreign import foreign
+from benchmarks.network.layers import layers
+from benchmarks.network.memory import memory
+from benchmarks.network.scaling import scaling
+from benchmarks.network.startup import startup
+from benchmarks.network.stream import stream
+from benchmarks.network.telemetry import telemetry
+from benchmarks.network.tls import tls
+from benchmarks.network.unary import payload, pool, unary
+from benchmarks.operations.data import data
+from benchmarks.operations.following import follow
+from benchmarks.operations.operating import commands, page
+from benchmarks.operations.steady import STEADY, steady
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, SideFailed
-from benchmarks.raft import raft
-from benchmarks.rows import rows
 from benchmarks.run import FLOOR, OURS, Run, interpreter
-from benchmarks.scaling import scaling
-from benchmarks.shards import shards
-from benchmarks.startup import startup
-from benchmarks.steady import STEADY, steady
-from benchmarks.stream import stream
-from benchmarks.telemetry import telemetry
-from benchmarks.tls import tls
-from benchmarks.unary import payload, pool, unary
-from benchmarks.workflows import runs, workflows
 
 SCENARIOS = {
     "unary": unary,

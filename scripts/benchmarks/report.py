@@ -13,7 +13,7 @@ from importlib import metadata
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.commit import COUNTS
+from benchmarks.actors.commit import COUNTS
 from benchmarks.processes import available, halves
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run

@@ -137,7 +137,7 @@ async def serving(
     etcd: Path | None = None,
     python: str | None = None,
     count: int = len(NODES),
-    actors: str = "benchmarks.failover_side",
+    actors: str = "benchmarks.cluster.failover_side",
 ) -> AsyncIterator[Served]:
     """Run a cluster. etcd: the program, to keep the directory there. python: that of another installation.
 

@@ -23,12 +23,12 @@ from benchmarks.contender import BenchClient, BenchServer, Held
 
 #: The module and the two classes of each contender.
 CONTENDERS = {
-    "orbit-lite": ("benchmarks.orbit_side", "OrbitServer", "OrbitClient"),
-    "grpclib": ("benchmarks.grpclib_side", "GrpclibServer", "GrpclibClient"),
-    "grpc.aio": ("benchmarks.grpcio_side", "AioServer", "AioClient"),
-    "grpcio": ("benchmarks.grpcio_side", "SyncServer", "SyncClient"),
-    "put": ("benchmarks.raft_side", "", "PutClient"),
-    "asyncio echo": ("benchmarks.echo_side", "EchoServer", "EchoClient"),
+    "orbit-lite": ("benchmarks.network.orbit_side", "OrbitServer", "OrbitClient"),
+    "grpclib": ("benchmarks.network.grpclib_side", "GrpclibServer", "GrpclibClient"),
+    "grpc.aio": ("benchmarks.network.grpcio_side", "AioServer", "AioClient"),
+    "grpcio": ("benchmarks.network.grpcio_side", "SyncServer", "SyncClient"),
+    "put": ("benchmarks.cluster.raft_side", "", "PutClient"),
+    "asyncio echo": ("benchmarks.network.echo_side", "EchoServer", "EchoClient"),
 }
 Command = Callable[..., Awaitable[Any]]
 

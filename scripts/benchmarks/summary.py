@@ -9,26 +9,11 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks import (
-    actors,
-    balancing,
-    data,
-    durable,
-    etcd,
-    failover,
-    following,
-    live,
-    memory,
-    raft,
-    rows,
-    shards,
-    stream,
-    telemetry,
-    tls,
-    unary,
-    workflows,
-)
-from benchmarks.commit import CALLS, COMMIT, COUNTS, RELEASE, STAGES, WORKS
+from benchmarks.actors import actors, durable, live, rows, shards, workflows
+from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, RELEASE, STAGES, WORKS
+from benchmarks.cluster import etcd, failover, raft
+from benchmarks.network import balancing, memory, stream, telemetry, tls, unary
+from benchmarks.operations import data, following
 from benchmarks.results import Results
 from benchmarks.run import OURS, REFERENCE, Run
 

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks import balancing, commit, data, failover, following, live, rows, shards, workflows
-from benchmarks.operating import PAGE
+from benchmarks.actors import commit, live, rows, shards, workflows
+from benchmarks.cluster import failover
+from benchmarks.network import balancing
+from benchmarks.network.tls import CALLS as TLS_CALLS
+from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
+from benchmarks.operations import data, following
+from benchmarks.operations.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
-from benchmarks.tls import CALLS as TLS_CALLS
-from benchmarks.tls import CONNECTIONS as TLS_CONNECTIONS
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,24 +14,12 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import (
-    commit,
-    data,
-    durable,
-    durable_side,
-    foreign,
-    live,
-    postgres,
-    raft,
-    raft_side,
-    report,
-    rows,
-    summary,
-    targets,
-    workflows,
-    works,
-)
+from benchmarks import report, summary, targets, works
+from benchmarks.actors import commit, durable, durable_side, live, postgres, rows, workflows
+from benchmarks.cluster import raft, raft_side
 from benchmarks.load import turns
+from benchmarks.network import foreign
+from benchmarks.operations import data
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, halves
 from benchmarks.results import Results, Spread, percentile, ratio_of

@@ -1,0 +1,1 @@
+"""Scenarios of actors: calls, commits, collections, subscriptions and workflows."""

@@ -1,0 +1,143 @@
+"""The actors and the client of the scenario `commit`. They use only what every release since c440b405 has.
+
+python -m benchmarks.actors.commit_side     the client, which takes commands as benchmarks.side does
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from random import Random
+
+from benchmarks import load
+from benchmarks.side import Command, serve
+from orbit_lite import ActorContext, OrbitClient, actor, read_only
+
+STEPS, DESKS = 5, 16
+
+
+@dataclass
+class Count:
+    value: int = 0
+
+
+@actor("Counter")
+class Counter:
+    state: Count
+
+    async def add(self, amount: int) -> int:
+        self.state.value += amount
+        return self.state.value
+
+
+@actor("Plain")
+class Plain:
+    async def echo(self, number: int) -> int:
+        return number
+
+
+@actor("Chain")
+class Chain:
+    """Each step schedules the next one, and the last one tells the caller's desk."""
+
+    state: Count
+    context: ActorContext
+
+    async def begin(self, number: int) -> None:
+        self.context.later("step", number, after=0)
+
+    async def step(self, number: int) -> None:
+        self.state.value += 1
+        if self.state.value < STEPS:
+            self.context.later("step", number, after=0)
+        else:
+            self.context.later("finish", number, after=0, to=self.context.actor("Desk", number % DESKS))
+
+
+@actor("Desk")
+class Desk:
+    """Lets callers wait for the end of their chains. `read_only` lets its calls overlap."""
+
+    context: ActorContext
+
+    def __init__(self) -> None:
+        self._waiting: dict[int, asyncio.Event] = {}
+
+    @read_only
+    async def run(self, number: int) -> None:
+        ended = self._waiting[number] = asyncio.Event()
+        await self.context.actor(Chain, number).begin(number)
+        await ended.wait()
+
+    @read_only
+    async def finish(self, number: int) -> None:
+        if (ended := self._waiting.pop(number, None)) is not None:
+            ended.set()
+
+
+class Client:
+    """Does the works `plain`, `call`, `transfer`, `first` and `chain`, and checks that the counters lose nothing."""
+
+    def commands(self) -> dict[str, Command]:
+        return {"connect": self.connect, "run": self.run, "check": self.check}
+
+    async def connect(self, urls: list[str], keys: int) -> None:
+        """Connect, and use each counter once."""
+        self.client = OrbitClient(urls)
+        await self.client.__aenter__()
+        self._keys, self._added, self._new, self._random = keys, 0, itertools.count(keys), Random(0)
+        await self.check()
+
+    async def check(self) -> None:
+        total = 0
+        for first in range(0, self._keys, 50):
+            some = range(first, min(first + 50, self._keys))
+            total += sum(await asyncio.gather(*(self.client.actor(Counter, key).add(0) for key in some)))
+        if total != self._added:
+            raise AssertionError(f"the counters have {total} in all, not {self._added}")
+
+    async def run(self, work: str, in_flight: int, seconds: float) -> dict[str, float]:
+        works: dict[str, Callable[[], Awaitable[object]]] = {
+            "plain": self.plain,
+            "call": self.call,
+            "transfer": self.transfer,
+            "first": self.first,
+            "chain": self.chain,
+        }
+        return await load.closed_loop([works[work]], in_flight, seconds)
+
+    async def plain(self) -> None:
+        await self.client.actor(Plain, str(self._random.randrange(self._keys))).echo(1)
+
+    async def call(self) -> None:
+        self._added += 1
+        await self.client.actor(Counter, self._added % self._keys).add(1)
+
+    async def transfer(self) -> None:
+        source, target = self._random.sample(range(self._keys), 2)
+        await self.client.transact(self.move, source, target)
+
+    async def move(self, source: int, target: int) -> None:
+        await self.client.actor(Counter, source).add(-1)
+        await self.client.actor(Counter, target).add(1)
+
+    async def first(self) -> None:
+        await self.client.actor(Counter, next(self._new)).add(1)
+
+    async def chain(self) -> None:
+        number = next(self._new)
+        await self.client.actor(Desk, number % DESKS).run(number)
+
+
+async def main() -> None:
+    await serve(Client().commands())
+    sys.stdout.flush()
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

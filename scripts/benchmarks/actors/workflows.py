@@ -1,0 +1,115 @@
+"""Workflows: their speed beside Restate's, the memory of runs that wait, and the cost of a step in a long run.
+
+For speed, a client starts runs of five outside steps under new ids, and waits for each result. Each step is on disk
+before the next begins. The system places all processes.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from typing import Any
+
+from benchmarks.processes import Contender, Process
+from benchmarks.run import OURS, Run, Step
+
+SPEED, SIZE = "workflows", "runs"
+RESTATE = "Restate"
+STEPS = 5
+CLUSTERS = {1: "one node", 3: "three nodes"}
+IN_FLIGHT = (1, 64)
+WAITING, QUICK_WAITING = 100_000, 100
+LONG, QUICK_LONG, SHORT = 10_000, 100, 10
+MEMORY = f"a node's memory for {WAITING:,} waiting runs"
+SECOND_HALF = "the part for their second half, when the caches are full"
+STEP_COST = f"a step's cost in a run of {LONG:,} steps, against one of {SHORT}"
+
+
+def case(nodes: int, in_flight: int) -> str:
+    return f"{CLUSTERS[nodes]}, {in_flight} in flight"
+
+
+def find_restate() -> str | None:
+    """Return the server, if it and the packages for its handlers and client are installed."""
+    has_packages = all(importlib.util.find_spec(name) for name in ("restate", "granian", "aiohttp"))
+    server = shutil.which(os.environ.get("RESTATE_SERVER", "restate-server"))
+    return os.path.abspath(server) if server and has_packages else None
+
+
+def workflows(run: Run) -> Iterator[Step]:
+    stack = ExitStack()
+    run.closing.append(stack.close)
+    sides: dict[tuple[str, int], Process] = {}
+
+    def start(name: str, nodes: int, contender: Contender, module: str, /, **arguments: object) -> None:
+        side = sides[name, nodes] = Process(contender.python, f"benchmarks.actors.{module}")
+        stack.callback(side.end)
+        side.ask("start", **arguments)
+        side.ask("run", in_flight=max(IN_FLIGHT), seconds=run.warm_up(contender) * 3)
+
+    def measure(in_flight: int, repeat: int) -> None:
+        for (name, nodes), side in list(sides.items())[:: -1 if repeat % 2 else 1]:
+            found = side.ask("run", in_flight=in_flight, seconds=run.seconds)
+            for size in CLUSTERS if name == RESTATE else (nodes,):  # its one server is the yardstick for both
+                run.results.add(SPEED, case(size, in_flight), name, found)
+
+    server = find_restate()
+    for contender in run.of_kind(OURS):
+        if server is None:
+            run.results.note(SPEED, contender.name, "Restate is not installed; see docs/contributing/performance.md")
+        for nodes, text in CLUSTERS.items():
+            yield (
+                f"workflows: start {text}",
+                partial(start, contender.name, nodes, contender, "workflows_side", nodes=nodes),
+            )
+    if server is not None and run.of_kind(OURS):
+        yield (
+            "workflows: start Restate",
+            partial(start, RESTATE, 1, Contender(RESTATE, RESTATE), "restate_side", server=server),
+        )
+    for repeat in range(run.repeats):
+        for in_flight in IN_FLIGHT:
+            yield f"workflows: {in_flight} in flight", partial(measure, in_flight, repeat)
+    yield "workflows: end", stack.close
+
+
+def runs(run: Run) -> Iterator[Step]:
+    waiting, long = (QUICK_WAITING, QUICK_LONG) if run.quick else (WAITING, LONG)
+
+    def weigh(contender: Contender) -> None:
+        with _node(contender) as ask:
+            sizes = []
+            for count in (1, waiting // 2, waiting // 2):  # the first run loads the code
+                ask("wait", count=count)
+                sizes.append(ask("usage", collect=True)["rss"] / 2**20)
+        run.results.add(SIZE, MEMORY, contender.name, {"figure": sizes[2] - sizes[0]})
+        run.results.add(SIZE, SECOND_HALF, contender.name, {"figure": sizes[2] - sizes[1]})
+
+    def time_steps(contender: Contender) -> None:
+        with _node(contender) as ask:
+            for _ in range(min(run.repeats, 2)):
+                ours, theirs = (ask("time_steps", length=length, timed=long // 10) for length in (long, SHORT))
+                found = {"figure": ours / theirs, "ours_us": ours, "theirs_us": theirs}
+                run.results.add(SIZE, STEP_COST, contender.name, found)
+
+    for contender in run.of_kind(OURS):
+        run.results.note(SIZE, contender.name, f"{waiting:,} runs wait, and the long run has {long:,} steps")
+        yield f"runs: memory, {contender.name}", partial(weigh, contender)
+        yield f"runs: a long run, {contender.name}", partial(time_steps, contender)
+
+
+@contextmanager
+def _node(contender: Contender) -> Iterator[Callable[..., Any]]:
+    """Yield the `ask` of a node that is its own caller."""
+    with tempfile.TemporaryDirectory(prefix="bench-runs-") as folder:
+        side = Process(contender.python, "benchmarks.actors.workflows_side")
+        try:
+            side.ask("embed", folder=folder)
+            yield side.ask
+        finally:
+            side.end()

@@ -1,0 +1,1 @@
+"""Scenarios of consensus, the directory and failovers."""

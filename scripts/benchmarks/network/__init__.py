@@ -1,0 +1,1 @@
+"""Scenarios of gRPC calls and messages, and the gRPC libraries that contend in them."""
