@@ -164,7 +164,7 @@ class TransactionMessageConverter:
 def _write(value: TransactionMessage) -> object:
     """Return the message for the member of the oneof that the value's `kind` names."""
     _check_acknowledgement(value)
-    kind: type = type(value)
+    kind = next(kind for kind in _MESSAGES if isinstance(value, kind))
     return _pairing(kind).write(value)
 
 

@@ -77,6 +77,14 @@ def test_a_yes_vote_is_present_and_empty(wire: Wire) -> None:
     assert TransactionMessageConverter.from_proto(wire.decode(TransactionMessageProto, data)) == vote
 
 
+def test_a_subclass_of_a_message_is_written_like_its_base() -> None:
+    class OwnVote(Vote):
+        pass
+
+    parts = ID, ACTOR, TransactionVote(VoteType.YES)
+    assert TransactionMessageConverter.from_proto(TransactionMessageConverter.to_proto(OwnVote(*parts))) == Vote(*parts)
+
+
 def test_a_missing_vote_is_not_yes(wire: Wire) -> None:
     data = b"\x12\x12" + ID_BYTES + b"\x12\x01A\x1a\x01k"
     with pytest.raises(ConversionError) as caught:
