@@ -304,7 +304,7 @@ def generate(session: nox.Session) -> None:
 @nox.session
 def docs(session: nox.Session) -> None:
     """Build the documentation into build/site, where any warning is an error. Open build/site/index.html."""
-    session.install(".", *groups("docs", "lint"))  # ruff formats the signatures
+    session.install(".[testing]", *groups("docs", "lint"))  # ruff formats the signatures
     options = ("--strict", "--config-file", "scripts/site/mkdocs.yml")  # --quiet would hide warnings from --strict
     session.run("mkdocs", "build", *options, env={"NO_MKDOCS_2_WARNING": "1"})
 
