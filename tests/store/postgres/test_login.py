@@ -8,6 +8,7 @@ import hashlib
 import hmac
 import shutil
 import socket
+import ssl
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
@@ -198,12 +199,37 @@ async def test_certificates_are_checked(server: LocalPostgres, tmp_path: Path) -
     with pytest.raises(ConfigurationError, match="cannot read the certificates"):
         await is_encrypted(by_certificate)
 
-    (tmp_path / "index").touch()
-    (tmp_path / "config").write_text("[ca]\ndefault_ca = ours\n[ours]\ndatabase = index\ndefault_md = sha256\n")
-    for step in (f"-revoke {root}", "-gencrl -crldays 1 -out crl"):
-        openssl(f"ca -config config -cert {root} -keyfile {key} {step}")
-    with pytest.raises(ConfigurationError, match="revoked"):
-        await is_encrypted(url, PGSSLCRL=str(tmp_path / "crl"))
+
+@pytest.mark.usefixtures("postgres")
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
+@pytest.mark.parametrize("signer", ["authority", "server"])
+async def test_a_server_with_a_revoked_certificate_is_refused(signer):
+    if signer == "server" and ssl.OPENSSL_VERSION_INFO >= (3, 6):
+        pytest.skip("this OpenSSL looks up no self-signed certificate in a revocation list")
+
+    def openssl(line):
+        subprocess.run(["openssl", *line.split()], cwd=data, check=True, capture_output=True)
+
+    with LocalPostgres(fsync="off") as server:
+        data, new = server.folder / "data", "req -x509 -newkey rsa:2048 -nodes"
+        if signer == "authority":
+            openssl(f"{new} -subj /CN=authority -keyout authority.key -out authority.crt")
+            new += " -CA authority.crt -CAkey authority.key"
+        openssl(f"{new} -subj /CN=localhost -addext subjectAltName=DNS:localhost -keyout server.key -out server.crt")
+        shutil.chown(data / "server.key", data.owner())
+        (data / "server.key").chmod(0o600)
+        (data / "postgresql.auto.conf").write_text("ssl = on")
+        server.kill()
+        server.start()
+
+        (data / "index").touch()
+        (data / "config").write_text("[ca]\ndefault_ca = ours\n[ours]\ndatabase = index\ndefault_md = sha256\n")
+        for step in ("-gencrl -crldays 1 -out before", "-revoke server.crt", "-gencrl -crldays 1 -out after"):
+            openssl(f"ca -config config -cert {signer}.crt -keyfile {signer}.key {step}")
+        url = url_of(server, "postgres", f"sslrootcert={data}/{signer}.crt")
+        assert await is_encrypted(url, PGSSLCRL=str(data / "before"))
+        with pytest.raises(ConfigurationError, match="revoked"):
+            await is_encrypted(url, PGSSLCRL=str(data / "after"))
 
 
 async def test_passwords_come_from_files(
