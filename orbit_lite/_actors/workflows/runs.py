@@ -12,6 +12,10 @@ a later turn gives a copy to each run that began before it.
 
 A row is lines of JSON: its version and fields, and then the user's values as they were written. Times are Unix
 milliseconds.
+
+Release 0.2.0 refuses a field that it does not know. But of two JSON members with one name it reads only the last. So
+later fields stand in an object at the start, under the name of the row's first field, where 0.2.0 passes over them. It
+drops them when it writes the row again, so each needs a safe meaning for its absence.
 """
 
 from __future__ import annotations
@@ -66,20 +70,26 @@ _IN_USE: Final = b"1"
 #: It hides no step. But the store counts the rows of a space without a floor, which costs a read for each new one.
 _STEPS_FLOOR: Final = b"\0"
 _encode = json.JSONEncoder(separators=(",", ":")).encode
+_decode_start = json.JSONDecoder().raw_decode
 
 
 class _Row:
     #: The fields that hold JSON text, which has no line breaks.
     _texts: ClassVar[tuple[str, ...]]
+    #: The fields that release 0.2.0 does not know.
+    _added: ClassVar[tuple[str, ...]] = ()
 
     def to_bytes(self) -> bytes:
         """Return the row as it is stored. Empty fields are left out."""
         values, texts = vars(self), self._texts
-        fields = [  # for speed: a call of the JSON encoder costs more than all of this
-            f'"{name}":{value if type(value) is int else _quoted(value) if type(value) is str else _encode(value)}'
-            for name, value in values.items()
-            if value and name not in texts
-        ]
+        fields: list[str] = []
+        added: list[str] = []
+        for name, value in values.items():  # for speed: a call of the JSON encoder costs more than all of this
+            if value and name not in texts:
+                text = value if type(value) is int else _quoted(value) if type(value) is str else _encode(value)
+                (added if name in self._added else fields).append(f'"{name}":{text}')
+        if added:
+            fields.insert(0, f'"{next(iter(values))}":{{{",".join(added)}}}')
         return "\n".join([f"[{_VERSION},{{{','.join(fields)}}}]", *map(values.__getitem__, texts)]).encode()
 
     @classmethod
@@ -89,6 +99,8 @@ class _Row:
         version, fields = json.loads(head)
         if version > _VERSION:
             raise ClusterError("a newer release has written this workflow's rows: upgrade the node", retryable=True)
+        if head.startswith("{", start := head.find(":") + 1):
+            fields |= {name: value for name, value in _decode_start(head, start)[0].items() if name in cls._added}
         return cls(**fields, **dict(zip(cls._texts, texts, strict=True)))
 
 
