@@ -77,6 +77,7 @@ class ActorType:
     _keep_events: int = EVENTS_KEPT
     #: The names of its workflows, and of the calls about their runs.
     _workflow_calls: frozenset[str] = frozenset()
+    _given: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
     def registered(self, given: Mapping[str, Any]) -> ActorType:
         """Return the type as a node hosts it. given: constructor arguments. Raises ConfigurationError."""
@@ -91,11 +92,11 @@ class ActorType:
         if has_collections:
             make = partial(construct, make)
         if (state := self._state_type(given)) is None:
-            return replace(self, methods=methods, make=make)
+            return replace(self, methods=methods, make=make, _given=given)
         methods[PREPARE] = _prepare_method(self.name, dict(methods))
         added = {method.name: method for method in workflow_calls(self.name, methods)}
         calls = frozenset([*added, *(name for name, method in methods.items() if is_workflow(method.function))])
-        return replace(self, methods=methods | added, state=state, make=make, _workflow_calls=calls)
+        return replace(self, methods=methods | added, state=state, make=make, _workflow_calls=calls, _given=given)
 
     def _state_type(self, given: Mapping[str, Any]) -> StateType | None:
         state = state_type(self.cls, self.upgrades, given)

@@ -186,11 +186,10 @@ class MemoryCluster(ActorAccess):
         with self._lock:
             self._cluster.kill(self._member(name))
 
-    def restart(self, name: str) -> None:
-        """Restart a node, killing it first if it is running."""
+    def restart(self, name: str, *, actors: Iterable[type] = ()) -> None:
+        """Restart a node, killing it first if it is running. actors: see `MemoryNode.restart`."""
         with self._lock:
-            self.kill(name)
-            self._cluster.start(NodeId(name), lags=False)
+            self._cluster.deploy(self._member(name).node_id, actors)
 
     def isolate(self, name: str) -> None:
         """Cut a node off from the others, but not from the test."""

@@ -38,6 +38,7 @@ from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.cluster.storage import Memory
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
+from orbit_lite.testing._deploy import deployed
 from orbit_lite.testing._threads import OnLoop
 from orbit_lite.testing.clock import run
 
@@ -187,11 +188,16 @@ class MemoryNode(ActorAccess):
 
         return run(scene())
 
-    async def restart(self) -> None:
-        """Stop all actors and restart the node. Only saved state survives."""
+    async def restart(self, *, actors: Iterable[type] = ()) -> None:
+        """Stop all actors and restart the node. Only saved state survives.
+
+        actors: classes to deploy. Each replaces the class of its type, and gets that one's constructor arguments.
+        """
+        registry = deployed(self._registry, actors)
         await self._start_on_demand()
         async with self._restarting:
             await self._stop()
+            self._registry = registry
             await self._start()
 
     async def _start(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context
 from typing import Any, TypeVar
 
@@ -60,6 +60,10 @@ class SimulatedCluster(ActorAccess):
             _judge(check, result)
             self._simulation.checks.append(lambda: _judge(check, check()))
         return check
+
+    async def restart(self, *, actors: Iterable[type] = ()) -> None:
+        """Restart one node after another, so that old and new code meet. actors: see `MemoryNode.restart`."""
+        await self._simulation.roll_out([*actors])
 
     async def settle(self) -> None:
         """End all faults, and wait until the nodes have done all that is due within a minute."""

@@ -17,7 +17,7 @@ import os
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from math import inf
 from typing import Any
@@ -184,9 +184,19 @@ class ScenarioSimulation(Cluster):
             self._log.elect()
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
-        member = _Node(node_id, registry=self.registry, around_steps=self._around_step, **options)
+        registry = self._deployed.get(node_id, self.registry)
+        member = _Node(node_id, registry=registry, around_steps=self._around_step, **options)
         self._members.append(member)
         return member
+
+    async def roll_out(self, actors: Sequence[type]) -> None:
+        """Deploy classes on one node after another, and let the cluster work in between."""
+        self._begin()
+        for node_id in self.nodes:
+            self.deploy(node_id, actors)
+            self._note(f"restarts with {', '.join(cls.__name__ for cls in actors) or 'the same code'}", node_id)
+            self._busy_until = max(self._busy_until, self.world.now + _RECOVERY)
+            await asyncio.sleep(_RECOVERY)
 
     def _note(self, what: str, node_id: NodeId) -> None:
         self.trace.add(node_id.key, what)

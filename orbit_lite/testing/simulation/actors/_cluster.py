@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
+from collections.abc import Iterable
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -11,6 +12,7 @@ from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import LiteKind, NodeId
+from orbit_lite.testing._deploy import deployed
 from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, duration
 from orbit_lite.testing.simulation._kernel.network import between
 from orbit_lite.testing.simulation._kernel.process import running
@@ -51,6 +53,7 @@ class Cluster:
     def __init__(self, world: World, nodes: int) -> None:
         self.world = world
         self.registry = ActorRegistry()
+        self._deployed: dict[NodeId, ActorRegistry] = {}
         self.nodes = [NodeId(f"n{number}") for number in range(1, nodes + 1)]
         self.hosts: dict[NodeId, Member] = {}
         self.members: list[Member] = []
@@ -62,7 +65,7 @@ class Cluster:
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
         """Return a node that starts. options: those of `Member`, to which subclasses add."""
-        return Member(node_id, registry=self.registry, **options)
+        return Member(node_id, registry=self._deployed.get(node_id, self.registry), **options)
 
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
         """Take an entry of the log that was committed."""
@@ -76,6 +79,12 @@ class Cluster:
             node_id, network=self.network, log=log, incarnation=len(self.members) + 1, replayed=replayed
         )
         self.members.append(member)
+
+    def deploy(self, node_id: NodeId, actors: Iterable[type]) -> None:
+        """Kill a node, and start it with these classes from now on. Raises ConfigurationError."""
+        self._deployed[node_id] = deployed(self.hosts[node_id].registry, actors)
+        self.kill(self.hosts[node_id])
+        self.start(node_id, lags=False)
 
     def _restart(self, node_id: NodeId) -> None:
         if not self.hosts[node_id].process.is_alive:

@@ -1,0 +1,26 @@
+"""What a node of a test hosts after a deploy."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable
+
+from orbit_lite._actors.registry import ActorRegistry, actor_type_of
+
+
+def deployed(before: ActorRegistry, actors: Iterable[type]) -> ActorRegistry:
+    """Return a registry in which these classes replace those of the same types. Raises ConfigurationError.
+
+    Each gets those constructor arguments of the old class that it takes.
+    """
+    after = ActorRegistry()
+    given = {name: hosted._given for name, hosted in before._types.items()}
+    for cls in actors:
+        old = given.get(getattr(actor_type_of(cls), "name", ""), {})
+        taken = inspect.signature(cls).parameters
+        takes_all = any(one.kind is one.VAR_KEYWORD for one in taken.values())
+        after.register(cls, **{name: value for name, value in old.items() if takes_all or name in taken})
+    for name, hosted in before._types.items():
+        if name not in after:
+            after.register(hosted.cls, **given[name])
+    return after
