@@ -16,6 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._runtime.greenlets import run_loop
 from orbit_lite.errors import ConnectError, IoError, OrbitError
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.rpc.client.credentials import Credentials
@@ -53,7 +54,7 @@ class FileRenewal:
 
     def _run(self) -> None:
         try:
-            asyncio.run(self.look(time.time()))
+            run_loop(self.look(time.time()))
         except OrbitError as error:
             _log.warning("%s: the certificate could not be renewed: %s", self._path, error)
 

@@ -9,7 +9,7 @@ import ssl
 import threading
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 __all__ = [
     "Caller",
@@ -150,4 +150,5 @@ TlsLike = ssl.SSLContext | TlsCredentials
 
 def tls_credentials(given: TlsLike | None) -> TlsCredentials:
     """Convert an `ssl` argument to credentials."""
-    return FixedCredentials(given) if given is None or isinstance(given, ssl.SSLContext) else given
+    # Not `isinstance`: gevent and truststore replace the class SSLContext, perhaps after the context was made.
+    return FixedCredentials(cast(Any, given)) if given is None or hasattr(given, "wrap_bio") else given

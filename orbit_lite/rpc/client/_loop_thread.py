@@ -13,7 +13,8 @@ from contextlib import AbstractAsyncContextManager, suppress
 from queue import Empty, Queue
 from typing import Any, TypeAlias, TypeVar
 
-from orbit_lite._runtime.internals import running_loop
+from orbit_lite._runtime.greenlets import run_loop
+from orbit_lite._runtime.internals import THREAD_ID, running_loop
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError, ConnectError
 from orbit_lite.rpc.client.handover import PATIENCE
@@ -38,10 +39,11 @@ class LoopThread:
     def __init__(self, resource: AbstractAsyncContextManager[object], kind: str, peer: str, instead: str) -> None:
         self._resource = resource
         self._kind, self._peer, self._instead = kind, peer, instead
+        # Nobody may wait while holding it: if it is older than gevent's patches, that would stop all greenlets.
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        self._started: concurrent.futures.Future[asyncio.AbstractEventLoop] = concurrent.futures.Future()
+        self._started: concurrent.futures.Future[asyncio.AbstractEventLoop | None] = concurrent.futures.Future()
         self._stopping = asyncio.Event()
         self.is_closed = False
         self._pid = os.getpid()
@@ -59,14 +61,12 @@ class LoopThread:
         refuse_fork(self._pid, self._kind)
         if sys.is_finalizing():  # the thread never runs again
             raise self.closed_error()
-        with self._lock:
-            if self.is_closed:
-                raise self.closed_error()
-            if self._thread is None:
-                self._thread = start_thread(self._run, f"orbit-lite {self._peer}")
-            if self._loop is None:
-                self._loop = self._started.result()
-            return self._loop
+        if self._thread is None and not self.is_closed:
+            start_thread(self._run, f"orbit-lite {self._peer}")
+        loop = self._loop = self._loop or self._started.result()
+        if loop is None or self.is_closed:
+            raise self.closed_error()
+        return loop
 
     def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
         """Run a coroutine on the loop, in a copy of the caller's context. It is scheduled before any later `stop`."""
@@ -86,12 +86,13 @@ class LoopThread:
         with self._lock:
             if not self.is_closed:
                 self.is_closed = True
-                if self._thread is not None:  # Ctrl-C may have ended `ready` before the loop had started
-                    self._started.add_done_callback(self._tell_to_stop)
+                if self._thread is None:
+                    self._started.set_result(None)
+                self._started.add_done_callback(self._tell_to_stop)  # the loop may have yet to start
 
-    def _tell_to_stop(self, started: concurrent.futures.Future[asyncio.AbstractEventLoop]) -> None:
-        if started.exception() is None:
-            started.result().call_soon_threadsafe(self._stopping.set)
+    def _tell_to_stop(self, started: concurrent.futures.Future[asyncio.AbstractEventLoop | None]) -> None:
+        if started.exception() is None and (loop := started.result()) is not None:
+            loop.call_soon_threadsafe(self._stopping.set)
 
     def close(self) -> None:
         """Stop the loop and wait for its thread. In a forked child there is nothing to close."""
@@ -107,8 +108,12 @@ class LoopThread:
                 self._started.set_result(asyncio.get_running_loop())
                 await self._stopping.wait()
 
+        with self._lock:
+            if self._thread is not None or self.is_closed:  # several callers may have started a thread
+                return
+            self._thread = threading.current_thread()
         try:
-            asyncio.run(main())  # cancels what still runs at the end
+            run_loop(main())  # cancels what still runs at the end
         except BaseException as error:  # noqa: BLE001  # logged, or raised by `ready`
             if self._started.done():
                 _log.exception("event loop of %r ended", self._resource)
@@ -147,7 +152,8 @@ def _next_job(jobs: Jobs) -> Callable[[], None] | None:
 
 def refuse_coroutines(instead: str) -> None:
     """Raise ConfigurationError if this thread runs an event loop. instead: what to do."""
-    if running_loop() is not None:
+    loop = running_loop()  # under gevent, it may be that of another greenlet
+    if loop is not None and getattr(loop, THREAD_ID, None) in (None, threading.get_ident()):
         raise ConfigurationError(f"a blocking call in a coroutine would stop its event loop: {instead}")
 
 
