@@ -115,6 +115,7 @@ class OrbitClient(ActorAccess):
     - retry: the delays between attempts, and the methods that may run twice, as `/Type/method`. The client retries
       those even if they may have run, and hedges them through another node after `hedging_delay`.
     - trace_ratio: fraction of calls that start a trace, from 0 to 1; None = no traces, even if the program has one.
+    - proxy: the HTTP proxy on the way to the nodes; see `Channel`.
 
     Create it anywhere, even at import: any event loop of any thread may use it, also after a fork. Each loop has its
     own connections, which close with that loop. `close`, or the end of `async with`, closes them all for good.
@@ -138,6 +139,7 @@ class OrbitClient(ActorAccess):
         service_config: str | Mapping[str, Any] | None = None,
         breaker: BreakerConfig | None = None,
         trace_ratio: float | None = None,
+        proxy: str | bool | None = None,
     ) -> None:
         file, credentials = None, None
         if server_urls is None and cluster_file is None and ssl is None and token is None:
@@ -166,12 +168,13 @@ class OrbitClient(ActorAccess):
         )
         self._tracing = None if trace_ratio is None else Tracing(trace_ratio)
         tracing = None if trace_ratio is None else CallTracing(0.0)
-        shown = Credentials(credentials or ssl, None if token is None else {"authorization": f"Bearer {trim(token)}"})
+        metadata = None if token is None else {"authorization": f"Bearer {trim(token)}"}
+        shown, balancing = Credentials(credentials or ssl, metadata, proxy), PoolConfig(policy=policy)
         target = tuple(server_urls) if isinstance(server_urls, list) else server_urls
 
         def make_pool() -> ConnectionPool:
             pool = ConnectionPool(
-                transport, retry=retry, pool=PoolConfig(policy=policy), breaker=breaker, zone=zone, tracing=tracing
+                transport, retry=retry, pool=balancing, breaker=breaker, zone=zone, tracing=tracing, proxy=False
             )
             pool.credentials = shown  # shared, since loading certificates takes longer than many calls
             return pool

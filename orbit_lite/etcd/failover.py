@@ -157,7 +157,8 @@ class Failover:
         """Return the URL of each address of an endpoint. If the lookup fails, return those that are in use."""
         try:
             async with asyncio.timeout(timeout):
-                found = await look_up(endpoint) if endpoint.has_host_name else []
+                is_direct = self.pool.credentials.proxy_for(endpoint) is None
+                found = await look_up(endpoint) if endpoint.has_host_name and is_direct else []
         except OSError as error:  # so is the timeout
             log.debug("cannot look up %s: %r", endpoint, error)
             known = (member.endpoint for member in self._members)

@@ -148,6 +148,7 @@ SHELLS = {
     "orbit_lite.rpc.context",
     "orbit_lite.rpc.deadline",
     "orbit_lite.rpc.interceptors",
+    "orbit_lite.rpc.link._tunnel",
     "orbit_lite.rpc.link.connection",
     "orbit_lite.rpc.link.exchange",
     "orbit_lite.rpc.link.hush",

@@ -75,6 +75,7 @@ class BlockingChannel:
         compression: str | None = None,
         wait_for_ready: bool = False,
         interceptors: Sequence[Interceptor] = (),
+        proxy: str | bool | None = None,
     ) -> None:
         self._channel = Channel(
             host,
@@ -86,6 +87,7 @@ class BlockingChannel:
             compression=compression,
             wait_for_ready=wait_for_ready,
             interceptors=interceptors,
+            proxy=proxy,
         )
         self._loop = LoopThread(self._channel, "channel", self._channel.endpoint.url, _INSTEAD)
 
@@ -97,11 +99,14 @@ class BlockingChannel:
         config: TransportConfig | None = None,
         ssl: TlsLike | None = None,
         metadata: MetadataLike | Metadata | None = None,
+        proxy: str | bool | None = None,
     ) -> BlockingChannel:
         """Return a channel to an address in any form that `Channel.from_url` accepts. Raises ParseError."""
-        endpoint = Credentials(ssl).endpoint(url)
+        endpoint = Credentials(ssl, proxy=proxy).endpoint(url)
         context = (ssl or True) if endpoint.tls else None
-        return cls(endpoint.host, endpoint.port, path=endpoint.path, ssl=context, config=config, metadata=metadata)
+        return cls(
+            endpoint.host, endpoint.port, path=endpoint.path, ssl=context, config=config, metadata=metadata, proxy=proxy
+        )
 
     @property
     def endpoint(self) -> Endpoint:

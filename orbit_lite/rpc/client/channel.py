@@ -59,6 +59,8 @@ class Channel(CallMethods):
     then calls fail at once. If the server was reached but closed the connection at once, calls wait up to
     connect_timeout.
     tracing: makes spans for the calls; None = there are none.
+    proxy: an HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. None = that of the variable `grpc_proxy`; True = else
+    that of `https_proxy` or `http_proxy`; False = none. Hosts in `no_grpc_proxy`, or else `no_proxy`, need none.
     """
 
     def __init__(
@@ -75,6 +77,7 @@ class Channel(CallMethods):
         interceptors: Sequence[Interceptor] = (),
         redial_initial: float = 1.0,
         tracing: CallTracing | None = None,
+        proxy: str | bool | None = None,
     ) -> None:
         if path is not None and (host is not None or port is not None):
             raise ValueError("path: a channel has either a path or a host and port")
@@ -85,7 +88,7 @@ class Channel(CallMethods):
             self.endpoint = Endpoint(None, None, path=path, tls=bool(ssl))
         else:
             self.endpoint = Endpoint(host or "127.0.0.1", 50051 if port is None else port, tls=bool(ssl))
-        credentials = Credentials(None if isinstance(ssl, bool) else ssl, metadata)
+        credentials = Credentials(None if isinstance(ssl, bool) else ssl, metadata, proxy)
         self.dialer = Dialer(self.endpoint, self.config, credentials)
         self._connection: Connection | None = None  # the connection for new calls
         #: Number of connections made. While it stays the same, all answers come from the same peer.
@@ -116,9 +119,10 @@ class Channel(CallMethods):
         ssl: TlsLike | None = None,
         metadata: MetadataLike | Metadata | None = None,
         tracing: CallTracing | None = None,
+        proxy: str | bool | None = None,
     ) -> Channel:
         """Return a channel to an `http(s)://`, `grpc(s)://` or `unix:` URL, or to `host:port`. Raises ParseError."""
-        endpoint = Credentials(ssl).endpoint(url)
+        endpoint = Credentials(ssl, proxy=proxy).endpoint(url)
         context = (ssl or True) if endpoint.tls else None
         return cls(
             endpoint.host,
@@ -128,6 +132,7 @@ class Channel(CallMethods):
             config=config,
             metadata=metadata,
             tracing=tracing,
+            proxy=proxy,
         )
 
     # ---------------------------------------------------------------- calls

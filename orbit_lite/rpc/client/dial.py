@@ -13,6 +13,7 @@ import os
 import re
 import ssl
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TypeAlias, TypeVar, cast
 from weakref import WeakSet
@@ -43,6 +44,7 @@ DEFAULT_KEEP_ALIVE_TIMEOUT = 20.0
 LONGEST_KEEP_ALIVE = 7200.0
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)
+B = TypeVar("B", bound=asyncio.BufferedProtocol)
 OnLeave: TypeAlias = Callable[[Connection], None]
 
 
@@ -57,6 +59,7 @@ class Dialer:
         self.on_quiet: Callable[[], None] | None = None
         self._config = config
         self._credentials = credentials
+        self._proxy = credentials.proxy_for(endpoint)
         self._keep_alive = config.keep_alive_interval
 
     async def dial(self, on_leave: OnLeave | None = None) -> Connection:
@@ -68,6 +71,7 @@ class Dialer:
         limit = self._config.connect_timeout
         connection: Connection | None = None
         is_reached = False
+        failure = "cannot connect" if self._proxy is None else f"cannot connect through {self._proxy.name}"
         try:
             async with asyncio.timeout(limit):
                 opened = await self._open(partial(self.make, on_leave))
@@ -78,9 +82,9 @@ class Dialer:
                 await connection.wait_ready()
         except TimeoutError as error:
             problem = "the port is open, but its process says nothing" if is_reached else "no answer"
-            raise ConnectError(f"cannot connect: {problem} within {limit:g} s", peer=self.endpoint.url) from error
+            raise ConnectError(f"{failure}: {problem} within {limit:g} s", peer=self.endpoint.url) from error
         except (OSError, ConnectionEnded, AuthenticationError) as error:  # ssl.SSLError is an OSError
-            raise ConnectError(f"cannot connect: {_reason(error)}", peer=self.endpoint.url) from error
+            raise ConnectError(f"{failure}: {_reason(error)}", peer=self.endpoint.url) from error
         finally:
             if connection is not None and not connection.is_open:
                 connection.abort()
@@ -108,8 +112,16 @@ class Dialer:
                 made[0].connection_lost(None)
             raise
 
-    async def _connect(self, make: Callable[[], P]) -> P:
-        loop, endpoint = asyncio.get_running_loop(), self.endpoint
+    async def _connect(self, make: Callable[[], B]) -> B:
+        if self._proxy is None:
+            return await self._connect_to(self.endpoint, make)
+        from orbit_lite.rpc.link._tunnel import Tunnel  # noqa: PLC0415  # few programs need HTTP/1.1
+
+        tunnel = await self._connect_to(self._proxy.endpoint, Tunnel)
+        return await tunnel.open(replace(self.endpoint, name=None).authority, self._proxy.authorization, make)
+
+    async def _connect_to(self, endpoint: Endpoint, make: Callable[[], P]) -> P:
+        loop = asyncio.get_running_loop()
         if endpoint.host is None or endpoint.port is None:
             try:
                 _, protocol = await loop.create_unix_connection(make, endpoint.path)

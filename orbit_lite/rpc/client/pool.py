@@ -64,6 +64,7 @@ class ConnectionPool:
 
     ssl: for `https` and `grpcs` endpoints; None = trust the system's certificate authorities. metadata: sent with every
     call. tracing: makes spans for the calls; None = there are none. zone: the caller's, for balanced channels.
+    proxy: see `Channel`.
     """
 
     @old_calls.connection_pool
@@ -79,11 +80,12 @@ class ConnectionPool:
         metadata: MetadataLike | None = None,
         interceptors: Sequence[Interceptor] = (),
         tracing: CallTracing | None = None,
+        proxy: str | bool | None = None,
     ) -> None:
         self.config = config or TransportConfig()
         self.policy = RetryPolicy(self.config, retry or RetryConfig())
         self.is_closed = False
-        self.credentials = Credentials(ssl, metadata)
+        self.credentials = Credentials(ssl, metadata, proxy)
         self.pool_config = pool or PoolConfig()
         self.zone = zone
         #: The balancers that use this pool. The pool reports their metrics, and closes them when it closes.
@@ -126,6 +128,7 @@ class ConnectionPool:
             ssl=shown.tls,
             metadata=shown.metadata,
             tracing=self.tracing if is_traced else None,
+            proxy=shown.proxy,
         )
         self._reserved.add(channel)
         return channel
@@ -133,9 +136,8 @@ class ConnectionPool:
     def _for_streams(self) -> ConnectionPool:
         """Return a pool for streams that never end, so that they take no places from calls. It ends with this one."""
         if self._streams is None:
-            streams = self._streams = ConnectionPool(
-                replace(self.config, max_connections_per_endpoint=1000), pool=self.pool_config, breaker=self._breaker
-            )
+            config = replace(self.config, max_connections_per_endpoint=1000)
+            streams = self._streams = ConnectionPool(config, pool=self.pool_config, breaker=self._breaker, proxy=False)
             streams.credentials, streams.is_closed = self.credentials, self.is_closed
             streams._on_quiet = self._on_quiet
         return self._streams

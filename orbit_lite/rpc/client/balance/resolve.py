@@ -74,7 +74,11 @@ class Source:
         if not isinstance(given, Address):
             self.name, self._resolver = str(getattr(given, "__name__", "resolver")), given
         elif (text := str(given.url)).startswith("dns:") and not text[4:].isdigit():  # a host may be called "dns"
-            self.name, self._resolver = text, partial(look_up, self._endpoint(_dns_name(text)), given.zone)
+            self.name, named = text, self._endpoint(_dns_name(text))
+            if credentials.proxy_for(named) is None:
+                self._resolver = partial(look_up, named, given.zone)
+            else:
+                self._take([Address(named, given.zone)])
         else:
             self.name = self._endpoint(given.url).url
             self._take([given])

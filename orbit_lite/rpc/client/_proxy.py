@@ -1,0 +1,54 @@
+"""Which HTTP proxy a client uses, and for which servers. The variables and their order are those of gRPC's C core."""
+
+from __future__ import annotations
+
+import base64
+import ipaddress
+from collections.abc import Mapping
+from contextlib import suppress
+from urllib.parse import unquote_to_bytes
+
+from orbit_lite.errors import ConfigurationError, ParseError
+from orbit_lite.rpc.endpoint import Endpoint
+
+
+class Proxy:
+    """A proxy. source: the argument or variable that has the URL. direct: the hosts that need no proxy."""
+
+    def __init__(self, url: str, source: str, direct: str) -> None:
+        login, _, address = url.removeprefix("http://").removesuffix("/").rpartition("@")
+        endpoint = None
+        with suppress(ParseError):  # its text could show a part of the password
+            endpoint = Endpoint.parse(f"https://{address}")  # for the default port, which is 443 in gRPC
+        if endpoint is None or "://" in login:
+            raise ConfigurationError(f"{source}: must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")
+        self.endpoint = endpoint
+        self.name = f"the proxy {endpoint.authority} (set by {source})"
+        user, _, password = login.partition(":")
+        self.authorization = b"Basic " + base64.b64encode(unquote_to_bytes(f"{user}:{password}")) if login else None
+        self._direct = direct.lower().replace(",", " ").split()
+
+    def is_for(self, server: Endpoint) -> bool:
+        """Return whether connections to the server go through this proxy."""
+        hosts = [host.lower() for host in (server.host, server.name, server.authority) if host]
+        return server.path is None and not any(_covers(entry, host) for entry in self._direct for host in hosts)
+
+
+def proxy_of(given: str | bool | None, environment: Mapping[str, str]) -> Proxy | None:
+    """Return the proxy for an argument `proxy`; see `Channel`. Raises ConfigurationError."""
+    if given is False:
+        return None
+    if given is None or given is True:
+        variables = ("grpc_proxy", "https_proxy", "http_proxy") if given else ("grpc_proxy",)
+        source = next((name for name in variables if name in environment), "")
+        url = environment.get(source, "").strip()
+    else:
+        source, url = "proxy=", str(given).strip()
+    return Proxy(url, source, environment.get("no_grpc_proxy", environment.get("no_proxy", ""))) if url else None
+
+
+def _covers(entry: str, host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host) in ipaddress.ip_network(entry.strip("[]"), strict=False)
+    except ValueError:
+        return entry == "*" or f".{host}".endswith(f".{entry.lstrip('*.')}")
