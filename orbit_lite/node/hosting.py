@@ -20,6 +20,7 @@ from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import Homes, NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
+from orbit_lite.node._launchers import KnownLaunchers
 from orbit_lite.node._local import Peers
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig
@@ -144,6 +145,8 @@ class GrpcHosting(Hosting):
         super().__init__(shard, config, directory=routes, pool=pool, count=count, **options)
         self._config = config
         self.actors._is_cut_off = is_cut_off
+        if protection.guard is not None:
+            self.actors._workflows.launchers = KnownLaunchers(config.cluster_id, self.actors.transactions.records)
         self._pool = pool
         self._protection = protection
         self._server: Server | None = None

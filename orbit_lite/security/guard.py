@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from orbit_lite.errors import AuthenticationError, ParseError, Status, quote
 from orbit_lite.model import Identity, NodeId, Prepare, Role, TransactionMessage
-from orbit_lite.rpc import ServerCall, current_call
+from orbit_lite.rpc import CallContext, ServerCall, current_call
 from orbit_lite.rpc.tls import Caller
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.security.permissions import METHODS, Rules
@@ -32,6 +32,12 @@ _QUIET, _MOST_PEERS = 60.0, 1_000
 _BEARER: Final = "bearer "
 
 _parse = lru_cache(1_000)(Identity.parse)
+
+
+def _call_of_client() -> CallContext | None:
+    """Return the current call if the rules for actors apply to it."""
+    call = current_call()
+    return None if call is None or (call.peer.identity is not None and Role.NODE in call.peer.identity.roles) else call
 
 
 class Guard:
@@ -109,22 +115,24 @@ class Guard:
             raise self._denied(call, f"{quote(identity.name)} is of another cluster")
         return identity
 
-    def check_actor(self, actor: str, method: str) -> None:
-        """Check that the current caller may call this method of such an actor. Raises AuthenticationError.
+    def check_actor(self, actor: str, method: str) -> str | None:
+        """Check that the current caller may call this method of such an actor; see `AllowCall`.
 
         A node always may: it has applied the rules to its clients, and what an actor calls is the actor's decision.
         """
-        self._check_rules(actor, method.partition("$")[0] or method)  # the calls about a workflow's runs count as it
+        workflow = method.partition("$")[0] or method  # the calls about a workflow's runs count as it
+        if (caller := self._check_rules(actor, workflow)) is None or workflow == method:
+            return None
+        return None if self._rules._allow_all_runs(actor, workflow, caller) else caller.name
 
-    def _check_rules(self, actor: str, method: str | None = None) -> None:
-        """Check a call of a method, or without one a query."""
-        call = current_call()
-        if call is None or (call.peer.identity is not None and Role.NODE in call.peer.identity.roles):
-            return
+    def _check_rules(self, actor: str, method: str | None = None) -> Identity | None:
+        """Check a call of a method, or without one a query. Return the caller, unless that is a node."""
+        if (call := _call_of_client()) is None:
+            return None
         if isinstance(caller := call.identity, Identity) and (
             self._rules._allow_query(actor, caller) if method is None else self._rules.allow(actor, method, caller)
         ):
-            return
+            return caller
         name = "a caller without identity" if caller is None else quote(caller.name)
         if method is None:
             raise self._forbidden("actor", name, f"{name} may not query {quote(actor)}: no rule says `find = true`")
@@ -156,7 +164,8 @@ class Guard:
         if Role.NODE not in identity.roles and sender not in partners:
             raise self._forbidden("role", name, f"{name} is neither a node nor listed in cluster.partners")
         for operation in message.operations if isinstance(message, Prepare) else ():
-            self.check_actor(operation.target_actor.addressable_type, operation.operation_type)
+            if self.check_actor(operation.target_actor.addressable_type, operation.operation_type):
+                raise self._forbidden("actor", name, f"{name} has `own_runs`, which a two-phase commit cannot check")
 
     @property
     def has_rules(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Final
+from typing import Any, Final
 
 from orbit_lite.model import Identity, Role
 
@@ -84,26 +84,39 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
 })  # fmt: skip
 
 
+class _Missing(frozenset[Any]):
+    """A list that a rule leaves out. Unlike an empty one, it matches everything."""
+
+
+_MISSING: Final = _Missing()
+
+
+def _matches(listed: frozenset[Any], values: Iterable[object]) -> bool:
+    return isinstance(listed, _Missing) or any(value in listed for value in values)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
     """Lets some callers call some methods of an actor type, or query it.
 
-    actor: the type. methods: empty = all, or none with `find`. names, roles: the callers' names and roles; empty = any.
-    find: they may read the saved states of all its actors by queries.
+    actor: the type. methods: by default all, or none with `find`. names, roles: of the callers; by default any. An
+    empty set matches nothing. find: they may read the saved states of all its actors by queries. own_runs: they may
+    follow and change only the runs that they have launched.
     """
 
     actor: str
-    methods: frozenset[str] = frozenset()
-    names: frozenset[str] = frozenset()
-    roles: frozenset[Role] = frozenset()
+    methods: frozenset[str] = _MISSING
+    names: frozenset[str] = _MISSING
+    roles: frozenset[Role] = _MISSING
     find: bool = False
+    own_runs: bool = False
 
     def covers(self, method: str, caller: Identity) -> bool:
         """Return whether the caller may call the method because of this rule."""
-        return (method in self.methods or not (self.methods or self.find)) and self._names(caller)
+        return (not self.find if isinstance(self.methods, _Missing) else method in self.methods) and self._names(caller)
 
     def _names(self, caller: Identity) -> bool:
-        return (not self.names or caller.name in self.names) and (not self.roles or bool(self.roles & caller.roles))
+        return _matches(self.names, [caller.name]) and _matches(self.roles, caller.roles)
 
 
 class Rules:
@@ -121,6 +134,11 @@ class Rules:
         """Return whether the caller may call this method of such an actor."""
         rules = self._by_actor.get(actor)
         return rules is None or any(rule.covers(method, caller) for rule in rules)
+
+    def _allow_all_runs(self, actor: str, method: str, caller: Identity) -> bool:
+        """Like `allow`, but also for the runs that others have launched."""
+        rules = self._by_actor.get(actor)
+        return rules is None or any(not rule.own_runs and rule.covers(method, caller) for rule in rules)
 
     def _allow_query(self, actor: str, caller: Identity) -> bool:
         """Return whether the caller may query such actors. Operators may see every state anyway."""

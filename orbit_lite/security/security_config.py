@@ -10,11 +10,12 @@ from typing import Any
 from orbit_lite.config import PATH, Config, Kind, setting, suggestion, words
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model import Identity, Role
-from orbit_lite.security.permissions import Rule
+from orbit_lite.security.permissions import Rule, _Missing
 
 __all__ = ["SecurityConfig"]
 
-_FIELDS = ("actor", "methods", "names", "roles", "find")
+_LISTS, _FLAGS = ("methods", "names", "roles"), ("find", "own_runs")
+_FIELDS = ("actor", *_LISTS, *_FLAGS)
 _RULES = 'tables such as {actor = "Account", methods = ["balance"], roles = ["client"], names = ["shop"]}'
 
 
@@ -26,11 +27,12 @@ def _read_rule(value: object) -> Rule:
     for name in value:
         if name not in _FIELDS:
             raise ValueError(f"{_RULES}; there is no {quote(str(name))!r}{suggestion(str(name), _FIELDS)}")
-    methods, names, roles = (frozenset(words(value.get(name, ()), _RULES)) for name in _FIELDS[1:4])
-    if not isinstance(find := value.get("find", False), bool):
-        raise ValueError(f"{_RULES}; find is true or false")
+        if name in _FLAGS and not isinstance(value[name], bool):
+            raise ValueError(f"{_RULES}; {name} is true or false")
+    lists = {name: words(value[name], _RULES) for name in _LISTS if name in value}
     try:
-        return Rule(actor=value["actor"], methods=methods, names=names, roles=frozenset(map(Role, roles)), find=find)
+        sets = {name: frozenset(map(Role, listed) if name == "roles" else listed) for name, listed in lists.items()}
+        return Rule(**value | sets)
     except ValueError as error:
         raise ValueError(f"{_RULES}; {error}") from error
 
@@ -43,7 +45,8 @@ def _read_rules(value: object) -> tuple[Rule, ...]:
 
 def _show_rule(rule: Rule) -> dict[str, Any]:
     lists = {"methods": sorted(rule.methods), "names": sorted(rule.names), "roles": [role.value for role in rule.roles]}
-    return {"actor": rule.actor, **{name: value for name, value in {**lists, "find": rule.find}.items() if value}}
+    given = {name: value for name, value in lists.items() if not isinstance(getattr(rule, name), _Missing)}
+    return {"actor": rule.actor, **given, **{name: True for name in _FLAGS if getattr(rule, name)}}
 
 
 def _read_identities(value: object) -> dict[str, Identity]:
@@ -84,7 +87,7 @@ class SecurityConfig(Config):
 
     allow: tuple[Rule, ...] = setting((), RULES, variable=None)
     """Rules for actors. Once a type has a rule, clients may call only what its rules name, and query it only by a rule
-    with `find = true`."""
+    with `find = true`. A missing list matches everything, and an empty one nothing."""
 
     def _check_together(self) -> None:
         if self.certificate is None and (self.key is not None or self.roots is not None):

@@ -22,6 +22,7 @@ from orbit_lite.errors import (
     ConversionError,
     DrainingError,
     OrbitError,
+    Status,
     SubscriberTooSlow,
 )
 from orbit_lite.model import InvocationRequest
@@ -67,10 +68,11 @@ class SubscriptionsService(lite.SubscriptionsBase):
         if self._is_draining:
             raise _draining()
         topic, forwards = _read_topic(data, is_watch=call.method.path == _WATCH)
-        request = self._calls[call] = InvocationRequest(topic.actor, topic.method or EVENTS_METHOD, "")
+        request = self._calls[call] = InvocationRequest(topic.actor, topic.method or EVENTS_METHOD)
         call.may_be_left = True
         try:
-            check_invocation(request, self.allow)
+            if check_invocation(request, self.allow) is not request:
+                raise AuthenticationError("`own_runs` allows no watch of a run", code=Status.PERMISSION_DENIED)
             if self.recheck is not None and self._timer is None:
                 self._timer = asyncio.get_running_loop().call_later(_CHECK, self._check, context=Context())
             caller = None if call.caller is None else (call.caller.name, call.caller.roles)

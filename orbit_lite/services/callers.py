@@ -7,9 +7,11 @@ a client does not, which stops mistakes but not forgery. Operators must then cal
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache
 from typing import TypeAlias
 
+from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.errors import AuthenticationError, ClusterError, Status, quote
 from orbit_lite.model import Identity, InvocationRequest, NodeId, Role
 from orbit_lite.model.messages import is_internal
@@ -33,8 +35,9 @@ __all__ = [
     "refuse_remote",
 ]
 
-#: Raises AuthenticationError if the current caller may not call a method of an actor type.
-AllowCall: TypeAlias = Callable[[str, str], None]
+#: Raises AuthenticationError if the current caller may not call a method of an actor type. For a call about a run,
+#: it returns the caller's name if that must be the run's launcher.
+AllowCall: TypeAlias = Callable[[str, str], str | None]
 
 #: Metadata with which nodes name their cluster. The server refuses the names of other clusters.
 CLUSTER_METADATA = "orbit-cluster"
@@ -56,12 +59,18 @@ def check_node(call: CallContext | None) -> None:
         raise ClusterError("only nodes of the cluster may ask for this", code=Status.PERMISSION_DENIED)
 
 
-def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> None:
-    """Raise OrbitError if the current caller may not make this actor call."""
+def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> InvocationRequest:
+    """Return the actor call to make for the current caller. Raises OrbitError if it may make none.
+
+    Only the actor knows who has launched a run. So the run's id becomes a pair of it and the name that its launcher
+    must have, if any. Release 0.2.0 refuses such an id.
+    """
     if is_internal(request):
         check_node(current_call())
-    if allow is not None:
-        allow(request.reference.addressable_type, request.method)
+    if allow is not None and (launcher := allow(request.reference.addressable_type, request.method)):
+        id, *others = parse_arguments(request.arguments) or [None]
+        return replace(request, arguments=render_arguments([[id, launcher], *others]))
+    return request
 
 
 def _is_node(identity: Caller | None) -> bool:

@@ -110,6 +110,7 @@ class StepAttempt:
         call = _StepCall(activation.system, activation.cell.reference, owner.run.method)
         self._identify(call)
         current_call.set(call)
+        activation.workflows.launchers.enter(owner.run.launcher)
         current_workflow.set(activation.turns)
         _current_key.set(self._key)
         limit = asyncio.timeout(None)

@@ -211,7 +211,9 @@ class Execution:
             raise InvocationFailed(f"it was lost {run.losses} times without a new step, and may be what ends its node")
         if (method := cell.actor_type.methods.get(run.method)) is None or not is_workflow(method.function):
             raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
-        return Replay(method, cell.instance, run, history, workflow_context(self.activation.turns))
+        context = workflow_context(self.activation.turns)
+        context.run(self.activation.workflows.launchers.enter, run.launcher)
+        return Replay(method, cell.instance, run, history, context)
 
     async def _drive(self) -> bool:
         """Do what the code asks for. Return True once it asks for no more, and False to leave memory."""

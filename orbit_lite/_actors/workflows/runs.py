@@ -33,6 +33,7 @@ from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import RUNS, Turns, open_runs
 from orbit_lite._store.keys import after
 from orbit_lite.errors import ClusterError, InvocationFailed
+from orbit_lite.model import Identity
 from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
 
 __all__ = [
@@ -118,9 +119,11 @@ class RunRow(_Row):
         problem, raised: why it is paused or has not completed; `raised` is as in InvocationFailed.
         parent: the actor, the run and the signal that its end goes to.
         losses: how often in a row it was lost with its node, while `lost_at` was the number of its next step.
+        launcher: the URI of the identity that has launched it, or its first ancestor; empty: unknown.
     """
 
     _texts = ("arguments", "result")
+    _added = ("launcher",)
 
     id: str
     method: str
@@ -140,6 +143,11 @@ class RunRow(_Row):
     parent: list[str] = field(default_factory=list)
     losses: int = 0
     lost_at: int = 0
+    launcher: str = ""
+
+    def is_launched_by(self, name: str) -> bool:
+        """Return whether a caller of this name is known to have launched the run."""
+        return bool(self.launcher) and Identity.parse(self.launcher).name == name
 
     def view(self) -> dict[str, Any]:
         """Return what callers learn of the run."""

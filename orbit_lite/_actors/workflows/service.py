@@ -29,6 +29,7 @@ from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite._actors.workflows.handle import Target, failure_of, run_id
+from orbit_lite._actors.workflows.launchers import Launchers
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
 from orbit_lite._actors.workflows.telemetry import Telemetry
@@ -36,7 +37,15 @@ from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import json_copy, parse_arguments, parse_result, render_arguments
 from orbit_lite._values.methods import refusal
 from orbit_lite.background import Tasks
-from orbit_lite.errors import DrainingError, InvocationFailed, OrbitError, OverloadedError, Status, quote
+from orbit_lite.errors import (
+    AuthenticationError,
+    DrainingError,
+    InvocationFailed,
+    OrbitError,
+    OverloadedError,
+    Status,
+    quote,
+)
 from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, Attempt, Json, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
@@ -61,10 +70,11 @@ _PAUSE = 0.05
 
 
 class Workflows:
-    """The workflows of one actor system. observer: may be replaced."""
+    """The workflows of one actor system. observer, launchers: may be replaced."""
 
     def __init__(self, system: Any) -> None:
         self.observer = Telemetry(None)
+        self.launchers = Launchers()
         self.is_draining = False
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
@@ -318,6 +328,11 @@ class Runs:
         """Serve one of the calls that a workflow adds to its actor."""
         call = cast(ActorCall, current_call.get())
         with _for_caller(method, self.cell.actor_type.name):
+            if isinstance(id, list) and len(id) == 2:  # see `check_invocation`
+                id, caller = id
+                if id is not None and (found := await self.rows.run(run_id(id))) and not found.is_launched_by(caller):
+                    problem = f"{quote(str(caller))} has not launched run {quote(found.id)!r}, and has `own_runs`"
+                    raise AuthenticationError(problem, code=Status.PERMISSION_DENIED)
             if operation == "start":
                 run = await self.start(method, None if id is None else run_id(id), arguments)
                 # A repeated call may be on probation, which must end soon.
@@ -368,6 +383,7 @@ class Runs:
     async def start(self, method: str, id: str | None, arguments: str, parent: list[str] | None = None) -> RunRow:
         """Return the run of this id, and create it if there is none. Raises OrbitError."""
         activation, reference = self.turns.activation, self.cell.reference
+        launcher = await self.workflows.launchers.of_new_run(parent)
         if id is not None and (run := await self.rows.run(id)) is not None:
             return _of_method(run, method)
         called = self.cell.actor_type.method(method)
@@ -377,7 +393,7 @@ class Runs:
         now = self.now()
         uid = _digest(reference, id, activation.new_name(), now)
         text = render_arguments(values) if "\n" in arguments else arguments
-        run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [])
+        run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [], launcher=launcher)
         self.guard(run.id, now)
         self.rows.add(run)
         self._begin(run.id, is_new=True)

@@ -21,6 +21,7 @@ from orbit_lite._admin.node import Node
 from orbit_lite._admin.status.administration import Administration
 from orbit_lite._admin.status.purposes import purpose_of
 from orbit_lite._store.keys import value_of
+from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters.json_text import load_json
 from orbit_lite.errors import ClusterError, ConversionError, Executed, OrbitError, ParseError, quote
@@ -30,6 +31,7 @@ from orbit_lite.model._rows import ScanRows
 from orbit_lite.model.messages import is_internal
 from orbit_lite.rpc.context import CallContext, Peer, call_scope
 from orbit_lite.rpc.wire.metadata import NOTHING
+from orbit_lite.services.callers import check_invocation
 from orbit_lite.services.raft.admin import RaftAdminClient
 
 __all__ = ["Browsing", "perform", "runs_for_page"]
@@ -175,8 +177,8 @@ class Browsing:
         if not isinstance(values, list) or is_internal(InvocationRequest(actor, method)):
             raise ParseError(f"only nodes call {quote(method)}")
         with call_scope(CallContext("/orbit.lite.Actors/Invoke", Peer("127.0.0.1"), NOTHING, identity=operator)):
-            if (allow := self._node.protection.allow) is not None:
-                allow(actor.addressable_type, method)
+            request = InvocationRequest(actor, method, render_arguments(values))
+            values = parse_arguments(check_invocation(request, self._node.protection.allow).arguments)
             await self._editor.note(operator.name, f"call {method} on the admin page", actor)
             try:
                 return {"result": _indented(await self._node.actors.invoke(actor, method, values, timeout=_TIMEOUT))}

@@ -142,7 +142,7 @@ class OrbitConnectionService(ConnectionServiceBase):
 
     async def run(self, message: Message, request: InvocationRequest) -> JsonText:
         """Return the result of one invocation. Raises whatever the handler does."""
-        check_invocation(request, self._allow)
+        request = check_invocation(request, self._allow)
         if isinstance(message.target, RoutedUnicast) and (goal := message.target.path[-1]) != self.node_id:
             if self._relay is None:
                 raise ClusterError(f"the message is routed to {goal}, and this is {self.node_id}, which does not relay")

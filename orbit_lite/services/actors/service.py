@@ -12,7 +12,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, cast
 
-from orbit_lite.converters.actors import read_call, read_short, write_result
+from orbit_lite.converters.actors import read_call, read_short, with_attempt, write_call, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
 from orbit_lite.model._limits import LONGEST_CALL_ID
@@ -63,8 +63,8 @@ class ActorsService(lite.ActorsBase):
             return None
         reference, method, arguments, _, _ = short
         try:
-            if self._allow is not None:
-                self._allow(reference.addressable_type, method)
+            if self._allow is not None and self._allow(reference.addressable_type, method):
+                return None
             result = self._handler.run_at_once(reference, method, arguments)
         except OrbitError as error:
             raise for_caller(error)  # noqa: B904  # it is the same error
@@ -75,10 +75,9 @@ class ActorsService(lite.ActorsBase):
         timeout = _time_left()
         is_usual = not self.is_draining and (timeout is None or timeout > 0.0)
         try:
-            if is_usual and (short := read_short(data)) is not None:  # fast path
+            short = read_short(data) if is_usual else None
+            if short and not (self._allow and self._allow(short[0].addressable_type, short[1])):  # fast path
                 reference, method, arguments, call_id, forwards = short
-                if self._allow is not None:
-                    self._allow(reference.addressable_type, method)
                 if (result := self._handler.run_at_once(reference, method, arguments)) is not None:
                     return write_result(result)
                 _note_wait(method)
@@ -89,7 +88,7 @@ class ActorsService(lite.ActorsBase):
                         return cast(bytes, await answer)
                 request = InvocationRequest(reference, method, arguments, call_id=call_id)
             else:
-                request, forwards = self._read(data)
+                data, request, forwards = self._read(data)
                 _note_wait(request.method)
             pass_on = partial(self._fetch, data)
             value = await self._handler.handle(
@@ -115,7 +114,7 @@ class ActorsService(lite.ActorsBase):
             return ""
 
         try:
-            request, attempts = self._read(data)
+            data, request, attempts = self._read(data)
             await self._handler.handle(
                 request, source=self._source(), attempts=attempts, timeout=_time_left(), pass_on=pass_on, sink=send
             )
@@ -127,15 +126,16 @@ class ActorsService(lite.ActorsBase):
         call = current_call() if self.is_draining else None
         return self.node_id if call is not None and call.peer.host is None else None
 
-    def _read(self, data: bytes) -> tuple[InvocationRequest, int]:
-        """Return the call in an InvokeRequest, and how often it was forwarded. Raises OrbitError if it may not run."""
+    def _read(self, data: bytes) -> tuple[bytes, InvocationRequest, int]:
+        """Return an InvokeRequest as it may run, its call, and how often it was forwarded. Raises OrbitError."""
         if self.is_draining and self._source() is None:
             raise DrainingError(f"node {self.node_id} takes no new calls")
         request, attempts = read_call(data)
-        check_invocation(request, self._allow)
+        if (call := check_invocation(request, self._allow)) is not request:
+            data = with_attempt(write_call(call.reference, call.method, call.arguments, call.call_id), call.attempt)
         if len(request.call_id) > LONGEST_CALL_ID:
             raise ConversionError("call_id", f"at most {LONGEST_CALL_ID} characters are allowed")
-        return request, attempts
+        return data, call, attempts
 
     def _pass_on(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> Coroutine[Any, Any, bytes]:
         return self._passage.pass_on(node_id, call, attempts=attempts, timeout=timeout, metadata=_callers_metadata())

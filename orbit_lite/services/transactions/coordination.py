@@ -210,7 +210,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     async def _call_for_client(self, state: Fields, timeout: float | None) -> JsonText:
         client, number, name = self._client(state), uint64(state, "number"), text(state, "id", MAX_ID)
         call, _ = read_call(octets(state, "call"))
-        check_invocation(call, self._allow)
+        call = check_invocation(call, self._allow)
         run = await self._begin(client, name, state, is_named=flag(state, "is_named")) if name else client.find(number)
         if isinstance(run, Outcome):
             raise TransactionAborted(f"transaction {quote(name)} has committed before", retryable=True)

@@ -140,7 +140,8 @@ class TransactionPeers:
 
     async def _coordinator(self, attempt: TransactionContext) -> lite.TransactionsStub:
         node_id = attempt.coordinator
-        return lite.TransactionsStub(await self._channel(node_id), metadata=addressed_to(node_id))
+        metadata = dict(caller_metadata()) | (addressed_to(node_id) or {})
+        return lite.TransactionsStub(await self._channel(node_id), metadata=metadata)
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float

@@ -1,0 +1,39 @@
+"""Carries a caller's identity from the call that launches a run to the run's code, steps and children."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from orbit_lite._actors.workflows.launchers import Launchers
+from orbit_lite._actors.workflows.runs import RUNS, RunRow
+from orbit_lite._admin.data.saved import latest_rows
+from orbit_lite.model import Identity, Records
+from orbit_lite.model._actor_text import actor_from_text
+from orbit_lite.model._rows import GetRows
+from orbit_lite.rpc.context import CallContext, Peer, current_identity, enter_call
+from orbit_lite.rpc.wire.metadata import NOTHING
+from orbit_lite.services.actors.peer import INVOKE
+
+
+@dataclass
+class KnownLaunchers(Launchers):
+    """cluster: its name today. A run may come from another cluster, by a restore or an import."""
+
+    cluster: str
+    records: Records
+
+    async def of_new_run(self, parent: Sequence[str] | None) -> str:
+        if not parent:
+            return caller.uri if isinstance(caller := current_identity(), Identity) else ""
+        # The call that starts a child cannot carry this: release 0.2.0 refuses another argument.
+        await self.records.read([], is_fresh=True)
+        question = partial(GetRows, space=RUNS, keys=[parent[1].encode()])
+        page = await latest_rows(self.records, actor_from_text(parent[0]), question)
+        return next((RunRow.read(row).launcher for _, row in page.rows if row is not None), "")
+
+    def enter(self, launcher: str) -> None:
+        if launcher:
+            identity = replace(Identity.parse(launcher), cluster=self.cluster)
+            enter_call(CallContext(INVOKE, Peer("", 0), NOTHING, identity=identity))
