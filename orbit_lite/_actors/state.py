@@ -25,10 +25,10 @@ from typing import Any, get_origin
 
 from orbit_lite._values.base import STATE, Run, placed, refused
 from orbit_lite._values.build import Conversion, conversion_of
-from orbit_lite._values.defaults import has_constant_hooks, instructions, is_constant
+from orbit_lite._values.defaults import is_constant, makes_constant
 from orbit_lite._values.fields import annotations_of, fields_of, hint_of, hooks_of, is_record
 from orbit_lite._values.messages import MessageCodec, codec_of
-from orbit_lite._values.methods import Method
+from orbit_lite._values.methods import Method, instructions
 from orbit_lite._values.notes import detach, difference
 from orbit_lite._values.plain import Misfit, name_of, shown
 from orbit_lite._values.purity import is_pure
@@ -58,7 +58,7 @@ class StateType:
     """How the states of one actor class are made, written and read.
 
     new: returns the state of an actor without a record. default: the bytes of that state; None: they may differ from
-    run to run. is_init_constant: the actor's `__init__` does the same in every run.
+    run to run. is_init_constant: the actor has no `__init__`, which might give it any state.
 
     The values of a collection are saved in the same way, with their own `name` and `upgrades_in` for messages, and
     their own way to apply an upgrade, `upgraded`.
@@ -130,7 +130,7 @@ class StateCodec:
         elif isinstance(initial, states.cls):
             written = self.write(initial, states.default)
             state = self.read(written)  # a copy, since actors may share that object
-            is_lasting = written == states.default or states.is_init_constant
+            is_lasting = states.is_init_constant and is_constant(initial)
         else:
             state = states.new()
             written = self.write(state, states.default)
@@ -185,7 +185,7 @@ class StateCodec:
                 fields = self._type.upgraded(fields, upgrade)
             else:
                 fields = upgraded(fields, upgrade, [field.name for field in fields_of(cls)])
-            run.has_generated |= not is_constant(upgrade)
+            run.has_generated = True
         return fields
 
     def write(self, state: Any, last: bytes | None) -> bytes:
@@ -319,7 +319,7 @@ def sets_state(functions: Iterable[Any]) -> bool:
 
 def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: Mapping[str, Any]) -> StateType:
     cls = get_origin(annotation) or annotation
-    is_init_constant = not given and has_constant_hooks(actor)
+    is_init_constant = not given and not any(hooks_of(actor))
     if (codec := codec_of(cls)) is not None:
         if upgrades:
             raise ConfigurationError(f"{actor.__name__}: a message has no upgrades; it evolves by its schema's rules")
@@ -339,7 +339,7 @@ def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: M
         problem = f"{cls.__name__}: every field of a state needs a default, or {actor.__name__}.__init__ must set it"
         raise ConfigurationError(f"{problem} ({quote(str(error), 200)})") from error
     with suppress(BadState):  # each activation will say so
-        return replace(states, default=states.dump(first) if is_constant(cls) else None)
+        return replace(states, default=states.dump(first) if makes_constant(cls) else None)
     return states
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NotRequired, Required, get_arg
 
 from orbit_lite._values.base import STATE, Converter, Run, misfit, placed
 from orbit_lite._values.containers import ANY
-from orbit_lite._values.defaults import has_constant_hooks, is_constant
+from orbit_lite._values.defaults import has_constant_default, may_generate
 from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
 from orbit_lite._values.messages import MessageCodec
 from orbit_lite._values.plain import Misfit
@@ -30,7 +30,7 @@ def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]
     loads = [(field.name, converter.as_is, converter.load, field.is_required) for field, converter in parts]
     is_simple = _is_simple(cls, fields)
     builder.has_hooks |= not is_simple
-    generated, is_changing = generated_fields(fields), not has_constant_hooks(cls)
+    generated, is_changing = generated_fields(fields), may_generate(cls)
     has_room = any("__dict__" in vars(base) for base in cls.__mro__)
 
     def dump(value: Any, run: Run) -> Any:
@@ -99,7 +99,7 @@ def _is_simple(cls: type, fields: Sequence[Field]) -> bool:
 
 def generated_fields(fields: Sequence[Field]) -> set[str]:
     """Return the names of the fields whose default may differ from run to run."""
-    return {field.name for field in fields if not is_constant((field.default, field.factory))}
+    return {field.name for field in fields if not has_constant_default(field)}
 
 
 def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:

@@ -13,7 +13,7 @@ from itertools import cycle
 from typing import Any
 
 from orbit_lite._values.base import RESULT, STATE, Converter, Run, misfit, placed
-from orbit_lite._values.defaults import is_constant
+from orbit_lite._values.defaults import is_self_contained
 from orbit_lite._values.notes import attach, detach, note_of, noted
 from orbit_lite._values.plain import Misfit, shown
 from orbit_lite._values.scalars import SCALARS
@@ -241,7 +241,7 @@ class _Factories:
         is_same = code is not None and not code.co_freevars and code is getattr(self.default, "__code__", None)
         if is_same or factory is self.default:
             return "default"
-        if not is_constant(factory):
+        if not is_self_contained(factory):
             raise Misfit("has a default_factory that cannot be saved; give it to the default of the field")
         run.descend()
         try:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import dis
 import inspect
-from collections.abc import Callable, Sequence
+import sys
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from types import FunctionType, SimpleNamespace
+from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any, TypeVar, get_args, get_type_hints
 
 from orbit_lite import _compat
@@ -180,3 +181,18 @@ def _may_wait(function: Callable[..., Any]) -> bool:
     if type(function) is not FunctionType or not function.__code__.co_flags & inspect.CO_COROUTINE:
         return True
     return not _WAITS.isdisjoint(function.__code__.co_code[::2])  # each instruction has two bytes
+
+
+def instructions(code: CodeType) -> Iterator[tuple[str, Any]]:
+    """Yield the operation of each instruction, and the variable or attribute if it names one."""
+    if sys.implementation.name != "pypy":
+        yield from ((instruction.opname, instruction.argval) for instruction in dis.get_instructions(code))
+        return
+    # PyPy's `dis` reads the arguments as CPython numbers them, and so gives wrong names.
+    high, cells = 0, code.co_cellvars + code.co_freevars
+    for number, low in zip(code.co_code[::2], code.co_code[1::2], strict=True):
+        operation, index = dis.opname[number], high << 8 | low
+        high = index if operation == "EXTENDED_ARG" else 0
+        names = code.co_names if number in dis.hasname else cells if operation == "STORE_DEREF" else None
+        names = code.co_varnames if number in dis.haslocal else names
+        yield operation, None if names is None else names[index]

@@ -8,6 +8,7 @@ aliases take. Private attributes are part of a state, but not of arguments and r
 from __future__ import annotations
 
 import sys
+from collections.abc import Container
 from contextlib import suppress
 from dataclasses import MISSING
 from datetime import date, datetime
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING, Any, get_args
 from orbit_lite._values.base import ARGUMENT, RESULT, STATE, Converter, Run, misfit, placed
 from orbit_lite._values.classes import generated_fields, refusal, set_fields
 from orbit_lite._values.containers import ANY
-from orbit_lite._values.defaults import has_constant_hooks
+from orbit_lite._values.defaults import may_generate
 from orbit_lite._values.fields import Field, fields_of, hint_of
 from orbit_lite._values.notes import note_of, noted
 from orbit_lite._values.plain import Misfit, name_of
@@ -89,12 +90,13 @@ class _Model:
             with suppress(ConfigurationError):  # such as a lock: each object makes its own
                 self._private[field.name] = builder.build(hint_of(cls, field.name, guess))
         self._generated = generated_fields([field for field in fields if field.name in self._parts | self._private])
-        self._is_changing = not has_constant_hooks(cls)
+        self._is_changing = may_generate(cls)
         self._defaults = {
             field.name: field.default if field.factory is None else _made_by(field.factory)
             for field in self._fields
-            if field.name not in self._generated
+            if field.factory is None or field.name not in self._generated
         }
+        self._factories = {field.name: field.factory for field in self._fields if field.name not in self._defaults}
         has_paths = any(not isinstance(info.validation_alias, str | None) for info in infos.values())
         remarks = [type(remark).__name__ for info in infos.values() for remark in info.metadata]
         self._has_serializers = bool(cls.__pydantic_decorators__.field_serializers) or "PlainSerializer" in remarks
@@ -103,8 +105,10 @@ class _Model:
     def converter(self) -> Converter:
         return Converter(self._dump, self._load, self._cls)
 
-    def _is_default(self, name: str, value: object) -> bool:
-        default = self._defaults.get(name, MISSING)
+    def _is_default(self, name: str, value: object, *, may_call: bool = False) -> bool:
+        """may_call: a factory of the user's may run for this."""
+        is_made = may_call and name in self._factories
+        default = _made_by(self._factories[name]) if is_made else self._defaults.get(name, MISSING)
         return type(value) is type(default) and value == default
 
     def _dump(self, value: Any, run: Run) -> Any:
@@ -114,13 +118,17 @@ class _Model:
         try:
             for name, converter in self._parts.items():
                 item = getattr(value, name)
-                is_untouched = name in unset and self._is_default(name, item)
-                if is_untouched and run.use is ARGUMENT:
+                if (
+                    run.use is ARGUMENT
+                    and name in unset
+                    and name not in self._generated
+                    and self._is_default(name, item)
+                ):
                     continue  # so the actor sees which fields its caller has set
                 try:
                     written[name] = converter.dump(item, run)
-                except Misfit:
-                    if not is_untouched:  # pydantic lets a default be of any type
+                except Misfit:  # pydantic lets a default be of any type
+                    if name not in unset or not self._is_default(name, item, may_call=True):
                         raise
             for name, item in (value.model_extra or {}).items():
                 written[name] = ANY.dump(item, run)
@@ -131,7 +139,9 @@ class _Model:
             raise placed(error, f".{name}")  # noqa: B904  # `placed` keeps the cause
         if run.unknown:
             written = with_unknown(value, written, run)
-        return noted(written, {"unset": unset}, run) if unset and run.use is STATE else written
+        if run.use is ARGUMENT:  # a constant default that was changed in place counts as set
+            unset = [name for name in unset if name in self._generated]
+        return noted(written, {"unset": unset}, run) if unset and run.use is not RESULT else written
 
     def _load(self, value: Any, run: Run) -> Any:
         if not isinstance(value, dict):
@@ -156,7 +166,7 @@ class _Model:
         if run.use is ARGUMENT or self._cls.model_config.get("extra") == "allow":
             taken, rest = {**ANY.load(rest, run), **taken}, {}
         try:
-            made = self._validated(taken)
+            made = self._validated(taken, given if run.use is RESULT else unset)
         except Exception as error:  # noqa: BLE001  # it is raised again, with its place
             if not run.is_forced:
                 raise refusal(error, self._fields)  # noqa: B904  # `refusal` keeps the cause
@@ -173,10 +183,13 @@ class _Model:
             keep(made, rest, run)
         return made
 
-    def _validated(self, taken: dict[str, Any]) -> Any:
+    def _validated(self, taken: dict[Any, Any], unset: Container[str]) -> Any:
         try:
             return self._cls.model_validate(taken, **self._options)
         except Exception:
+            made = [field for field in self._fields if field.name in unset and field.keyword in taken]
+            if keys := {one.keyword for one in made if self._is_default(one.name, taken[one.keyword], may_call=True)}:
+                return self._validated({key: item for key, item in taken.items() if key not in keys}, ())
             if not self._has_serializers:
                 raise
             # A validator may take only what its serializer writes, such as a date in a format of its own.

@@ -17,9 +17,9 @@ from itertools import pairwise
 from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Any
 
-from orbit_lite._values.defaults import instructions
 from orbit_lite._values.fields import fields_of, hooks_of, is_record, users_function
 from orbit_lite._values.messages import codec_of
+from orbit_lite._values.methods import instructions
 from orbit_lite._values.snapshot import IMMUTABLE
 
 #: The methods by which Python's containers change.

@@ -135,6 +135,7 @@ async def test_ordinary_types_come_back_equal(run, annotation, value):
     [
         (deque[int], deque([1, 2], 2), lambda value: list(value + deque([3])), [2, 3]),
         (defaultdict[str, int], defaultdict(lambda: 100), lambda value: value["new"], 100),
+        (dict[str, Balance], defaultdict(lambda: Balance(5)), lambda value: value["new"].cents, 5),
         (dict[str, list[int]], defaultdict(list), lambda value: value["new"], []),
         (dict[str, int], Counter("aa"), lambda value: value.most_common(), [("a", 2)]),
         (dict[str, deque[int]], defaultdict(lambda: deque(maxlen=5)), lambda value: value["new"].maxlen, 5),
@@ -183,6 +184,7 @@ def circle():
         (list[float], [0.0, float("nan")], r"value\[1\] is refused"),
         (Counter, Counter([7]), "value must have text as keys"),
         (dict[str, UUID], defaultdict(uuid4), "value has a default_factory that cannot be saved"),
+        (dict[str, int], defaultdict(lambda: int(clock.time())), "value has a default_factory that cannot be saved"),
         (datetime, datetime(2027, 1, 1, tzinfo=Summer()), "value has a time zone that cannot be saved"),
         (list, circle(), r"value\[0\].* within itself"),
     ],
@@ -323,6 +325,10 @@ class Stamped:
         holder(str, lambda: random.choice(["a"])),
         holder(int, lambda: next(NUMBERS)),
         holder(str, lambda: REQUEST.name),
+        holder(int, lambda: LIMITS["day"]),
+        holder(dict[str, int], LIMITS.copy),
+        holder(Balance, Balance),
+        make_dataclass("Opened", [("value", date, date(2000, 1, 1))]),
         make_dataclass("Imported", [("value", UUID, uuid4())]),
     ],
 )
@@ -339,13 +345,12 @@ async def test_a_default_that_may_differ_next_time_is_saved(run, stored, records
 @pytest.mark.parametrize(
     "cls",
     [
-        Scaled,
-        holder(Balance, Balance),
         holder(set[int], set),
-        holder(dict[str, int], LIMITS.copy),
-        holder(dict[str, list[Decimal]], lambda: defaultdict(lambda: [Decimal(0)])),
-        holder(deque[Size], partial(deque, [Size.SMALL], LIMITS["day"])),
-        holder(datetime, lambda: datetime(2000, 1, 1, tzinfo=BERLIN)),
+        holder(NodeIdProto, NodeIdProto),
+        holder(inner := holder(list[int], list[int]), inner),
+        make_dataclass(
+            "Literals", [("a", int, 5), ("b", tuple[Size, str], (Size.SMALL, "")), ("c", Decimal, Decimal(1))]
+        ),
     ],
 )
 async def test_reading_constant_defaults_stores_nothing(run, records, cls):
@@ -373,12 +378,12 @@ class Named:
     name: str
 
 
-async def test_the_value_from_init_is_used_until_something_is_saved(run, records):
+async def test_the_value_from_init_is_the_first_one_that_is_saved(run, records):
     def init(self):
         self.state = Named("first")
 
     assert await run(Named, init=init) == Named("first")
-    assert records.rows[BOX].state is None
+    assert records.rows[BOX].state == b'{"name":"first"}'
     await run(Named, put(name="second"), init=init)
     assert await run(Named, init=init) == Named("second")
 
