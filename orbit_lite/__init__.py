@@ -22,6 +22,7 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite._actors.workflows.declaring import workflow as workflow
     from orbit_lite._actors.workflows.handle import WorkflowRun as WorkflowRun
     from orbit_lite._client.blocking import BlockingClient as BlockingClient
+    from orbit_lite._client.client import OrbitClient as OrbitClient
     from orbit_lite.actors import ActorContext as ActorContext
     from orbit_lite.actors import ActorRef as ActorRef
     from orbit_lite.actors import actor as actor
@@ -99,7 +100,6 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite.model import NodeResolver as NodeResolver
     from orbit_lite.model import TransactionId as TransactionId
     from orbit_lite.node import NodeConfig as NodeConfig
-    from orbit_lite.node import OrbitClient as OrbitClient
     from orbit_lite.node import OrbitNode as OrbitNode
     from orbit_lite.raft import RaftConfig as RaftConfig
     from orbit_lite.raft import RaftConsensus as RaftConsensus
@@ -129,6 +129,7 @@ _lazy.offer(
         "orbit_lite._actors.workflows.declaring": "workflow",
         "orbit_lite._actors.workflows.handle": "WorkflowRun",
         "orbit_lite._client.blocking": "BlockingClient",
+        "orbit_lite._client.client": "OrbitClient",
         "orbit_lite.actors": "ActorContext ActorRef actor blocking read_only",
         "orbit_lite.converters": (
             "AddressableLeaseConverter AddressableReferenceConverter AppendEntriesRequestConverter "
@@ -149,7 +150,7 @@ _lazy.offer(
             "SubscriberTooSlow TimeoutError TransactionAborted TransactionInDoubt UniqueViolation WorkflowCancelled"
         ),
         "orbit_lite.model": "AddressableReference Key Message NodeId NodeInfo NodeResolver TransactionId",
-        "orbit_lite.node": "NodeConfig OrbitClient OrbitNode",
+        "orbit_lite.node": "NodeConfig OrbitNode",
         "orbit_lite.raft": "RaftConfig RaftConsensus",
         "orbit_lite.rpc": ("BalancedChannel BlockingChannel Channel ConnectionPool RetryConfig Server TransportConfig"),
         "orbit_lite.services": "GrpcRaftTransport GrpcTransactionMessageSender start_raft_server",

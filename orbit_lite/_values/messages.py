@@ -1,6 +1,6 @@
 """Messages whose classes come from a schema, as arguments, results and states of actors.
 
-Actors know no schema language. `orbit_lite.node` tells them how protobuf's messages travel.
+Actors know no schema language. `orbit_lite._client` tells them how protobuf's messages travel.
 """
 
 from __future__ import annotations

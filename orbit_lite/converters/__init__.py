@@ -6,76 +6,68 @@ never fills in a missing value. `to_proto` raises ConversionError for the few va
 changes which fields of the message are present.
 """
 
-from orbit_lite.converters.commands import RaftCommandConverter
-from orbit_lite.converters.keys import (
-    AddressableReferenceConverter,
-    KeyConverter,
-    KeyKinds,
-    NamespacedAddressableReferenceConverter,
-    ReferenceTextConverter,
-)
-from orbit_lite.converters.messages import (
-    ConnectionInfoResponseConverter,
-    InvocationReasonConverter,
-    InvocationRequestConverter,
-    MessageContentConverter,
-    MessageConverter,
-    MessageTargetConverter,
-)
-from orbit_lite.converters.nodes import (
-    AddressableLeaseConverter,
-    NodeCapabilitiesConverter,
-    NodeIdConverter,
-    NodeInfoConverter,
-    NodeLeaseConverter,
-    NodeStatusConverter,
-)
-from orbit_lite.converters.raft import (
-    AppendEntriesRequestConverter,
-    AppendEntriesResponseConverter,
-    LogEntryConverter,
-    VoteRequestConverter,
-    VoteResponseConverter,
-)
-from orbit_lite.converters.timestamps import TimestampConverter
-from orbit_lite.converters.transactions import (
-    TransactionIdConverter,
-    TransactionMessageConverter,
-    TransactionOperationConverter,
-    TransactionStateConverter,
-    TransactionTargetConverter,
-    TransactionVoteConverter,
-)
+from typing import TYPE_CHECKING
 
-__all__ = [
-    "AddressableLeaseConverter",
-    "AddressableReferenceConverter",
-    "AppendEntriesRequestConverter",
-    "AppendEntriesResponseConverter",
-    "ConnectionInfoResponseConverter",
-    "InvocationReasonConverter",
-    "InvocationRequestConverter",
-    "KeyConverter",
-    "KeyKinds",
-    "LogEntryConverter",
-    "MessageContentConverter",
-    "MessageConverter",
-    "MessageTargetConverter",
-    "NamespacedAddressableReferenceConverter",
-    "NodeCapabilitiesConverter",
-    "NodeIdConverter",
-    "NodeInfoConverter",
-    "NodeLeaseConverter",
-    "NodeStatusConverter",
-    "RaftCommandConverter",
-    "ReferenceTextConverter",
-    "TimestampConverter",
-    "TransactionIdConverter",
-    "TransactionMessageConverter",
-    "TransactionOperationConverter",
-    "TransactionStateConverter",
-    "TransactionTargetConverter",
-    "TransactionVoteConverter",
-    "VoteRequestConverter",
-    "VoteResponseConverter",
-]
+from orbit_lite import _lazy
+
+if TYPE_CHECKING:
+    from orbit_lite.converters.commands import RaftCommandConverter as RaftCommandConverter
+    from orbit_lite.converters.keys import AddressableReferenceConverter as AddressableReferenceConverter
+    from orbit_lite.converters.keys import KeyConverter as KeyConverter
+    from orbit_lite.converters.keys import KeyKinds as KeyKinds
+    from orbit_lite.converters.keys import (
+        NamespacedAddressableReferenceConverter as NamespacedAddressableReferenceConverter,
+    )
+    from orbit_lite.converters.keys import ReferenceTextConverter as ReferenceTextConverter
+    from orbit_lite.converters.messages import ConnectionInfoResponseConverter as ConnectionInfoResponseConverter
+    from orbit_lite.converters.messages import InvocationReasonConverter as InvocationReasonConverter
+    from orbit_lite.converters.messages import InvocationRequestConverter as InvocationRequestConverter
+    from orbit_lite.converters.messages import MessageContentConverter as MessageContentConverter
+    from orbit_lite.converters.messages import MessageConverter as MessageConverter
+    from orbit_lite.converters.messages import MessageTargetConverter as MessageTargetConverter
+    from orbit_lite.converters.nodes import AddressableLeaseConverter as AddressableLeaseConverter
+    from orbit_lite.converters.nodes import NodeCapabilitiesConverter as NodeCapabilitiesConverter
+    from orbit_lite.converters.nodes import NodeIdConverter as NodeIdConverter
+    from orbit_lite.converters.nodes import NodeInfoConverter as NodeInfoConverter
+    from orbit_lite.converters.nodes import NodeLeaseConverter as NodeLeaseConverter
+    from orbit_lite.converters.nodes import NodeStatusConverter as NodeStatusConverter
+    from orbit_lite.converters.raft import AppendEntriesRequestConverter as AppendEntriesRequestConverter
+    from orbit_lite.converters.raft import AppendEntriesResponseConverter as AppendEntriesResponseConverter
+    from orbit_lite.converters.raft import LogEntryConverter as LogEntryConverter
+    from orbit_lite.converters.raft import VoteRequestConverter as VoteRequestConverter
+    from orbit_lite.converters.raft import VoteResponseConverter as VoteResponseConverter
+    from orbit_lite.converters.timestamps import TimestampConverter as TimestampConverter
+    from orbit_lite.converters.transactions import TransactionIdConverter as TransactionIdConverter
+    from orbit_lite.converters.transactions import TransactionMessageConverter as TransactionMessageConverter
+    from orbit_lite.converters.transactions import TransactionOperationConverter as TransactionOperationConverter
+    from orbit_lite.converters.transactions import TransactionStateConverter as TransactionStateConverter
+    from orbit_lite.converters.transactions import TransactionTargetConverter as TransactionTargetConverter
+    from orbit_lite.converters.transactions import TransactionVoteConverter as TransactionVoteConverter
+
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.converters.commands": "RaftCommandConverter",
+        "orbit_lite.converters.keys": (
+            "AddressableReferenceConverter KeyConverter KeyKinds NamespacedAddressableReferenceConverter "
+            "ReferenceTextConverter"
+        ),
+        "orbit_lite.converters.messages": (
+            "ConnectionInfoResponseConverter InvocationReasonConverter InvocationRequestConverter "
+            "MessageContentConverter MessageConverter MessageTargetConverter"
+        ),
+        "orbit_lite.converters.nodes": (
+            "AddressableLeaseConverter NodeCapabilitiesConverter NodeIdConverter NodeInfoConverter NodeLeaseConverter "
+            "NodeStatusConverter"
+        ),
+        "orbit_lite.converters.raft": (
+            "AppendEntriesRequestConverter AppendEntriesResponseConverter LogEntryConverter VoteRequestConverter "
+            "VoteResponseConverter"
+        ),
+        "orbit_lite.converters.timestamps": "TimestampConverter",
+        "orbit_lite.converters.transactions": (
+            "TransactionIdConverter TransactionMessageConverter TransactionOperationConverter "
+            "TransactionStateConverter TransactionTargetConverter TransactionVoteConverter"
+        ),
+    },
+)

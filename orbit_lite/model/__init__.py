@@ -1,191 +1,128 @@
 """The system's vocabulary as plain values: no wire format, tasks, clock or randomness."""
 
-from orbit_lite.model.identifiers import (
-    DEFAULT_NAMESPACE,
-    AddressableReference,
-    Int32Key,
-    Int64Key,
-    Key,
-    KeyKind,
-    NamespacedAddressableReference,
-    NodeId,
-    NoKey,
-    StringKey,
-    TransactionId,
-)
-from orbit_lite.model.identity import Identity, Role
-from orbit_lite.model.messages import (
-    Attempt,
-    Content,
-    ErrorContent,
-    InfoRequest,
-    InfoResponse,
-    InvocationError,
-    InvocationReason,
-    InvocationRequest,
-    InvocationResponse,
-    Json,
-    JsonText,
-    Message,
-    RoutedUnicast,
-    Target,
-    Unicast,
-)
-from orbit_lite.model.nodes import AddressableLease, NodeCapabilities, NodeInfo, NodeLease, NodeStatus, NodeView
-from orbit_lite.model.participation import (
-    Held,
-    Resolution,
-    Tentative,
-    Trail,
-    TransactionContext,
-    TransactionView,
-    Wait,
-)
-from orbit_lite.model.ports import (
-    Directory,
-    Homes,
-    InvocationHandler,
-    Invoker,
-    NodeResolver,
-    PassingHandler,
-    PassOn,
-    Sink,
-    TransactionHandler,
-    TransactionSender,
-)
-from orbit_lite.model.raft import (
-    KIND,
-    AppendEntriesRequest,
-    AppendEntriesResponse,
-    CoordinatorAssignment,
-    ElectLeader,
-    HeartBeat,
-    LiteCommand,
-    LiteKind,
-    LogEntry,
-    NodeJoin,
-    NodeLeave,
-    RaftCommand,
-    VoteRequest,
-    VoteResponse,
-    is_kind,
-)
-from orbit_lite.model.records import (
-    ANSWERS_KEPT,
-    MOST_REPEATED,
-    Change,
-    ChangeSet,
-    LaterCall,
-    Life,
-    Outcome,
-    RecordedCall,
-    Records,
-    TransactionEnd,
-)
-from orbit_lite.model.transactions import (
-    Abort,
-    Acknowledge,
-    Commit,
-    Prepare,
-    QueryStatus,
-    StateType,
-    StatusResponse,
-    TransactionMessage,
-    TransactionOperation,
-    TransactionState,
-    TransactionVote,
-    Vote,
-    VoteType,
-)
+from typing import TYPE_CHECKING
 
-__all__ = [
-    "ANSWERS_KEPT",
-    "DEFAULT_NAMESPACE",
-    "KIND",
-    "MOST_REPEATED",
-    "Abort",
-    "Acknowledge",
-    "AddressableLease",
-    "AddressableReference",
-    "AppendEntriesRequest",
-    "AppendEntriesResponse",
-    "Attempt",
-    "Change",
-    "ChangeSet",
-    "Commit",
-    "Content",
-    "CoordinatorAssignment",
-    "Directory",
-    "ElectLeader",
-    "ErrorContent",
-    "HeartBeat",
-    "Held",
-    "Homes",
-    "Identity",
-    "InfoRequest",
-    "InfoResponse",
-    "Int32Key",
-    "Int64Key",
-    "InvocationError",
-    "InvocationHandler",
-    "InvocationReason",
-    "InvocationRequest",
-    "InvocationResponse",
-    "Invoker",
-    "Json",
-    "JsonText",
-    "Key",
-    "KeyKind",
-    "LaterCall",
-    "Life",
-    "LiteCommand",
-    "LiteKind",
-    "LogEntry",
-    "Message",
-    "NamespacedAddressableReference",
-    "NoKey",
-    "NodeCapabilities",
-    "NodeId",
-    "NodeInfo",
-    "NodeJoin",
-    "NodeLease",
-    "NodeLeave",
-    "NodeResolver",
-    "NodeStatus",
-    "NodeView",
-    "Outcome",
-    "PassOn",
-    "PassingHandler",
-    "Prepare",
-    "QueryStatus",
-    "RaftCommand",
-    "RecordedCall",
-    "Records",
-    "Resolution",
-    "Role",
-    "RoutedUnicast",
-    "Sink",
-    "StateType",
-    "StatusResponse",
-    "StringKey",
-    "Target",
-    "Tentative",
-    "Trail",
-    "TransactionContext",
-    "TransactionEnd",
-    "TransactionHandler",
-    "TransactionId",
-    "TransactionMessage",
-    "TransactionOperation",
-    "TransactionSender",
-    "TransactionState",
-    "TransactionView",
-    "TransactionVote",
-    "Unicast",
-    "Vote",
-    "VoteRequest",
-    "VoteResponse",
-    "VoteType",
-    "Wait",
-    "is_kind",
-]
+from orbit_lite import _lazy
+
+if TYPE_CHECKING:
+    from orbit_lite.model.identifiers import DEFAULT_NAMESPACE as DEFAULT_NAMESPACE
+    from orbit_lite.model.identifiers import AddressableReference as AddressableReference
+    from orbit_lite.model.identifiers import Int32Key as Int32Key
+    from orbit_lite.model.identifiers import Int64Key as Int64Key
+    from orbit_lite.model.identifiers import Key as Key
+    from orbit_lite.model.identifiers import KeyKind as KeyKind
+    from orbit_lite.model.identifiers import NamespacedAddressableReference as NamespacedAddressableReference
+    from orbit_lite.model.identifiers import NodeId as NodeId
+    from orbit_lite.model.identifiers import NoKey as NoKey
+    from orbit_lite.model.identifiers import StringKey as StringKey
+    from orbit_lite.model.identifiers import TransactionId as TransactionId
+    from orbit_lite.model.identity import Identity as Identity
+    from orbit_lite.model.identity import Role as Role
+    from orbit_lite.model.messages import Attempt as Attempt
+    from orbit_lite.model.messages import Content as Content
+    from orbit_lite.model.messages import ErrorContent as ErrorContent
+    from orbit_lite.model.messages import InfoRequest as InfoRequest
+    from orbit_lite.model.messages import InfoResponse as InfoResponse
+    from orbit_lite.model.messages import InvocationError as InvocationError
+    from orbit_lite.model.messages import InvocationReason as InvocationReason
+    from orbit_lite.model.messages import InvocationRequest as InvocationRequest
+    from orbit_lite.model.messages import InvocationResponse as InvocationResponse
+    from orbit_lite.model.messages import Json as Json
+    from orbit_lite.model.messages import JsonText as JsonText
+    from orbit_lite.model.messages import Message as Message
+    from orbit_lite.model.messages import RoutedUnicast as RoutedUnicast
+    from orbit_lite.model.messages import Target as Target
+    from orbit_lite.model.messages import Unicast as Unicast
+    from orbit_lite.model.nodes import AddressableLease as AddressableLease
+    from orbit_lite.model.nodes import NodeCapabilities as NodeCapabilities
+    from orbit_lite.model.nodes import NodeInfo as NodeInfo
+    from orbit_lite.model.nodes import NodeLease as NodeLease
+    from orbit_lite.model.nodes import NodeStatus as NodeStatus
+    from orbit_lite.model.nodes import NodeView as NodeView
+    from orbit_lite.model.participation import Held as Held
+    from orbit_lite.model.participation import Resolution as Resolution
+    from orbit_lite.model.participation import Tentative as Tentative
+    from orbit_lite.model.participation import Trail as Trail
+    from orbit_lite.model.participation import TransactionContext as TransactionContext
+    from orbit_lite.model.participation import TransactionView as TransactionView
+    from orbit_lite.model.participation import Wait as Wait
+    from orbit_lite.model.ports import Directory as Directory
+    from orbit_lite.model.ports import Homes as Homes
+    from orbit_lite.model.ports import InvocationHandler as InvocationHandler
+    from orbit_lite.model.ports import Invoker as Invoker
+    from orbit_lite.model.ports import NodeResolver as NodeResolver
+    from orbit_lite.model.ports import PassingHandler as PassingHandler
+    from orbit_lite.model.ports import PassOn as PassOn
+    from orbit_lite.model.ports import Sink as Sink
+    from orbit_lite.model.ports import TransactionHandler as TransactionHandler
+    from orbit_lite.model.ports import TransactionSender as TransactionSender
+    from orbit_lite.model.raft import KIND as KIND
+    from orbit_lite.model.raft import AppendEntriesRequest as AppendEntriesRequest
+    from orbit_lite.model.raft import AppendEntriesResponse as AppendEntriesResponse
+    from orbit_lite.model.raft import CoordinatorAssignment as CoordinatorAssignment
+    from orbit_lite.model.raft import ElectLeader as ElectLeader
+    from orbit_lite.model.raft import HeartBeat as HeartBeat
+    from orbit_lite.model.raft import LiteCommand as LiteCommand
+    from orbit_lite.model.raft import LiteKind as LiteKind
+    from orbit_lite.model.raft import LogEntry as LogEntry
+    from orbit_lite.model.raft import NodeJoin as NodeJoin
+    from orbit_lite.model.raft import NodeLeave as NodeLeave
+    from orbit_lite.model.raft import RaftCommand as RaftCommand
+    from orbit_lite.model.raft import VoteRequest as VoteRequest
+    from orbit_lite.model.raft import VoteResponse as VoteResponse
+    from orbit_lite.model.raft import is_kind as is_kind
+    from orbit_lite.model.records import ANSWERS_KEPT as ANSWERS_KEPT
+    from orbit_lite.model.records import MOST_REPEATED as MOST_REPEATED
+    from orbit_lite.model.records import Change as Change
+    from orbit_lite.model.records import ChangeSet as ChangeSet
+    from orbit_lite.model.records import LaterCall as LaterCall
+    from orbit_lite.model.records import Life as Life
+    from orbit_lite.model.records import Outcome as Outcome
+    from orbit_lite.model.records import RecordedCall as RecordedCall
+    from orbit_lite.model.records import Records as Records
+    from orbit_lite.model.records import TransactionEnd as TransactionEnd
+    from orbit_lite.model.transactions import Abort as Abort
+    from orbit_lite.model.transactions import Acknowledge as Acknowledge
+    from orbit_lite.model.transactions import Commit as Commit
+    from orbit_lite.model.transactions import Prepare as Prepare
+    from orbit_lite.model.transactions import QueryStatus as QueryStatus
+    from orbit_lite.model.transactions import StateType as StateType
+    from orbit_lite.model.transactions import StatusResponse as StatusResponse
+    from orbit_lite.model.transactions import TransactionMessage as TransactionMessage
+    from orbit_lite.model.transactions import TransactionOperation as TransactionOperation
+    from orbit_lite.model.transactions import TransactionState as TransactionState
+    from orbit_lite.model.transactions import TransactionVote as TransactionVote
+    from orbit_lite.model.transactions import Vote as Vote
+    from orbit_lite.model.transactions import VoteType as VoteType
+
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.model.identifiers": (
+            "DEFAULT_NAMESPACE AddressableReference Int32Key Int64Key Key KeyKind NamespacedAddressableReference "
+            "NodeId NoKey StringKey TransactionId"
+        ),
+        "orbit_lite.model.identity": "Identity Role",
+        "orbit_lite.model.messages": (
+            "Attempt Content ErrorContent InfoRequest InfoResponse InvocationError InvocationReason InvocationRequest "
+            "InvocationResponse Json JsonText Message RoutedUnicast Target Unicast"
+        ),
+        "orbit_lite.model.nodes": "AddressableLease NodeCapabilities NodeInfo NodeLease NodeStatus NodeView",
+        "orbit_lite.model.participation": "Held Resolution Tentative Trail TransactionContext TransactionView Wait",
+        "orbit_lite.model.ports": (
+            "Directory Homes InvocationHandler Invoker NodeResolver PassingHandler PassOn Sink TransactionHandler "
+            "TransactionSender"
+        ),
+        "orbit_lite.model.raft": (
+            "KIND AppendEntriesRequest AppendEntriesResponse CoordinatorAssignment ElectLeader HeartBeat LiteCommand "
+            "LiteKind LogEntry NodeJoin NodeLeave RaftCommand VoteRequest VoteResponse is_kind"
+        ),
+        "orbit_lite.model.records": (
+            "ANSWERS_KEPT MOST_REPEATED Change ChangeSet LaterCall Life Outcome RecordedCall Records TransactionEnd"
+        ),
+        "orbit_lite.model.transactions": (
+            "Abort Acknowledge Commit Prepare QueryStatus StateType StatusResponse TransactionMessage "
+            "TransactionOperation TransactionState TransactionVote Vote VoteType"
+        ),
+    },
+)

@@ -2,16 +2,11 @@
 
 from orbit_lite import _lazy
 from orbit_lite._client.client import OrbitClient
-from orbit_lite._values.messages import message_codecs
-from orbit_lite.converters.protobuf import ProtobufCodec
 from orbit_lite.node._local import NodeState
 from orbit_lite.node.node import OrbitNode
 from orbit_lite.node.parts import DrainReport, StepResult
 from orbit_lite.node.settings.loading import LoadedConfig, Reload, load_config, reloadable
 from orbit_lite.node.settings.node_config import NodeConfig
-
-#: Lets actors take, return and keep protobuf messages, although they do not know protobuf.
-message_codecs.append(ProtobufCodec())
 
 __all__ = [
     "DrainReport",

@@ -1,133 +1,84 @@
 """Raft (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", extended version; thesis 2014)."""
 
+from typing import TYPE_CHECKING
+
 from orbit_lite import _lazy
-from orbit_lite.raft.consensus import (
-    RaftConsensus,
-)
-from orbit_lite.raft.core.configurations import (
-    bootstrap_state,
-    decode_configuration,
-    encode_configuration,
-    founding_id,
-)
-from orbit_lite.raft.core.errors import (
-    ChangeRefused,
-    ClusterMismatch,
-    FoundedApart,
-    JoinRefused,
-    MachineMissing,
-    NotLeader,
-    ProposalDropped,
-    ProposalLost,
-    SessionForgotten,
-    StoreCorrupt,
-    StoreFailed,
-    StoreLocked,
-    TransferFailed,
-    WipedNode,
-)
-from orbit_lite.raft.core.messages import (
-    Answer,
-    Configuration,
-    HardState,
-    InstallSnapshotRequest,
-    InstallSnapshotResponse,
-    Member,
-    Outgoing,
-    PreVoteRequest,
-    PreVoteResponse,
-    ReadIndexRequest,
-    ReadIndexResponse,
-    ReadState,
-    Ready,
-    Request,
-    Response,
-    Role,
-    SnapshotChunk,
-    SnapshotMeta,
-    Stored,
-    TimeoutNowRequest,
-    TimeoutNowResponse,
-)
-from orbit_lite.raft.core.node import (
-    RaftCore,
-)
-from orbit_lite.raft.core.progress import (
-    ProgressState,
-)
-from orbit_lite.raft.core.raft_config import (
-    RaftConfig,
-)
-from orbit_lite.raft.core.status import (
-    FollowerStatus,
-    RaftStatus,
-)
-from orbit_lite.raft.metrics import (
-    RaftMetrics,
-)
-from orbit_lite.raft.ports import (
-    LargeStateMachine,
-    LiteRaftTransport,
-    LogStore,
-    RaftTransport,
-    StateMachine,
-    StateMachines,
-)
 
-__all__ = [
-    "Answer",
-    "ChangeRefused",
-    "ClusterMismatch",
-    "Configuration",
-    "FollowerStatus",
-    "FoundedApart",
-    "HardState",
-    "InstallSnapshotRequest",
-    "InstallSnapshotResponse",
-    "JoinRefused",
-    "LargeStateMachine",
-    "LiteRaftTransport",
-    "LogStore",
-    "MachineMissing",
-    "Member",
-    "NotLeader",
-    "Outgoing",
-    "PreVoteRequest",
-    "PreVoteResponse",
-    "ProgressState",
-    "ProposalDropped",
-    "ProposalLost",
-    "RaftConfig",
-    "RaftConsensus",
-    "RaftCore",
-    "RaftMetrics",
-    "RaftStatus",
-    "RaftTransport",
-    "ReadIndexRequest",
-    "ReadIndexResponse",
-    "ReadState",
-    "Ready",
-    "Request",
-    "Response",
-    "Role",
-    "SessionForgotten",
-    "SnapshotChunk",
-    "SnapshotMeta",
-    "StateMachine",
-    "StateMachines",
-    "StoreCorrupt",
-    "StoreFailed",
-    "StoreLocked",
-    "Stored",
-    "TimeoutNowRequest",
-    "TimeoutNowResponse",
-    "TransferFailed",
-    "WipedNode",
-    "bootstrap_state",
-    "decode_configuration",
-    "encode_configuration",
-    "founding_id",
-]
+if TYPE_CHECKING:
+    from orbit_lite.raft.consensus import RaftConsensus as RaftConsensus
+    from orbit_lite.raft.core.configurations import bootstrap_state as bootstrap_state
+    from orbit_lite.raft.core.configurations import decode_configuration as decode_configuration
+    from orbit_lite.raft.core.configurations import encode_configuration as encode_configuration
+    from orbit_lite.raft.core.configurations import founding_id as founding_id
+    from orbit_lite.raft.core.errors import ChangeRefused as ChangeRefused
+    from orbit_lite.raft.core.errors import ClusterMismatch as ClusterMismatch
+    from orbit_lite.raft.core.errors import FoundedApart as FoundedApart
+    from orbit_lite.raft.core.errors import JoinRefused as JoinRefused
+    from orbit_lite.raft.core.errors import MachineMissing as MachineMissing
+    from orbit_lite.raft.core.errors import NotLeader as NotLeader
+    from orbit_lite.raft.core.errors import ProposalDropped as ProposalDropped
+    from orbit_lite.raft.core.errors import ProposalLost as ProposalLost
+    from orbit_lite.raft.core.errors import SessionForgotten as SessionForgotten
+    from orbit_lite.raft.core.errors import StoreCorrupt as StoreCorrupt
+    from orbit_lite.raft.core.errors import StoreFailed as StoreFailed
+    from orbit_lite.raft.core.errors import StoreLocked as StoreLocked
+    from orbit_lite.raft.core.errors import TransferFailed as TransferFailed
+    from orbit_lite.raft.core.errors import WipedNode as WipedNode
+    from orbit_lite.raft.core.messages import Answer as Answer
+    from orbit_lite.raft.core.messages import Configuration as Configuration
+    from orbit_lite.raft.core.messages import HardState as HardState
+    from orbit_lite.raft.core.messages import InstallSnapshotRequest as InstallSnapshotRequest
+    from orbit_lite.raft.core.messages import InstallSnapshotResponse as InstallSnapshotResponse
+    from orbit_lite.raft.core.messages import Member as Member
+    from orbit_lite.raft.core.messages import Outgoing as Outgoing
+    from orbit_lite.raft.core.messages import PreVoteRequest as PreVoteRequest
+    from orbit_lite.raft.core.messages import PreVoteResponse as PreVoteResponse
+    from orbit_lite.raft.core.messages import ReadIndexRequest as ReadIndexRequest
+    from orbit_lite.raft.core.messages import ReadIndexResponse as ReadIndexResponse
+    from orbit_lite.raft.core.messages import ReadState as ReadState
+    from orbit_lite.raft.core.messages import Ready as Ready
+    from orbit_lite.raft.core.messages import Request as Request
+    from orbit_lite.raft.core.messages import Response as Response
+    from orbit_lite.raft.core.messages import Role as Role
+    from orbit_lite.raft.core.messages import SnapshotChunk as SnapshotChunk
+    from orbit_lite.raft.core.messages import SnapshotMeta as SnapshotMeta
+    from orbit_lite.raft.core.messages import Stored as Stored
+    from orbit_lite.raft.core.messages import TimeoutNowRequest as TimeoutNowRequest
+    from orbit_lite.raft.core.messages import TimeoutNowResponse as TimeoutNowResponse
+    from orbit_lite.raft.core.node import RaftCore as RaftCore
+    from orbit_lite.raft.core.progress import ProgressState as ProgressState
+    from orbit_lite.raft.core.raft_config import RaftConfig as RaftConfig
+    from orbit_lite.raft.core.status import FollowerStatus as FollowerStatus
+    from orbit_lite.raft.core.status import RaftStatus as RaftStatus
+    from orbit_lite.raft.metrics import RaftMetrics as RaftMetrics
+    from orbit_lite.raft.ports import LargeStateMachine as LargeStateMachine
+    from orbit_lite.raft.ports import LiteRaftTransport as LiteRaftTransport
+    from orbit_lite.raft.ports import LogStore as LogStore
+    from orbit_lite.raft.ports import RaftTransport as RaftTransport
+    from orbit_lite.raft.ports import StateMachine as StateMachine
+    from orbit_lite.raft.ports import StateMachines as StateMachines
 
-
-_lazy.offer(__name__)
+_lazy.offer(
+    __name__,
+    {
+        "orbit_lite.raft.consensus": "RaftConsensus",
+        "orbit_lite.raft.core.configurations": "bootstrap_state decode_configuration encode_configuration founding_id",
+        "orbit_lite.raft.core.errors": (
+            "ChangeRefused ClusterMismatch FoundedApart JoinRefused MachineMissing NotLeader ProposalDropped "
+            "ProposalLost SessionForgotten StoreCorrupt StoreFailed StoreLocked TransferFailed WipedNode"
+        ),
+        "orbit_lite.raft.core.messages": (
+            "Answer Configuration HardState InstallSnapshotRequest InstallSnapshotResponse Member Outgoing "
+            "PreVoteRequest PreVoteResponse ReadIndexRequest ReadIndexResponse ReadState Ready Request Response Role "
+            "SnapshotChunk SnapshotMeta Stored TimeoutNowRequest TimeoutNowResponse"
+        ),
+        "orbit_lite.raft.core.node": "RaftCore",
+        "orbit_lite.raft.core.progress": "ProgressState",
+        "orbit_lite.raft.core.raft_config": "RaftConfig",
+        "orbit_lite.raft.core.status": "FollowerStatus RaftStatus",
+        "orbit_lite.raft.metrics": "RaftMetrics",
+        "orbit_lite.raft.ports": (
+            "LargeStateMachine LiteRaftTransport LogStore RaftTransport StateMachine StateMachines"
+        ),
+    },
+)

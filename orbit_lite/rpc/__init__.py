@@ -1,114 +1,66 @@
-"""gRPC calls: channels, servers, statuses, deadlines, metadata. This package knows no message type.
-
-Threads, pools and worker processes are loaded on first use, since many processes do not need them.
-"""
-
-from __future__ import annotations
+"""gRPC calls: channels, servers, statuses, deadlines, metadata. This package knows no message type."""
 
 from typing import TYPE_CHECKING
 
 from orbit_lite import _lazy
-from orbit_lite.rpc.client.call import ClientCall
-from orbit_lite.rpc.client.channel import Channel
-from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
-from orbit_lite.rpc.context import CallContext, Peer, current_call, current_deadline, current_metadata, deadline_scope
-from orbit_lite.rpc.deadline import Deadline
-from orbit_lite.rpc.endpoint import Endpoint
-from orbit_lite.rpc.method import Cardinality, Method
-from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, ServerConfig, TransportConfig
-from orbit_lite.rpc.server.call import ServerCall
-from orbit_lite.rpc.server.failures import status_of
-from orbit_lite.rpc.server.serving import DrainResult, Server
-from orbit_lite.rpc.wire.details import StatusDetail
-from orbit_lite.rpc.wire.errors import (
-    Aborted,
-    AlreadyExists,
-    Cancelled,
-    DataLoss,
-    DeadlineExceeded,
-    FailedPrecondition,
-    Internal,
-    InvalidArgument,
-    NotFound,
-    OutOfRange,
-    PermissionDenied,
-    ResourceExhausted,
-    RpcError,
-    Unauthenticated,
-    Unavailable,
-    Unimplemented,
-    UnknownError,
-    rpc_error,
-)
-from orbit_lite.rpc.wire.metadata import Metadata, MetadataError
-from orbit_lite.rpc.wire.status import Status
 
-if TYPE_CHECKING:  # type checkers do not follow __getattr__
-    from orbit_lite.rpc.client.balance.channel import BalancedChannel
-    from orbit_lite.rpc.client.balance.resolve import Address
-    from orbit_lite.rpc.client.blocking import BlockingChannel, BlockingStub, Replies
-    from orbit_lite.rpc.client.pool import ConnectionPool, EndpointStats, PooledChannel, PoolStats
-    from orbit_lite.rpc.server.workers import Worker, run_workers
-
-__all__ = [
-    "Aborted",
-    "Address",
-    "AlreadyExists",
-    "BalancedChannel",
-    "BlockingChannel",
-    "BlockingStub",
-    "BreakerConfig",
-    "CallContext",
-    "Cancelled",
-    "Cardinality",
-    "Channel",
-    "ClientCall",
-    "ConnectionPool",
-    "DataLoss",
-    "Deadline",
-    "DeadlineExceeded",
-    "DrainResult",
-    "Endpoint",
-    "EndpointStats",
-    "FailedPrecondition",
-    "Internal",
-    "InvalidArgument",
-    "Metadata",
-    "MetadataError",
-    "Method",
-    "NotFound",
-    "OutOfRange",
-    "Peer",
-    "PermissionDenied",
-    "PoolConfig",
-    "PoolStats",
-    "PooledChannel",
-    "Replies",
-    "ResourceExhausted",
-    "RetryBudget",
-    "RetryConfig",
-    "RetryPolicy",
-    "RpcError",
-    "Server",
-    "ServerCall",
-    "ServerConfig",
-    "Status",
-    "StatusDetail",
-    "TransportConfig",
-    "Unauthenticated",
-    "Unavailable",
-    "Unimplemented",
-    "UnknownError",
-    "Worker",
-    "current_call",
-    "current_deadline",
-    "current_metadata",
-    "deadline_scope",
-    "rpc_error",
-    "run_workers",
-    "status_of",
-]
-
+if TYPE_CHECKING:
+    from orbit_lite.rpc.client.balance.channel import BalancedChannel as BalancedChannel
+    from orbit_lite.rpc.client.balance.resolve import Address as Address
+    from orbit_lite.rpc.client.blocking import BlockingChannel as BlockingChannel
+    from orbit_lite.rpc.client.blocking import BlockingStub as BlockingStub
+    from orbit_lite.rpc.client.blocking import Replies as Replies
+    from orbit_lite.rpc.client.call import ClientCall as ClientCall
+    from orbit_lite.rpc.client.channel import Channel as Channel
+    from orbit_lite.rpc.client.pool import ConnectionPool as ConnectionPool
+    from orbit_lite.rpc.client.pool import EndpointStats as EndpointStats
+    from orbit_lite.rpc.client.pool import PooledChannel as PooledChannel
+    from orbit_lite.rpc.client.pool import PoolStats as PoolStats
+    from orbit_lite.rpc.client.retry import RetryBudget as RetryBudget
+    from orbit_lite.rpc.client.retry import RetryPolicy as RetryPolicy
+    from orbit_lite.rpc.context import CallContext as CallContext
+    from orbit_lite.rpc.context import Peer as Peer
+    from orbit_lite.rpc.context import current_call as current_call
+    from orbit_lite.rpc.context import current_deadline as current_deadline
+    from orbit_lite.rpc.context import current_metadata as current_metadata
+    from orbit_lite.rpc.context import deadline_scope as deadline_scope
+    from orbit_lite.rpc.deadline import Deadline as Deadline
+    from orbit_lite.rpc.endpoint import Endpoint as Endpoint
+    from orbit_lite.rpc.method import Cardinality as Cardinality
+    from orbit_lite.rpc.method import Method as Method
+    from orbit_lite.rpc.rpc_config import BreakerConfig as BreakerConfig
+    from orbit_lite.rpc.rpc_config import PoolConfig as PoolConfig
+    from orbit_lite.rpc.rpc_config import RetryConfig as RetryConfig
+    from orbit_lite.rpc.rpc_config import ServerConfig as ServerConfig
+    from orbit_lite.rpc.rpc_config import TransportConfig as TransportConfig
+    from orbit_lite.rpc.server.call import ServerCall as ServerCall
+    from orbit_lite.rpc.server.failures import status_of as status_of
+    from orbit_lite.rpc.server.serving import DrainResult as DrainResult
+    from orbit_lite.rpc.server.serving import Server as Server
+    from orbit_lite.rpc.server.workers import Worker as Worker
+    from orbit_lite.rpc.server.workers import run_workers as run_workers
+    from orbit_lite.rpc.wire.details import StatusDetail as StatusDetail
+    from orbit_lite.rpc.wire.errors import Aborted as Aborted
+    from orbit_lite.rpc.wire.errors import AlreadyExists as AlreadyExists
+    from orbit_lite.rpc.wire.errors import Cancelled as Cancelled
+    from orbit_lite.rpc.wire.errors import DataLoss as DataLoss
+    from orbit_lite.rpc.wire.errors import DeadlineExceeded as DeadlineExceeded
+    from orbit_lite.rpc.wire.errors import FailedPrecondition as FailedPrecondition
+    from orbit_lite.rpc.wire.errors import Internal as Internal
+    from orbit_lite.rpc.wire.errors import InvalidArgument as InvalidArgument
+    from orbit_lite.rpc.wire.errors import NotFound as NotFound
+    from orbit_lite.rpc.wire.errors import OutOfRange as OutOfRange
+    from orbit_lite.rpc.wire.errors import PermissionDenied as PermissionDenied
+    from orbit_lite.rpc.wire.errors import ResourceExhausted as ResourceExhausted
+    from orbit_lite.rpc.wire.errors import RpcError as RpcError
+    from orbit_lite.rpc.wire.errors import Unauthenticated as Unauthenticated
+    from orbit_lite.rpc.wire.errors import Unavailable as Unavailable
+    from orbit_lite.rpc.wire.errors import Unimplemented as Unimplemented
+    from orbit_lite.rpc.wire.errors import UnknownError as UnknownError
+    from orbit_lite.rpc.wire.errors import rpc_error as rpc_error
+    from orbit_lite.rpc.wire.metadata import Metadata as Metadata
+    from orbit_lite.rpc.wire.metadata import MetadataError as MetadataError
+    from orbit_lite.rpc.wire.status import Status as Status
 
 _lazy.offer(
     __name__,
@@ -116,7 +68,26 @@ _lazy.offer(
         "orbit_lite.rpc.client.balance.channel": "BalancedChannel",
         "orbit_lite.rpc.client.balance.resolve": "Address",
         "orbit_lite.rpc.client.blocking": "BlockingChannel BlockingStub Replies",
+        "orbit_lite.rpc.client.call": "ClientCall",
+        "orbit_lite.rpc.client.channel": "Channel",
         "orbit_lite.rpc.client.pool": "ConnectionPool EndpointStats PooledChannel PoolStats",
+        "orbit_lite.rpc.client.retry": "RetryBudget RetryPolicy",
+        "orbit_lite.rpc.context": "CallContext Peer current_call current_deadline current_metadata deadline_scope",
+        "orbit_lite.rpc.deadline": "Deadline",
+        "orbit_lite.rpc.endpoint": "Endpoint",
+        "orbit_lite.rpc.method": "Cardinality Method",
+        "orbit_lite.rpc.rpc_config": "BreakerConfig PoolConfig RetryConfig ServerConfig TransportConfig",
+        "orbit_lite.rpc.server.call": "ServerCall",
+        "orbit_lite.rpc.server.failures": "status_of",
+        "orbit_lite.rpc.server.serving": "DrainResult Server",
         "orbit_lite.rpc.server.workers": "Worker run_workers",
+        "orbit_lite.rpc.wire.details": "StatusDetail",
+        "orbit_lite.rpc.wire.errors": (
+            "Aborted AlreadyExists Cancelled DataLoss DeadlineExceeded FailedPrecondition Internal InvalidArgument "
+            "NotFound OutOfRange PermissionDenied ResourceExhausted RpcError Unauthenticated Unavailable Unimplemented "
+            "UnknownError rpc_error"
+        ),
+        "orbit_lite.rpc.wire.metadata": "Metadata MetadataError",
+        "orbit_lite.rpc.wire.status": "Status",
     },
 )
