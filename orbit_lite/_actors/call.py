@@ -43,7 +43,7 @@ current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar(
 
 
 def call_ids() -> Iterator[str]:
-    """Return an endless supply of globally unique call ids."""
+    """Return an endless supply of globally unique call ids. `Repeats` knows their form."""
     return map(f"{secrets.token_urlsafe(9)}-{{}}".format, itertools.count(1))
 
 

@@ -5,6 +5,12 @@ from __future__ import annotations
 import json
 from typing import Final, NamedTuple
 
+#: Begins the ids under which nodes keep facts about answers, which expire with them. No client may send such an id.
+NOTE: Final = "@@"
+#: Says that an operator has replaced the actor by an earlier copy; as the id of a transaction, some actor.
+RESTORED: Final = f"{NOTE}restored"
+#: Why the answers and outcomes from before that confirm nothing.
+UNDONE: Final = "it ran before an operator's restore, which may have undone it: check, and repeat it under a new id"
 #: Begins the text of a failure, and no JSON text.
 _MARK: Final = "!"
 #: Begins the first line of a violation, and no `InvocationFailed.raised`.

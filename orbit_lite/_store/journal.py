@@ -26,6 +26,7 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from orbit_lite._runtime.futures import settle
+from orbit_lite._store.answers import NOTE, RESTORED, UNDONE, Failure
 from orbit_lite._store.commit import Commit
 from orbit_lite._store.machine import ACTORS, MOVED
 from orbit_lite._store.ports import Store
@@ -43,6 +44,7 @@ from orbit_lite.errors import (
     StateUnavailable,
     StateUnknown,
     TransactionAborted,
+    TransactionInDoubt,
     UniqueViolation,
     quote,
 )
@@ -188,12 +190,14 @@ class Journal:
             with suppress(OrbitError):
                 await self._read(_READ_PATIENCE)
 
-        def look(state: RecordsState) -> tuple[Result | None, Result | None, int]:
+        def look(state: RecordsState) -> tuple[Result | None, bool, Result | None, int]:
             # One read: an attempt that begins after a final abort must see that it was final.
             final = None if first is None else state.result(_final(transaction))
-            return state.result(transaction), final, state.head.horizon
+            return *_kept(state, transaction), final, state.head.horizon
 
-        result, final, horizon = await self._store.read(look)
+        result, is_undone, final, horizon = await self._store.read(look)
+        if is_undone:
+            raise TransactionInDoubt(f"transaction {quote(transaction)} has committed, but {UNDONE}", retryable=False)
         if result is not None and result[2] is not None:
             return Outcome(is_committed=True, result=result[2])
         if first is not None and final is not None and final[1] > first:
@@ -214,7 +218,9 @@ class Journal:
 
     async def answer(self, actor: AddressableReference, call: str) -> str | None:
         if (delivery := delivery_of(call)) is None:
-            result = await self._store.read(lambda state: state.result(call, actor_to_text(actor)))
+            result, is_undone = await self._store.read(lambda state: _kept(state, call, actor_to_text(actor)))
+            if is_undone and not call.startswith(NOTE):
+                return Failure(f"{quote(str(actor))} has had this call, but {UNDONE}").to_answer()
             return None if result is None else result[2]
         # The scheduled call was answered, however long ago. Nobody waits for its result.
         return "null" if await self._store.read(lambda state: state.is_delivered(*delivery)) else None
@@ -514,6 +520,13 @@ class Journal:
         settle([question.answer for question in self._questions], DrainingError("the node is shutting down"))
         for waiting in (self._commits, self._last, self._questions):
             waiting.clear()
+
+
+def _kept(state: RecordsState, id: str, actor: str = "") -> tuple[Result | None, bool]:
+    """Return the result of a call or transaction, and whether a restore may have undone it since."""
+    if (result := state.result(id, actor)) is None or result[2] is None:
+        return result, False
+    return result, state.result(RESTORED, actor, after=result[1]) is not None
 
 
 def _final(transaction: str) -> str:

@@ -151,7 +151,10 @@ class Transactions:
 
     async def outcome(self, transaction: str) -> Outcome:
         """Return how a transaction ended. If it has not committed by now, neither it nor a retry of it ever does."""
-        return await self.recall(transaction) or await self.records.settle(transaction, is_final=True)
+        outcome = await self.recall(transaction) or await self.records.settle(transaction, is_final=True)
+        if outcome.is_committed:
+            await self.records.begin(transaction, self.records.index)  # raises if a restore may have undone it
+        return outcome
 
     async def settle(self, transaction: str) -> Outcome:
         """Like `outcome`, but a retry may still commit."""

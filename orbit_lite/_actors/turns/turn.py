@@ -19,10 +19,11 @@ from typing import TYPE_CHECKING, Any
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import is_from_key, key_mark
 from orbit_lite._actors.state import StateType
+from orbit_lite._actors.turns.repeats import Repeats, is_chosen
 from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
-from orbit_lite._store.answers import Failure, failure_in
+from orbit_lite._store.answers import NOTE, Failure, failure_in
 from orbit_lite._store.prepared import prepare
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.methods import Method
@@ -49,11 +50,12 @@ _NO_VALUE = object()
 class DurableTurn:
     """The durable side of one activation. It gives the host's new instance the claimed state, or raises OrbitError."""
 
-    __slots__ = ("_activation", "_state", "turns")
+    __slots__ = ("_activation", "_repeats", "_state", "turns")
 
     def __init__(self, host: Cell, states: StateType, claimed: Life, records: Records) -> None:
         state = self._state = WorkingState(host, StateAttribute.of(host.actor_type.cls), states, claimed)
         self._activation = state.activation
+        self._repeats = Repeats()
         self._activation.keys = host.around.queries.keys_of(host.actor_type.name, claimed.state)
         self.turns = host.instance.context.recorder = Turns(host, state, state.activation, records)
         if state.must_save:
@@ -72,9 +74,16 @@ class DurableTurn:
             self.turns.compare()
         if method.gives_many:
             return self._perform_many(call, method, begin())
-        if call.id and call.transaction is None and (call.attempt or self._activation.answer(call.id) is not None):
-            return self._perform_once(call, method, begin())
+        if call.id and call.transaction is None:
+            self._repeats.trim(self.turns.last_commit)
+            if not self._is_new(call, method):
+                return self._perform_once(call, method, begin())
         return self.run(call, method, begin())
+
+    def _is_new(self, call: ActorCall, method: Method) -> bool:
+        """Return whether a call with an id may run without a look at the kept answers."""
+        is_first = not call.attempt and self._activation.answer(call.id) is None
+        return is_first and (method.is_read_only or self._repeats.is_new(call.id))
 
     async def run(self, call: ActorCall, method: Method | None, work: Awaitable[object]) -> object:
         """Run a method, or else a hook, and commit the state that it leaves. If it raises, the state is as before."""
@@ -104,7 +113,7 @@ class DurableTurn:
     async def _perform_once(self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object]) -> object:
         """Like `run`, but if an earlier attempt has taken effect, return its answer instead."""
         with closing(work):
-            if (answer := await self._recall(call)) is None:
+            if (answer := await self._recall(call, method)) is None:
                 return await self.run(call, method, work)
         if (failure := failure_in(answer)) is None:
             return method.read_result(parse_result(answer))
@@ -116,18 +125,26 @@ class DurableTurn:
         error.raised = failure.raised
         raise error
 
-    async def _recall(self, call: ActorCall) -> str | None:
+    async def _recall(self, call: ActorCall, method: Method) -> str | None:
         """Return the answer of an attempt that took effect; None: none did. Raises IdempotencyKeyReused."""
-        if (mark := key_mark(call.id)) is not None and call.is_reading:
+        if (key := key_mark(call.id)) is not None and call.is_reading:
             return None
-        if (answer := self._activation.answer(call.id)) is not None:
-            return answer
+        records, actor, repeats = self.turns.records, self._activation.actor, self._repeats
         try:
-            await self.turns.saved()  # then the records know the answers of all calls before this one
-            records, actor = self.turns.records, self._activation.actor
-            answer = await records.answer(actor, call.id)
-            if answer is None and mark is not None and await records.answer(actor, mark) is not None:
-                reason = "its idempotency key was used before, for another method or other arguments"
+            if call.attempt or repeats.may_be_unsaved(call.id):
+                await self.turns.saved()  # then the records know the answers of all calls before this one
+            if not method.is_read_only and (note := repeats.missing_note(call.id)):
+                repeats.learn(note, await records.answer(actor, note))
+                if self._is_new(call, method):
+                    return None
+            answer = await records.answer(actor, call.id) or self._activation.answer(call.id)
+            mark = _mark_of(call.id) if key or answer else None
+            used_for = None if mark is None else await records.answer(actor, mark)
+            # Earlier releases have not saved the method. The rules may deny this caller another method's answer.
+            if used_for and (answer is None or (used_for[0] == '"' and not used_for.startswith(f'"{call.method}"'))):
+                reason = (
+                    f"its {'idempotency key' if key else 'id'} was used before, for another method or other arguments"
+                )
                 raise IdempotencyKeyReused.of(call.method, actor.addressable_type, reason)
             return answer
         except OrbitError as error:
@@ -136,10 +153,10 @@ class DurableTurn:
 
     def keep_failure(self, call: ActorCall, error: BaseException) -> None:
         """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
-        if not (call.id and call.attempt and self.turns.is_alive) or (call.is_reading and key_mark(call.id)):
+        if not (_is_always_kept(call) and self.turns.is_alive) or (call.is_reading and _mark_of(call.id)):
             return
         if isinstance(error, InvocationFailed) and error is not call.refused:
-            if not self._activation.version and is_from_key(call.id):
+            if not self._activation.version and (is_from_key(call.id) or is_chosen(call.id)):
                 self._activation.keep(None)  # as without a key, the actor gets no record, which queries would find
             self.turns.commit(self._change(call, Failure(error.message, error.raised).to_answer()))
         elif isinstance(error, UniqueViolation) and self._activation.answer(call.id) is None:
@@ -297,9 +314,9 @@ class DurableTurn:
         elif turn.prepares:
             activation.keep(state)
             self.turns.commit(self._prepared(turn, self._change(call, _answer(turn, result))), may_wait=True)
-        elif has_changed or (call and call.id and (call.attempt or call.has_counted)):
+        elif has_changed or (call and call.id and (call.has_counted or _is_always_kept(call))):
             answer = _answer(turn, result)
-            has_record = has_changed or activation.version or not is_from_key(turn.call.id)
+            has_record = has_changed or activation.version or not (is_from_key(turn.call.id) or is_chosen(turn.call.id))
             activation.keep(state if has_record else None)
             self.turns.commit(self._change(call, answer), may_wait=True)
 
@@ -320,10 +337,22 @@ class DurableTurn:
         """Return what the actor's calls did since the last change, with the answer of this one."""
         if call is None or not call.id:
             return self._activation.change()
-        answers = {call.id: answer}
-        if (mark := key_mark(call.id)) is not None:  # each attempt asks the records, so no activation need inherit them
-            return self._activation.change({**answers, mark: "null"})
-        return self._activation.change(repeated=answers) if call.attempt else self._activation.change(answers)
+        answers, notes = {call.id: answer}, self._repeats.add(call.id)
+        if not notes and (mark := _mark_of(call.id)):  # each attempt asks the records, so no activation need inherit it
+            notes = {mark: f'"{call.method}"'}
+        elif call.attempt:
+            return self._activation.change(notes, answers)
+        return self._activation.change(answers | notes)
+
+
+def _mark_of(call_id: str) -> str | None:
+    """Return the id under which the method of a call is saved, if its caller has chosen its key or id."""
+    return f"{NOTE}method {call_id}" if is_chosen(call_id) else key_mark(call_id)
+
+
+def _is_always_kept(call: ActorCall) -> bool:
+    """Return whether a call's answer is saved even if it has failed, or has changed nothing."""
+    return bool(call.id and (call.attempt or is_chosen(call.id)))
 
 
 def _answer(turn: Turn, result: object) -> str:

@@ -17,6 +17,7 @@ from orbit_lite._actors.queries.indexes import shortened
 from orbit_lite._admin.data.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite._admin.data.fences import Fences
 from orbit_lite._admin.node import Node
+from orbit_lite._store.answers import RESTORED
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.keys import NONE
 from orbit_lite._store.ports import Store
@@ -47,6 +48,7 @@ class Edit:
         least_version: the new version is at least this one. The names of scheduled calls derive from versions, so an
             actor that comes from elsewhere with its calls must not count from 1 again.
         index_keys: None: `Editor.index_keys` computes them, and so refuses a state that does not load.
+        is_restore: it may undo calls, so their kept answers confirm nothing any more.
     """
 
     actor: AddressableReference
@@ -58,6 +60,7 @@ class Edit:
     read: int | None = None
     least_version: int = 0
     index_keys: Sequence[IndexKey] | None = None
+    is_restore: bool = False
 
 
 _Revise: TypeAlias = Callable[[], Awaitable[Sequence[Edit]]]
@@ -195,6 +198,8 @@ class Editor:
             changes = ChangeSet([_change(*one) for one in zip(edits, claimed, found, strict=True)])
             if problem := transaction_problem(changes):
                 raise ParseError(f"nothing has changed: {problem}")
+            if any(edit.is_restore for edit in edits):  # the store does not know which actors a transaction had
+                await self.journal.settle(RESTORED)
             await self.journal.commit(changes)
         except OrbitError:
             # A record that holds only a claim would stay for ever.
@@ -237,6 +242,7 @@ def _change(edit: Edit, epoch: int, found: _Found) -> Change:
         found.version,
         max(found.version + 1, edit.least_version),
         edit.state,
+        answers={RESTORED: "null"} if edit.is_restore else {},
         later=edit.later,
         cancelled=[*found.calls, *edit.cancelled],
         spaces={} if edit.state is None else spaces,

@@ -220,8 +220,7 @@ class Import:
         parts, batch, size = self._parts(), list[Edit](), 0
         for part, keys, length in parts:
             edit = Edit(part.actor, part.state, part.spaces, part.calls, (), True, None, part.version, keys)
-            if not self._options.replace:
-                edit = replace(edit, read=0)
+            edit = replace(edit, is_restore=True) if self._options.replace else replace(edit, read=0)
             if batch and (part.has_more or len(batch) == _BATCH or size + length > _BATCH_BYTES):
                 self.progress.imported += len(await session.commit(batch))
                 batch, size = [], 0

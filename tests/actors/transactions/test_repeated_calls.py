@@ -39,7 +39,7 @@ class Payer:
 
 def repeat(attempt: Attempt, arguments: str = '["bob", 5]') -> InvocationRequest:
     alice = AddressableReference.of("Payer", "alice")
-    return InvocationRequest(alice, "pay", arguments, call_id="caller-1", attempt=attempt)
+    return InvocationRequest(alice, "pay", arguments, call_id="some-program-1", attempt=attempt)
 
 
 @virtual_time

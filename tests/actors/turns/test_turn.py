@@ -321,7 +321,7 @@ async def test_a_first_attempt_that_is_late_cannot_run_any_more(
 async def test_a_repeated_method_repeats_its_calls_under_the_same_ids(host: Host, records: MemoryRecords) -> None:
     system = host(Account, records=records)
     bob = system.ref("Account", "bob")
-    await handle(system, "get", "[]", Attempt.FIRST, "id-0")
+    await system.ref("Account", "alice").invoke("get")
     records.rows[ALICE].epoch += 100
     with pytest.raises(CommitRefused):
         await handle(system, "send", '[5,"bob"]', Attempt.FIRST)

@@ -121,7 +121,7 @@ async def _call(operation: Operation, attempt: Attempt, member: Member) -> Any:
         method, cents = "move", operation.effects[first]
     arguments = [] if method == "look" else [operation.number, *others, cents]
     request = InvocationRequest(AddressableReference.of(BOOK, first), method, json.dumps(arguments))
-    request = replace(request, call_id=f"customer-{operation.number}", attempt=attempt)
+    request = replace(request, call_id=f"any-customer-{operation.number}", attempt=attempt)
     return json.loads(await call_actor(member, request, 0, _PATIENCE))
 
 

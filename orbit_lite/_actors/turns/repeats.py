@@ -1,0 +1,73 @@
+"""Tells a new call from one whose message has come before, as when a proxy sends it again.
+
+Only the store knows all answers, and a read for each call would slow a busy actor. But our own callers number their
+calls (`call_ids`), so each answer is saved with the highest number of its caller. An activation reads that once: a call
+with a higher number is new, unless the activation has answered it itself. All other calls are looked up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+
+from orbit_lite._store.answers import NOTE
+
+#: The id of one of our callers' calls, or of a call that it has caused.
+_NUMBERED = re.compile(r"([\w-]{12})-([0-9]{1,18})(?:\.|\Z)").match
+_NESTED = re.compile(r"\.[0-9a-f]+-[0-9]+\Z").search
+#: The ids that an activation keeps: few if it is idle, and many while commits are in flight.
+_FEW, _MANY = 16, 1_024
+
+
+def is_chosen(call_id: str) -> bool:
+    """Return whether a client has chosen the id itself. It then counts like an idempotency key."""
+    return bool(call_id) and not (_NUMBERED(call_id) or call_id[0] in "@=" or _NESTED(call_id))
+
+
+class Repeats:
+    """What one activation knows of the ids that its actor has answered."""
+
+    __slots__ = ("_floors", "_forgotten", "_highest", "_recent")
+
+    def __init__(self) -> None:
+        self._recent: set[str] = set()
+        self._highest: dict[str, float] = {}  # by caller
+        self._floors: dict[str, float] = {}  # the same without the recent ids
+        self._forgotten: asyncio.Future[None] | None = None  # the last commit of the ids that are not recent
+
+    def is_new(self, call_id: str) -> bool:
+        """Return whether a call that claims to be a first attempt surely has no answer."""
+        if (parts := _NUMBERED(call_id)) is None:
+            return call_id[0] == "@"  # only nodes make these, and they know their attempts
+        return int(parts[2]) > self._floors.get(parts[1], math.inf) and call_id not in self._recent
+
+    def trim(self, last_commit: asyncio.Future[None] | None) -> None:
+        """Bound the memory, between two turns."""
+        if len(self._highest) > _MANY or len(self._recent) > (_FEW if last_commit is None else _MANY):
+            if len(self._highest) > _MANY:
+                self._highest.clear()
+            self._recent, self._floors, self._forgotten = set(), self._highest.copy(), last_commit
+
+    def may_be_unsaved(self, call_id: str) -> bool:
+        """Return whether the store may still lack what it is asked about this call."""
+        return call_id in self._recent or not (self._forgotten is None or self._forgotten.done())
+
+    def missing_note(self, call_id: str) -> str | None:
+        """Return the id of the answer that `learn` needs before this call may run, if any."""
+        return NOTE + parts[1] if (parts := _NUMBERED(call_id)) and parts[1] not in self._highest else None
+
+    def learn(self, note: str, answer: str | None) -> None:
+        """Take a caller's highest number from the store. If that was erased, any number may have an answer."""
+        caller = note.removeprefix(NOTE)
+        self._highest[caller] = self._floors[caller] = (
+            int(answer) if answer and answer.isdigit() else math.inf if answer else -1
+        )
+
+    def add(self, call_id: str) -> dict[str, str]:
+        """Remember a call that gets an answer. Return what to save beside that."""
+        self._recent.add(call_id)
+        if (parts := _NUMBERED(call_id)) is None or (caller := parts[1]) not in self._highest:
+            return {}
+        highest = self._highest[caller] = max(self._highest[caller], int(parts[2]))
+        return {NOTE + caller: str(highest)}
