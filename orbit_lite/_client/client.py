@@ -1,4 +1,7 @@
-"""A client that calls actors from a program outside the cluster."""
+"""A client that calls actors from a program outside the cluster.
+
+What a plain call does not need is imported on first use: short programs would spend most of their time on it.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +22,12 @@ from orbit_lite._actors.queries.query import ListIndexes, Search
 from orbit_lite._actors.reference import transaction_id
 from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite._actors.subscriptions.subscription import Attempt as SubscriptionAttempt
-from orbit_lite._actors.tracing import in_span, in_transaction_span
 from orbit_lite._actors.transactions.running import run_nested, run_transaction
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream, scope_of
 from orbit_lite._client.homes import Way
 from orbit_lite._client.nodes import Failover, Nodes
-from orbit_lite._client.renewal import FileRenewal
 from orbit_lite._client.sessions import Session, Sessions
 from orbit_lite._client.sharded_peer import ShardedPeer
-from orbit_lite._client.transactions import ClientRun, CoordinatingNode, Coordinators
 from orbit_lite._text import path_of, trim
 from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
@@ -41,15 +41,13 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
-from orbit_lite.security.clusters import credentials_of, nearby
-from orbit_lite.services._queries import ask_node
-from orbit_lite.services._subscriptions import subscribe_at
+from orbit_lite.services.actors._probes import Probes
 from orbit_lite.services.actors.peer import STREAM
-from orbit_lite.services.actors.shards import Probes
 from orbit_lite.telemetry.tracing import Tracing
 
 if TYPE_CHECKING:
     from orbit_lite._client.idempotent import Idempotent
+    from orbit_lite._client.transactions import ClientRun, CoordinatingNode, Coordinators
     from orbit_lite.rpc.client.balance.group import EndpointGroup
     from orbit_lite.rpc.client.balance.resolve import TargetLike
     from orbit_lite.rpc.client.balance.rules import ServiceConfig
@@ -66,6 +64,8 @@ _DEFAULT = "http://localhost:50051"
 
 def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
     """Return the cluster file and the URLs that the command line would use here."""
+    from orbit_lite.security.clusters import nearby  # noqa: PLC0415
+
     url, file = (trim(os.environ.get(name, "")) for name in ("ORBIT_ENDPOINT", "ORBIT_CLUSTER_FILE"))
     if file:
         return Path(file), [url] if url else None
@@ -145,6 +145,8 @@ class OrbitClient(ActorAccess):
         if server_urls is None and cluster_file is None and ssl is None and token is None:
             cluster_file, server_urls = _surroundings()
         if cluster_file is not None:
+            from orbit_lite.security.clusters import credentials_of  # noqa: PLC0415
+
             if ssl is not None:
                 raise ConfigurationError("ssl: the cluster file has the certificates already")
             try:
@@ -189,6 +191,8 @@ class OrbitClient(ActorAccess):
 
         renew: Callable[[], None] = lambda: None  # noqa: E731
         if cluster_file is not None and credentials is not None:
+            from orbit_lite._client.renewal import FileRenewal  # noqa: PLC0415
+
             renew = FileRenewal(Path(cluster_file), credentials, make_pool).look_if_due
         nodes, _ = make_nodes()  # checks the settings; it never connects
         self._name = nodes.name
@@ -225,7 +229,11 @@ class OrbitClient(ActorAccess):
             work = self._invoke(reference, method, args, timeout, keyed_id=keyed_id)
         else:
             work = self._invoke_by_rules(self._idempotent, reference, method, args, timeout)
-        return work if self._tracing is None or not self._tracing.wants() else in_span(reference, method, work)
+        if self._tracing is None or not self._tracing.wants():
+            return work
+        from orbit_lite._actors.tracing import in_span  # noqa: PLC0415
+
+        return in_span(reference, method, work)
 
     async def _invoke_by_rules(
         self,
@@ -320,6 +328,8 @@ class OrbitClient(ActorAccess):
 
     async def _subscribe(self, topic: Topic) -> SubscriptionAttempt:
         """See `ActorCaller`."""
+        from orbit_lite.services._subscriptions import subscribe_at  # noqa: PLC0415
+
         refuse_stream(self, topic.actor, topic.method or "events")
         session = self._sessions.current()
         nodes, now, has_begun = session.nodes, monotonic(), False
@@ -352,7 +362,11 @@ class OrbitClient(ActorAccess):
     ) -> Coroutine[Any, Any, _Result]:
         """Run a function as a transaction, which one of the nodes coordinates. See `ActorCaller`."""
         work = self._run_transaction(function, args, id, timeout)
-        return work if self._tracing is None or not self._tracing.wants() else in_transaction_span(function, work)
+        if self._tracing is None or not self._tracing.wants():
+            return work
+        from orbit_lite._actors.tracing import in_transaction_span  # noqa: PLC0415
+
+        return in_transaction_span(function, work)
 
     async def _run_transaction(
         self,
@@ -361,6 +375,8 @@ class OrbitClient(ActorAccess):
         id: str | None,
         timeout: float | None,
     ) -> _Result:
+        from orbit_lite._client.transactions import ClientRun  # noqa: PLC0415
+
         if (scope := scope_of(self)) is not None:
             return await run_nested(scope, function, args, id=id, timeout=timeout)
         limit = self._request_timeout if timeout is None else timeout
@@ -403,6 +419,8 @@ class OrbitClient(ActorAccess):
 
     async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
         """See `Finder`."""
+        from orbit_lite.services._queries import ask_node  # noqa: PLC0415
+
         refuse_query(self)
 
         async def ask(url: str, left: float) -> Any:

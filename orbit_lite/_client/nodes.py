@@ -17,7 +17,6 @@ from orbit_lite._client.homes import KnownHomes, Way
 from orbit_lite._client.sharded_peer import ShardedPeer
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
-from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import (
     BreakerOpen,
     ClusterError,
@@ -36,9 +35,8 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, Attempt
 from orbit_lite.model._retries import Caller, Retries
 from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
+from orbit_lite.services.actors._probes import ShardDescription, describe
 from orbit_lite.services.actors.peer import INVOKE
-from orbit_proto.orbit import lite
-from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.client.balance.group import EndpointGroup
@@ -229,6 +227,9 @@ class Nodes:
             self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
 
     async def _is_there(self, endpoint: Endpoint, node_id: str) -> bool:
+        from orbit_lite.converters import ConnectionInfoResponseConverter  # noqa: PLC0415
+        from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub  # noqa: PLC0415
+
         stub = ConnectionServiceStub(self.pool.channel(endpoint.url))
         try:
             answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=self._patience)
@@ -276,10 +277,9 @@ class _Lookout:
             if way.peer in self._ids and url in way.peer.urls:
                 self.watch(way)
 
-    async def _describe(self, way: Way[ShardedPeer], timeout: float, about: str = "") -> lite.ShardDescription | None:
+    async def _describe(self, way: Way[ShardedPeer], timeout: float, about: str = "") -> ShardDescription | None:
         try:
-            stub = lite.ShardsStub(self._nodes.pool.channel(way.peer.url, retry=False))
-            return await stub.describe(lite.DescribeShardRequest(about), timeout=timeout)
+            return await describe(self._nodes.pool, way.peer.url, timeout, about)
         except OrbitError:
             return None
 

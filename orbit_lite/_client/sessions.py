@@ -11,18 +11,21 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from threading import get_ident
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from orbit_lite._actors.call import call_ids
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._client.nodes import Nodes
-from orbit_lite._client.transactions import Coordinators
 from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite._runtime.loop_hooks import before_close, reset_after_fork
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.errors import ConnectError
-from orbit_lite.services.actors.shards import Probes
+from orbit_lite.services.actors._probes import Probes
+
+if TYPE_CHECKING:
+    from orbit_lite._client.transactions import Coordinators
 
 #: Seconds between two rounds of a session's upkeep.
 _UPKEEP = 60.0
@@ -38,7 +41,7 @@ class Session:
         self.nodes = nodes
         self.relays = Relays()
         self.ids = call_ids()
-        self.coordinators = Coordinators(nodes.pool)
+        self._coordinators: Coordinators | None = None
         self._probes = probes
         self._on_upkeep = on_upkeep
         self._tasks = Tasks()
@@ -47,6 +50,15 @@ class Session:
         # A timer, since a program that waits for all its tasks would wait for a task forever.
         self._timer = self.loop.call_later(_UPKEEP, self._keep_up, context=Context())
         on_upkeep()
+
+    @property
+    def coordinators(self) -> Coordinators:
+        """The nodes that coordinate its transactions. Their code loads with the first one."""
+        if self._coordinators is None:
+            from orbit_lite._client.transactions import Coordinators  # noqa: PLC0415
+
+            self._coordinators = Coordinators(self.nodes.pool)
+        return self._coordinators
 
     def _keep_up(self) -> None:
         self._timer = self.loop.call_later(_UPKEEP, self._keep_up)
@@ -67,7 +79,8 @@ class Session:
         self._timer.cancel()
         await self._tasks.cancel()
         await self._probes.close()
-        await self.coordinators.close()
+        if self._coordinators is not None:
+            await self._coordinators.close()
         await self.nodes.close()
         await self.nodes.pool.close()
         self._unhook()

@@ -17,8 +17,8 @@ from orbit_lite.errors import ConnectError, OrbitError, ParseError
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.shards import node_of, shard_of, split_shard
 from orbit_lite.rpc import ConnectionPool, Deadline, PooledChannel, deadline_scope
+from orbit_lite.services.actors._probes import PROBE_INTERVAL, Probes, ShardPort
 from orbit_lite.services.actors.peer import ActorPeer
-from orbit_lite.services.actors.shards import PROBE_INTERVAL, Probes, ShardPort
 
 __all__ = ["ShardedPeer"]
 

@@ -32,7 +32,6 @@ from orbit_lite.model import (
     StringKey,
 )
 from orbit_lite.model.messages import PREPARE, WORKFLOW
-from orbit_proto.orbit.lite import ActorHome, InvokeRequest, InvokeResponse
 
 __all__ = [
     "home_field",
@@ -85,8 +84,20 @@ class _Call(codec.Message):
     attempt: int = betterproto.uint32_field(9)
 
 
-_read_request = codec.decoder_of(_Call)
-_read_response = codec.decoder_of(InvokeResponse)
+# As in orbit.lite: to import all of its classes would take a client longer than its first call.
+@dataclass(eq=False, repr=False)
+class ActorHome(codec.Message):
+    node_id: str = betterproto.string_field(1)
+    url: str = betterproto.string_field(2)
+
+
+@dataclass(eq=False, repr=False)
+class InvokeResponse(codec.Message):
+    value: str = betterproto.string_field(1)
+    home: ActorHome = betterproto.message_field(2)  # noqa: RUF009
+
+
+_decoder_of = lru_cache(codec.decoder_of)
 
 
 def write_call(reference: AddressableReference, method: str, arguments: JsonText, call_id: str = "") -> bytes:
@@ -156,7 +167,7 @@ def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int]
 
 
 def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
-    state = raw_state(_read_request(data))  # holds only fields that are set, with the right types
+    state = raw_state(_decoder_of(_Call)(data))  # holds only fields that are set, with the right types
     addressable_type, method = state.get("type", ""), state.get("method", "")
     reference = domain("type", AddressableReference.of, addressable_type, state.get("key") or _key(state))
     if FAST and len(data) <= _SHORT and method not in (PREPARE, WORKFLOW):
@@ -190,7 +201,7 @@ def read_result(data: bytes) -> tuple[str, tuple[str, str] | None]:
     """
     if FAST and len(data) < 130 and data[:2] == _SHORT_RESPONSE[len(data)] and data.isascii():
         return data[2:].decode(), None  # a short value, and nothing else
-    state = raw_state(_read_response(data))
+    state = raw_state(_decoder_of(InvokeResponse)(data))
     home = state.get("home")
     return state.get("value", ""), None if home is None else (home.node_id, home.url)
 
@@ -201,7 +212,7 @@ def _named(reference: AddressableReference, method: str) -> bytes:
     if FAST and type(key) is StringKey and method:
         return _field(_TYPE, reference.addressable_type) + _field(_KEY, key.key) + _field(_METHOD, method)
     named = {} if isinstance(key, NoKey) else {_FIELDS[key.kind]: key.value}
-    return codec.encode(build(InvokeRequest, type=reference.addressable_type, method=method, **named))
+    return codec.encode(build(_Call, type=reference.addressable_type, method=method, **named))
 
 
 def _field(tag: bytes, value: JsonText) -> bytes:

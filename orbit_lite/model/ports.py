@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol, TypeAlias
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from orbit_lite.model.identifiers import AddressableReference, NodeId
 from orbit_lite.model.messages import InvocationRequest, JsonText
-from orbit_lite.model.nodes import NodeView
-from orbit_lite.model.transactions import TransactionMessage, TransactionState
+
+if TYPE_CHECKING:
+    from orbit_lite.model.nodes import NodeView
+    from orbit_lite.model.transactions import TransactionMessage, TransactionState
 
 __all__ = [
     "Directory",

@@ -60,7 +60,8 @@ async def test_a_running_client_follows_a_new_ca_if_it_can_write_its_file(tmp_pa
 async def test_a_client_renews_its_file_even_if_none_of_its_loops_lasts(tmp_path, monkeypatch) -> None:
     path = tmp_path / "web.pem"
     monkeypatch.setattr("orbit_lite._client.renewal._INTERVAL", 0.0)
-    monkeypatch.setattr("orbit_lite._client.renewal.renewal_time", lambda *_: 0.0)
+    due = lambda file, _: 0.0 if file.identity.node_id is None else file.expires  # noqa: E731
+    monkeypatch.setattr("orbit_lite.security.upkeep.renewal_time", due)
     async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
         token = JoinToken.parse((await node.invite("client")).partition("@")[0])
         (await join(token, [node.url], "web")).write(path)

@@ -16,7 +16,7 @@ from orbit_lite.errors import NodeNotFound, OrbitError, ParseError
 from orbit_lite.model import AddressableReference, Homes, NodeId, NodeInfo, NodeResolver, NodeView
 from orbit_lite.model.shards import read_ports, shard_id, shard_of, split_shard
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services.actors.shards import Probes, ShardPort
+from orbit_lite.services.actors._probes import Probes, ShardPort
 
 __all__ = ["Located", "Routes"]
 

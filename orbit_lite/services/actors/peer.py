@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable
 from copy import copy
 from dataclasses import replace
+from functools import cached_property
 from time import monotonic
+from typing import TYPE_CHECKING
 
 from orbit_lite._actors.calls.routing import refuse_key, refuse_repeat
 from orbit_lite._values.arguments import parse_arguments, render_arguments
@@ -19,7 +21,9 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import Attempt, InvocationReason, NodeId
 from orbit_lite.rpc import Cardinality, Channel, Metadata, PooledChannel, Unimplemented
 from orbit_lite.rpc.wire.metadata import NOTHING, as_metadata
-from orbit_lite.services.actors.stream import InvocationStream
+
+if TYPE_CHECKING:
+    from orbit_lite.services.actors.stream import InvocationStream
 
 __all__ = ["INVOKE", "STREAM", "ActorPeer"]
 
@@ -45,10 +49,18 @@ class ActorPeer:
     ) -> None:
         self._channel = channel
         self._invoke = channel.target.method(INVOKE, bytes, bytes)
-        self._stream = InvocationStream(channel, peer=name, source=source, target=target)
+        self._for_stream = channel, name, source, target
         self._has_stream_only = False
+        self._is_closed = False
         self._losses = 0
         self._wrap_arguments = wrap_arguments
+
+    @cached_property
+    def _stream(self) -> InvocationStream:
+        from orbit_lite.services.actors.stream import InvocationStream  # noqa: PLC0415  # only Orbit-RS needs it
+
+        channel, name, source, target = self._for_stream
+        return InvocationStream(channel, peer=name, source=source, target=target)
 
     def limit(self, request: int | None, reply: int | None) -> None:
         """Lower the most bytes of messages, except on Orbit-RS's stream, where one call would break all others."""
@@ -114,6 +126,8 @@ class ActorPeer:
             raise
 
     async def _invoke_by_stream(self, call: bytes, timeout: float) -> bytes:
+        if self._is_closed:  # perhaps before there was a stream
+            await self._stream.close()
         request, attempts = read_call(call)
         if request.attempt is Attempt.IF_DURABLE:
             raise refuse_repeat(request.reference, request.method)
@@ -128,7 +142,9 @@ class ActorPeer:
 
     async def close(self) -> None:
         """Close the stream, if any, and wait until it ends. The channel stays open: its owner closes it."""
-        await self._stream.close()
+        self._is_closed = True
+        if self._has_stream_only:
+            await self._stream.close()
 
     def __repr__(self) -> str:
         return f"<ActorPeer {self._stream.peer}>" if self.speaks_actors else repr(self._stream)

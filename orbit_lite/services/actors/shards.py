@@ -1,36 +1,23 @@
-"""`orbit.lite.Shards`, and how callers reach the shards of a node.
-
-A shard's own port only saves a hop. A firewall may block it, and behind address translation another node may answer
-there. So a caller probes the port, and uses the node's main port unless the right shard has answered.
-"""
+"""`orbit.lite.Shards`, and the relay by which shard 0 passes requests on to the others."""
 
 from __future__ import annotations
 
-import asyncio
-import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from time import monotonic
 from typing import Any, Final
 
-from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import NodeId, NodeResolver
-from orbit_lite.model.shards import MAX_SHARDS, node_of, read_ports, shard_id, shard_tags
-from orbit_lite.rpc import ConnectionPool, Endpoint, ServerCall
+from orbit_lite.model.shards import MAX_SHARDS, node_of, shard_id, shard_tags
+from orbit_lite.rpc import ConnectionPool, ServerCall
 from orbit_lite.rpc.server.routes import Servable
+from orbit_lite.services.actors._probes import Probes, ShardPort
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import SHARD_METADATA, check_node
 from orbit_proto.orbit import lite
 
 __all__ = ["Probes", "Relaying", "ShardPort", "ShardsService"]
 
-_log = logging.getLogger("orbit_lite.shards")
-
-#: Seconds between two probes of a port that is in use, and seconds for the answer.
-PROBE_INTERVAL: Final = 2.0
-_PROBE_TIMEOUT: Final = 3.0
 _INDEXES: Final[Mapping[object, int]] = {str(index): index for index in range(1, MAX_SHARDS)}
 
 
@@ -59,72 +46,6 @@ class ShardsService(lite.ShardsBase):
         is_gone = self._is_gone(node_of(NodeId.parse(about) if about else self._shard))
         tags = shard_tags(self._ports)
         return lite.ShardDescription(str(self._shard), tags, is_gone is not None, bool(is_gone), self._is_cut_off())
-
-
-class Probes:
-    """Asks endpoints which shard they are, in the background. Call `close` at the end."""
-
-    def __init__(self, pool: ConnectionPool) -> None:
-        self._pool = pool
-        self._tasks = Tasks()
-
-    async def describe(self, url: str, *, is_optional: bool = False) -> tuple[NodeId, tuple[int, ...]]:
-        """Return the shard that answers at the URL, and the ports of its node's shards. Raises OrbitError."""
-        channel = self._pool.channel(url, retry=False)
-        self._pool.hold(channel.endpoint).is_optional = is_optional
-        answer = await lite.ShardsStub(channel).describe(lite.DescribeShardRequest(), timeout=_PROBE_TIMEOUT)
-        return NodeId.parse(answer.shard_id), read_ports(answer.tags)
-
-    def ports_of(self, node_id: NodeId, url: str, ports: tuple[int, ...]) -> list[ShardPort]:
-        """Return the ports of a node's shards, from shard 1 on. url: its main port's URL. Raises ParseError."""
-        main = Endpoint.parse(url)
-        return [
-            ShardPort(shard_id(node_id, index), replace(main, port=port).url, ports, self)
-            for index, port in enumerate(ports, 1)
-        ]
-
-    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Run a task until `close`. It does not inherit the deadline of the present call."""
-        return self._tasks.spawn(work, name)
-
-    async def close(self) -> None:
-        """Cancel all probes."""
-        await self._tasks.cancel()
-
-
-class ShardPort:
-    """The port of one shard of another node. It is probed only while calls ask for it."""
-
-    def __init__(self, shard: NodeId, url: str, ports: tuple[int, ...], probes: Probes) -> None:
-        self.shard = shard
-        self.url = url
-        self._ports = ports
-        self._probes = probes
-        self._is_usable: bool | None = None
-        self._next_probe = 0.0
-        self._probe: asyncio.Task[None] | None = None
-
-    def is_usable(self) -> bool:
-        """Return whether the shard answered the last probe, and start the next one if it is due."""
-        if monotonic() >= self._next_probe and self._probe is None:
-            self._probe = self._probes.spawn(self._check(), f"probe {self.shard}")
-        return bool(self._is_usable)
-
-    def failed(self) -> None:
-        """Avoid the port until it answers a probe again."""
-        self._is_usable, self._next_probe = False, 0.0
-
-    async def _check(self) -> None:
-        try:
-            found = await self._probes.describe(self.url, is_optional=True)
-            problem = "" if found == (self.shard, self._ports) else f"{quote(str(found[0]))} answers there"
-        except OrbitError as error:
-            problem = error.message
-        finally:
-            self._probe, self._next_probe = None, monotonic() + PROBE_INTERVAL
-        if problem and self._is_usable is not False:
-            _log.info("calls to %s use the node's main port instead of %s: %s", self.shard, self.url, problem)
-        self._is_usable = not problem
 
 
 class Relaying:

@@ -66,7 +66,7 @@ def _prepared(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shards import this module by its name, restart at once, and fail no probe on a busy machine."""
     monkeypatch.syspath_prepend(Path(__file__).parents[3])
     monkeypatch.setattr("orbit_lite.node.shards.slot._RESTART", Backoff(0.01))
-    monkeypatch.setattr("orbit_lite.services.actors.shards._PROBE_TIMEOUT", 60.0)
+    monkeypatch.setattr("orbit_lite.services.actors._probes._PROBE_TIMEOUT", 60.0)
     for state in (ENTERED, GO_ON, CUT, ENDED, NODES):
         state.clear()
 
@@ -215,7 +215,7 @@ async def cluster(folder: Path, **settings: Any) -> AsyncIterator[tuple[OrbitNod
 @pytest.fixture
 def _firewall(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody answers at the ports that nodes name for their shards."""
-    for module in ("node._local", "services.actors.shards"):
+    for module in ("node._local", "services.actors._probes"):
         monkeypatch.setattr(f"orbit_lite.{module}.shard_tags", lambda ports: shard_tags([1] * len(ports)))
 
 
