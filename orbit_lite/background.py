@@ -14,11 +14,12 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 __all__ = ["Tasks", "in_forked_child", "report_failure", "share_gil", "spawn", "start_thread"]
 
+_T = TypeVar("_T")
 
 #: Seconds for which a thread may keep the GIL while `share_gil` asks for it. Python's default is 5 ms.
 _SHORT_TURN = 0.0002
@@ -26,9 +27,41 @@ _sharing: WeakKeyDictionary[object, float] = WeakKeyDictionary()  # each with th
 _sharing_lock = threading.RLock()
 
 
+def create_task(
+    work: Coroutine[Any, Any, _T],
+    *,
+    name: str | None = None,
+    context: Context | None = None,
+    loop: asyncio.AbstractEventLoop | None = None,
+) -> asyncio.Task[_T]:
+    """Like `asyncio.create_task`, but the work never begins before this returns, even with an eager task factory.
+
+    So the caller can store the task, and finish its own change, before the work sees either.
+    """
+    loop = loop or asyncio.get_running_loop()
+    if sys.version_info < (3, 12) or loop.get_task_factory() is None:
+        return loop.create_task(work, name=name, context=context)
+    return _create_with_factory(work, name, context, loop)
+
+
+def _create_with_factory(
+    work: Coroutine[Any, Any, _T], name: str | None, context: Context | None, loop: asyncio.AbstractEventLoop
+) -> asyncio.Task[_T]:
+    async def begin() -> _T:
+        if not has_returned:
+            await asyncio.sleep(0)
+        return await work
+
+    has_returned = False
+    task = loop.create_task(begin(), name=name, context=context)
+    has_returned = True
+    task.add_done_callback(lambda _: work.close())  # it has not begun if the task was cancelled first
+    return task
+
+
 def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
     """Start a background task. The caller must keep it, and cancel it in the end."""
-    task = asyncio.get_running_loop().create_task(work, name=name, context=Context())
+    task = create_task(work, name=name, context=Context())
     task.add_done_callback(report_failure)
     return task
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import os
 import random
@@ -57,6 +58,7 @@ _FUZZ_UNTIL = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "inf"))
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--all-seeds", action="store_true", help="run the tests marked `seeds` with all their seeds")
     parser.addoption("--uvloop", action="store_true", help="run async tests under uvloop, unless they choose a loop")
+    parser.addoption("--eager-tasks", action="store_true", help="give new event loops asyncio.eager_task_factory")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -108,6 +110,21 @@ def _state(tmp_path_factory: pytest.TempPathFactory) -> None:
 def _forget_folders() -> None:
     """Let no test meet the remembered folder of an earlier test's node, whose name and port it may have."""
     shutil.rmtree(Path(os.environ["XDG_STATE_HOME"], "orbit-lite", "nodes"), ignore_errors=True)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _eager_tasks(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Reach every loop of asyncio's: those of tests, of virtual time, and of other threads."""
+    initialize = asyncio.BaseEventLoop.__init__
+
+    def with_factory(loop):
+        initialize(loop)
+        loop.set_task_factory(asyncio.eager_task_factory)
+
+    with pytest.MonkeyPatch.context() as patch:
+        if request.config.option.eager_tasks:
+            patch.setattr(asyncio.BaseEventLoop, "__init__", with_factory)
+        yield
 
 
 class _Uvloop:

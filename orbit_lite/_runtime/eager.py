@@ -1,150 +1,48 @@
-"""Run the first step of a coroutine at once, instead of in the event loop's next turn.
+"""Start a task at once, instead of in the event loop's next turn.
 
-Most handlers answer without waiting for anything. They need neither a task of their own nor a turn of the loop, only
-the identity of a task, since `asyncio.timeout` and others ask for the current task. So the first step runs as a parked
-task: one that waits for a coroutine. If the coroutine ends in its first step, the task stays parked for the next one.
-If the coroutine waits for a `Wakeup`, its next step runs in the same way. If it waits for anything else, or is
-cancelled, the task wakes up and runs the rest of it. After that the task can be parked again.
-
-The price: successive handlers can see the same `asyncio.current_task()`, and it does not end when a handler does. So
-user code cannot tell calls apart by their task, nor clean up in its done callback.
-
-Python 3.12 does the same with `eager_start`, but creates a task for each coroutine.
+Most handlers answer without waiting for anything, so their task ends before the loop hears of it. It is an ordinary
+`asyncio.Task` all the same. From Python 3.12 on this is asyncio's own `eager_start`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import types
-from collections.abc import Callable, Coroutine, Generator
-from contextvars import Context, copy_context
+import sys
+from collections.abc import Callable, Coroutine
+from contextvars import Context
 from typing import Any
 
-from orbit_lite._runtime.internals import enter_task, leave_task
-from orbit_lite._runtime.wakeup import Wakeup
+from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 
-__all__ = ["ParkedTask"]
-
-_ENDED: Any = object()
+_IS_POSSIBLE = FAST and (sys.version_info >= (3, 12) or IS_KNOWN_PYTHON)
 
 
-class ParkedTask:
-    """A task that lends its identity to coroutines. It is parked from the loop's next turn on, see `enter`.
-
-    may_park: called when a coroutine that had to wait ends. If it returns False, the task asks once more, and ends.
-    """
-
-    __slots__ = ("_gate", "_is_parked", "_lent", "_loop", "_may_park", "task")
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, may_park: Callable[[ParkedTask], bool]) -> None:
-        self._loop = loop
-        self._may_park = may_park
-        self._gate = Wakeup(loop)
-        #: A coroutine that waits, its context, and what it waits for.
-        self._lent: tuple[Generator[Any, Any, None], Context, Any] | None = None
-        self._is_parked = False
-        self.task = loop.create_task(self._carry_on(), context=Context())
-
-    def enter(self) -> bool:
-        """Become the current task, in order to `run` a coroutine next.
-
-        Return False if this is impossible: the task is not parked yet, was cancelled, or another task is running.
-        """
-        if not self._is_parked or self._gate.is_done:
-            return False
-        try:
-            enter_task(self._loop, self.task)
-        except RuntimeError:  # another task is running
-            return False
-        return True
-
-    def leave(self) -> None:
-        """Stop being the current task after `enter`, instead of `run`."""
-        leave_task(self._loop, self.task)
-
-    def run(self, coroutine: Coroutine[Any, Any, None]) -> bool:
-        """Run the coroutine's first step. Return True if the coroutine has ended, so that this task stays parked.
-
-        Call `enter` first. The coroutine must not raise, except to end the process.
-        """
-        context, steps = copy_context(), coroutine.__await__()
-        try:
-            waits_for = context.run(next, steps, _ENDED)  # `send` would raise StopIteration, which costs more
-        finally:
-            leave_task(self._loop, self.task)
-        if waits_for is _ENDED:
-            return True
-        self._is_parked = False
-        self._wait(steps, context, waits_for)
-        return False
-
-    def _wait(self, steps: Generator[Any, Any, None], context: Context, waits_for: Any) -> None:
-        self._lent = steps, context, waits_for
-        if isinstance(waits_for, Wakeup):
-            waits_for.add_done_callback(self._resume, context=context)
-        else:
-            self._gate.fire()  # does nothing if the task was cancelled during the step: it wakes up anyway
-
-    def _resume(self, _future: object) -> None:
-        """Run the coroutine's next step, unless the task was cancelled and so runs the rest itself."""
-        if self._lent is None or self._gate.done():
-            return
-        if not self._lent[2].is_done:  # this call is late: it was meant for an earlier wait
-            return
-        (steps, context, _), self._lent, waits_for = self._lent, None, _ENDED
-        enter_task(self._loop, self.task)
-        try:
-            waits_for = next(steps, _ENDED)
-        finally:
-            leave_task(self._loop, self.task)
-            if waits_for is not _ENDED:
-                self._wait(steps, context, waits_for)
-            elif not self._gate.is_done and self._may_park(self):
-                self._is_parked = True
-            else:
-                self._gate.fire()  # so that the task ends
-
-    async def _carry_on(self) -> None:
-        may_park = True
-        while may_park:
-            self._is_parked = True
-            cancelled = None
-            try:
-                await self._gate
-            except asyncio.CancelledError as error:
-                if self._lent is None:
-                    raise
-                cancelled = error
-            if self._lent is not None:
-                lent, self._lent = self._lent, None
-                await _rest(*lent, cancelled)
-                del lent, cancelled  # they hold the call
-            self._gate = Wakeup(self._loop)
-            may_park = not self.task.cancelling() and self._may_park(self)
+def may_start_now(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether `start_now` may be used: it must neither pass over a task factory nor interrupt another task."""
+    return _IS_POSSIBLE and loop.get_task_factory() is None and asyncio.current_task(loop) is None
 
 
-@types.coroutine
-def _rest(
-    steps: Generator[Any, Any, None],
-    context: Context,
-    waits_for: asyncio.Future[Any] | None,
-    thrown: BaseException | None,
-) -> Generator[Any, Any, None]:
-    """Run the remaining steps, as a task does. thrown: set if the task was cancelled before it took over."""
-    if thrown is not None and waits_for is not None and waits_for.cancel():
-        thrown = None  # the future raises it
-    while waits_for is not _ENDED:
-        if thrown is None:
-            try:
-                yield waits_for
-            except GeneratorExit:
-                steps.close()
-                raise
-            except BaseException as error:  # noqa: BLE001  # any exception belongs to the coroutine
-                thrown = error
-        try:
-            waits_for = context.run(next, steps, _ENDED) if thrown is None else context.run(steps.throw, thrown)
-        except StopIteration:
-            return
-        finally:
-            thrown = None
+if sys.version_info >= (3, 12):
+
+    def start_now(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Return a new task that has run until its first wait, or to its end."""
+        return asyncio.Task(work, loop=loop, eager_start=True)
+
+else:
+
+    class _FirstStep:
+        """Stands in for the loop while a task is made, and keeps the step that the task schedules."""
+
+        __slots__ = ("context", "step")
+        get_debug = bool
+
+        def call_soon(self, step: Callable[[], object], context: Context) -> None:
+            self.step, self.context = step, context
+
+    def start_now(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Return a new task that has run until its first wait, or to its end."""
+        first: Any = _FirstStep()
+        task = asyncio.Task(work, loop=first)
+        asyncio.Future.__init__(task, loop=loop)  # gives it the real loop
+        first.context.run(first.step)
+        return task

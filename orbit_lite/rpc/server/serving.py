@@ -20,10 +20,10 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
-from orbit_lite._runtime.eager import ParkedTask
+from orbit_lite._runtime.eager import may_start_now, start_now
+from orbit_lite.background import create_task
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, DrainingError, Status
-from orbit_lite.fast import FAST
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import RequestsReceived, Run
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
@@ -64,8 +64,6 @@ log = logging.getLogger("orbit_lite.rpc")
 
 #: Seconds that a peer has to read what is still buffered when the server stops, or no longer allows the peer.
 CLOSE_GRACE = 1.0
-#: Most tasks that are kept for later calls.
-_PARKED = 64
 _DRAINING = StatusReply(
     Status.UNAVAILABLE, "draining", (), ((EXECUTED_METADATA, "no"), (CODE_METADATA, DrainingError.orb_code))
 )
@@ -139,7 +137,6 @@ class Server:
         self._load = Load(self.config.max_waiting, self._overloaded)
         self._relief: asyncio.TimerHandle | None = None
         self._look: asyncio.TimerHandle | None = None
-        self._parked: list[ParkedTask] = []
 
     # ---------------------------------------------------------------- state
 
@@ -308,14 +305,9 @@ class Server:
         if shortcut.pause:
             shortcut.pause -= 1
             return run
-        if self._draining or self.queue.is_due or connection.backlog.is_full:
+        if self._draining or self.queue.is_due or connection.backlog.is_full or not may_start_now(connection.loop):
             return run
-        if not self._parked or not (parked := self._parked[-1]).enter():
-            return run
-        try:
-            done, remainder = shortcut.take(connection, route.served, head, run)
-        finally:
-            parked.leave()
+        done, remainder = shortcut.take(connection, route.served, head, run)
         if remainder is None:
             return run[done:]
         stream_id = run[done][0]
@@ -337,7 +329,7 @@ class Server:
             stream.release()
 
     def _start(self, stream: Stream, head: RequestHead, route: Route) -> None:
-        """Run the handler. If the request is complete, the first step runs at once and the rest in a task."""
+        """Run the handler in a task of its own. If the request is complete, the task starts at once."""
         served = route.served
         if served is None:
             stats = self.stats.method(head.path) if self._counts else None
@@ -348,35 +340,23 @@ class Server:
             work = self._tracing.serve(call, head, partial(self._serve, call, route, stream))
         else:
             work = self._serve(call, route, stream)
-        idle = self._parked
-        if stream.receive_ended and idle and (parked := idle[-1]).enter():
-            call.task = parked.task
-            self._calls[parked.task] = call
-            if parked.run(work):
-                return
-            idle.pop()
-        else:
-            call.task = task = stream.loop.create_task(work)
-            self._calls[task] = call
-            if idle and idle[-1].task.done():  # it was cancelled
-                idle.pop()
-        if FAST and not idle and not self._closing:  # if the handler has closed the server, nobody would end a new one
-            idle.append(ParkedTask(stream.loop, self._park))
+        loop = stream.loop
+        task = start_now(loop, work) if stream.receive_ended and may_start_now(loop) else create_task(work, loop=loop)
+        if call.has_ended:
+            return
+        call.task = task
+        self._calls[task] = call
         if (deadline := call.deadline) is not None and not call.is_over:
             if self._expiry is None:
                 self._expiry = Expiry(stream.loop, self._calls.values)
             self._expiry.add(call, deadline.at)
 
-    def _park(self, parked: ParkedTask) -> bool:
-        """Keep a task for later calls. Return False if it is not needed."""
-        if self._draining or len(self._parked) >= _PARKED:
-            return False
-        self._parked.append(parked)
-        return True
-
     async def _serve(self, call: ServerCall[Any, Any], route: Route, stream: Stream) -> None:
         """Run a call's handler, and end the call with the result."""
         call.has_begun = True
+        if call.task is None and (task := asyncio.current_task(stream.loop)) is not None:  # it has started at once
+            call.task = task
+            self._calls[task] = call
         try:
             enter_call(call)
             for guard in route.guards:
@@ -484,17 +464,12 @@ class Server:
             self._expiry.stop()
         for connection in list(self._connections):
             connection.close("the server was closed")
-        for parked in self._parked:
-            if parked.task not in self._calls:
-                parked.task.cancel()
         self._closed.set()
 
     async def wait_closed(self) -> None:
         """Wait until the server has stopped completely, at most cancel_grace and about a second after `close`."""
         await self._closed.wait()
         await self._wait_for(set(self._calls))
-        if self._parked:
-            await asyncio.wait([parked.task for parked in self._parked])
         if self._connections:
             waits = [asyncio.ensure_future(connection.wait_closed()) for connection in self._connections]
             await asyncio.wait(waits, timeout=CLOSE_GRACE)

@@ -1,8 +1,8 @@
-"""Fast path: answer a run of unary requests one after the other, without a stream or a coroutine for each.
+"""Fast path: answer a run of unary requests one after the other, without a stream or a handler for each.
 
 A service offers this by `__shortcuts__()`, which maps paths to functions. Such a function takes the encoded request
 and returns the encoded reply. It never waits. If it returns None, it must have done nothing: the method's handler then
-gets this request and the rest of the run, so the order stays.
+gets this request and the rest of the run, so the order stays. Each request has a task of its own, as with a handler.
 
 The requests of a run have arrived together and have the same headers. So they share one `ServerCall`, and the guards
 check only that. A call that ends in an unusual way gets its own, so that only `Server` has the rules for that.
@@ -13,11 +13,12 @@ tests/rpc/server/test_shortcut.py compares both paths.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from math import inf
 from time import monotonic
 from typing import Any, cast
 
+from orbit_lite._runtime.eager import start_now
 from orbit_lite.http2.events import Run
 from orbit_lite.http2.streams import CLOSED
 from orbit_lite.rpc.context import enter_call
@@ -70,8 +71,15 @@ class Shortcut:
         stream = Stream(connection, CLOSED)  # it only tells the call who the peer is
         call: ServerCall[bytes, bytes] = ServerCall(stream, served, head, _ignore)
         stats = served.stats or MethodStats()
+        context = copy_context()
+        context.run(enter_call, call)
+        refusals: list[BaseException] = []
         try:
-            done, remainder = copy_context().run(self._take, connection, call, run, stats, served.max_size)
+            if self._guards:
+                start_now(connection.loop, self._check(call, context, refusals))
+            if refusals:
+                return 0, Remainder(call, refusals.pop())
+            done, remainder = context.run(self._take, connection, call, run, stats, served.max_size)
         finally:
             call.status, call.has_ended = OK, True  # for tasks that the calls have started
             stream.on_failure = None  # breaks a reference cycle
@@ -83,16 +91,25 @@ class Shortcut:
             self.pause = PAUSE
         return done, remainder
 
+    async def _check(self, call: ServerCall[bytes, bytes], context: Context, refusals: list[BaseException]) -> None:
+        try:
+            for guard in self._guards:
+                context.run(guard, call)  # the calls inherit the variables that it sets
+        except BaseException as error:  # noqa: BLE001  # the remainder raises it
+            refusals.append(error)
+
+    async def _run(self, request: bytes, outcomes: list[Any]) -> None:
+        """Append the reply or the error. The task's result would be lost if the call cancelled its own task."""
+        try:
+            outcomes.append(self._answer(request))
+        except BaseException as error:  # noqa: BLE001  # the remainder raises it
+            outcomes.append(error)
+
     def _take(
         self, connection: Connection, call: ServerCall[bytes, bytes], run: Run, stats: MethodStats, largest: int
     ) -> tuple[int, Remainder | None]:
-        enter_call(call)
-        try:
-            for guard in self._guards:
-                guard(call)
-        except BaseException as error:  # noqa: BLE001  # the remainder raises it
-            return 0, Remainder(call, error)
-        answer, h2, outbox = self._answer, connection.h2, connection.outbox
+        loop, h2, outbox = connection.loop, connection.h2, connection.outbox
+        outcomes: list[Any] = []
         requests, replies, durations = stats.requests.new, stats.replies.new, stats.latency.new
         done, began, deadline = 0, call.started, inf if call.deadline is None else call.deadline.at
         for stream_id, data in run:
@@ -100,13 +117,15 @@ class Shortcut:
             if size > largest or stream_id not in h2.streams or began >= deadline or connection.ended is not None:
                 break
             request = data.removeprefix(SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size))
-            try:
-                if len(request) != size or (reply := copy_context().run(answer, request)) is None:
-                    break
-            except BaseException as error:  # noqa: BLE001  # the remainder raises it
-                requests.append(size)
-                return done, Remainder(call, error)
+            if len(request) != size:
+                break
+            start_now(loop, self._run(request, outcomes))
+            if outcomes[0] is None:
+                break
             requests.append(size)
+            if isinstance(outcomes[0], BaseException):
+                return done, Remainder(call, outcomes.pop())
+            reply = outcomes.pop()
             size = len(reply)
             if size > largest or call.opening is not RESPONSE_HEAD or call.closing is not OK_TRAILERS:
                 return done, Remainder(call, reply)

@@ -375,3 +375,21 @@ async def test_a_server_that_makes_spans_takes_no_shortcut() -> None:
     async with connected(service, tracing=CallTracing(1.0)) as client:
         await client.ask([framed(b"a")] * 3)
     assert (len(service.log), service.shortened) == (3, 0)
+
+
+async def test_each_call_of_a_run_has_a_task_of_its_own_and_the_variables_of_the_guard() -> None:
+    tasks = []
+
+    class Cancelling(Wishes):
+        def _shorten(self, wish):
+            tasks.append(asyncio.current_task())
+            tasks[-1].cancel()
+            return super()._shorten(wish)
+
+    service = Cancelling()
+    async with connected(service, guard=lambda _: place.set("a guard")) as client:
+        tasks.clear()
+        answers = await client.ask([framed(b"a")] * 3)
+        assert [task.done() for task in set(tasks)] == [True] * 3
+    assert [answer[1] for answer in answers] == [framed(b"A")] * 3
+    assert service.log == [(b"a", "a guard", True)] * 3

@@ -11,8 +11,10 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._runtime.eager import ParkedTask
+from orbit_lite._compat.parked import ParkedTask
 from orbit_lite._runtime.wakeup import Wakeup
+
+pytestmark = pytest.mark.fast_path
 
 marker: contextvars.ContextVar[str] = contextvars.ContextVar("marker", default="")
 
