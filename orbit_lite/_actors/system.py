@@ -38,7 +38,7 @@ from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.workflows.service import Workflows
 from orbit_lite._compat import old_calls
-from orbit_lite.background import Tasks
+from orbit_lite.background import Tasks, create_task
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import LeaseExpired
 from orbit_lite.model import AddressableReference, Homes, Key, NodeId, Records
@@ -165,7 +165,7 @@ class ActorSystem(Dispatcher):
         """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
         self._home = HomeLoop()
         if self._sweeper is None and not self._is_draining:
-            self._sweeper = asyncio.create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
+            self._sweeper = create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
             self._queries.start()
             self.registry._watchers[self._queries.note_new_type] = None
 
@@ -283,7 +283,7 @@ class ActorSystem(Dispatcher):
         if not limit:
             for cell in lost.values():
                 cell.drop()
-        leaving = [asyncio.create_task(cell.leave()) for cell in lost.values()]
+        leaving = [create_task(cell.leave()) for cell in lost.values()]
         _, late = await asyncio.wait(leaving, timeout=max(limit, _CUT_GRACE))
         for cell in lost.values():
             cell.drop()  # no effect on those that have ended

@@ -15,6 +15,7 @@ from orbit_lite._backup.keys import Keys
 from orbit_lite._backup.past import Past
 from orbit_lite._backup.verify import Checked
 from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite.background import create_task
 from orbit_lite.errors import ConfigurationError, ConnectError, OrbitError, TimeoutError
 from orbit_lite.rpc import Channel
 from orbit_lite.security import SecurityRecord
@@ -60,7 +61,7 @@ async def download(node: Remote, out: Path, place: KeyPlace, progress: Progress)
 async def _receive(client: RaftAdminClient, file: IO[bytes], timeout: float, progress: Progress) -> None:
     await client.status()  # so that a node that hangs is not taken for one that copies
     async with aclosing(client.backup(timeout=_TRANSFER)) as pieces:
-        waiting = asyncio.create_task(_count_seconds(progress))
+        waiting = create_task(_count_seconds(progress))
         try:
             async with asyncio.timeout(_PREPARATION) as silence:
                 async for piece in pieces:

@@ -26,6 +26,7 @@ from orbit_lite._actors.proxy import Proxy
 from orbit_lite._client.client import OrbitClient
 from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite.actors import ActorAccess, ActorRef
+from orbit_lite.background import create_task
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConnectionLost, Executed, TimeoutError
 from orbit_lite.rpc.client._loop_thread import Jobs, LoopThread, refuse_fork, result_of
@@ -216,7 +217,7 @@ class _BlockingIterator(_Blocking):
         if (loop := self._loop) is not None and self._pid == os.getpid():
             inner = self._inner
             with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(lambda: loop.create_task(_close(inner)), context=Context())
+                loop.call_soon_threadsafe(lambda: create_task(_close(inner), loop=loop), context=Context())
 
 
 async def _awaited(begin: Callable[[], Awaitable[_Result]]) -> _Result:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from orbit_lite._compat import deprecated
+from orbit_lite.background import create_task
 from orbit_lite.directory import MemberTable, Observation, Placement
 from orbit_lite.errors import AddressableNotFound, ClusterError, ConfigurationError, NodeNotFound
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeResolver, NodeView
@@ -202,7 +203,7 @@ class _Cache:
     async def _share(self, key: object) -> object:
         if (task := self.running.get(key)) is None:
             # In an empty context, so that the first caller's deadline does not apply to the others.
-            task = self.running[key] = asyncio.create_task(self._find(key), context=contextvars.Context())
+            task = self.running[key] = create_task(self._find(key), context=contextvars.Context())
             self.tasks.add(task)
             task.add_done_callback(self.tasks.discard)
         self._waiting[task] += 1

@@ -17,6 +17,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NoReturn, Self, TypeVar
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import ClusterError, IoError, OrbitError, quote
 from orbit_lite.errors import TimeoutError as LimitPassed
 from orbit_lite.node.cluster.consensus import MOST_VOTERS
@@ -232,8 +233,8 @@ class Cluster:
 
     async def guard(self, work: Coroutine[Any, Any, _Result]) -> _Result:
         """Return what the work returns. Raises ClusterError as soon as a node exits unexpectedly."""
-        doing = asyncio.create_task(work)
-        watching = asyncio.create_task(self._loss())
+        doing = create_task(work)
+        watching = create_task(self._loss())
         try:
             await asyncio.wait([doing, watching], return_when=asyncio.FIRST_COMPLETED)
             return await (doing if doing.done() else watching)

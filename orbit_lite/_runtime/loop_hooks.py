@@ -14,7 +14,7 @@ from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite._runtime.internals import running_loop
-from orbit_lite.background import in_forked_child
+from orbit_lite.background import create_task, in_forked_child
 
 
 def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
@@ -44,7 +44,7 @@ class _Hook:
         loop = self._loop
         try:
             if self.closers and self in _hooks and not loop.is_running() and running_loop() is None:
-                closing = loop.create_task(self._close_all(), name="close connections")
+                closing = create_task(self._close_all(), name="close connections", loop=loop)
                 closing.add_done_callback(lambda _: loop.stop())
                 while not closing.done():  # a `stop` of the program may be pending
                     loop.run_forever()

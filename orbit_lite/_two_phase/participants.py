@@ -16,7 +16,7 @@ from orbit_lite._two_phase.ledger import Ledger
 from orbit_lite._two_phase.machine import Branch
 from orbit_lite._two_phase.participant import DUTIES, BranchState, Duty, Order, branch_name
 from orbit_lite._two_phase.ports import Resource
-from orbit_lite.background import Tasks
+from orbit_lite.background import Tasks, create_task
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -162,7 +162,7 @@ class Participants:
             raise DrainingError("the node takes no part in transactions any more")
         if len(self._working) >= MAX_WORK:
             raise OverloadedError(f"{MAX_WORK} participants are at work on this node")
-        work = self._working[branch] = asyncio.create_task(self._begin(order, task), name=f"{order.value} {task.name}")
+        work = self._working[branch] = create_task(self._begin(order, task), name=f"{order.value} {task.name}")
         work.add_done_callback(lambda done: self._finished(branch, done))
         await asyncio.shield(work)
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import DrainingError
 
 __all__ = ["Questions"]
@@ -32,7 +33,7 @@ class Questions(Generic[_K, _V]):
         question = self._open.get(key)
         if question is None:
             # It runs in an empty context, because it serves all callers and must not have the first one's deadline.
-            task = asyncio.get_running_loop().create_task(self._find(key), context=contextvars.Context())
+            task = create_task(self._find(key), context=contextvars.Context())
             question = self._open[key] = _Question(task)
             self._tasks.add(task)
             task.add_done_callback(lambda _: self._ended(key, question))

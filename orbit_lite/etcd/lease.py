@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 
+from orbit_lite.background import create_task
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import Executed, LeaseExpired, OrbitError
 from orbit_lite.etcd.failover import BACKOFF, Failover
@@ -113,7 +114,7 @@ async def hold(failover: Failover, ttl: float) -> AsyncIterator[Lease]:
             return error
         return None
 
-    keeper = asyncio.create_task(keep(), name=f"keep {lease} alive", context=Context())
+    keeper = create_task(keep(), name=f"keep {lease} alive", context=Context())
     try:
         async with interruption:
             yield lease

@@ -19,6 +19,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.node.settings.naming import identified
@@ -129,7 +130,7 @@ class Signals:
             _log.warning("second signal: node %s stops at once", self._node_id)
             self._stop()
             return
-        self._ending = asyncio.create_task(self._drain_and_stop(), name="drain on signal")
+        self._ending = create_task(self._drain_and_stop(), name="drain on signal")
 
     async def _drain_and_stop(self) -> None:
         try:

@@ -40,6 +40,7 @@ from orbit_lite._admin.visibility import Visibility
 from orbit_lite._compat import old_calls
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
+from orbit_lite.background import create_task
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
 from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId, NodeInfo
@@ -450,7 +451,7 @@ class OrbitNode(LocalNode, ActorAccess):
             if self._wiring.is_stranded:
                 limit = min(limit, _STRANDED_DRAIN)
             work = self._drain(limit, close_calls=not asked_by_call)
-            self._draining = asyncio.get_running_loop().create_task(work, name="drain", context=contextvars.Context())
+            self._draining = create_task(work, name="drain", context=contextvars.Context())
         return await asyncio.shield(self._draining)
 
     async def _drain(self, limit: float, *, close_calls: bool) -> DrainReport:
@@ -476,7 +477,7 @@ class OrbitNode(LocalNode, ActorAccess):
     async def stop(self) -> None:
         """Stop now, and cancel running work. To stop gracefully, call `drain` first. A second call has no effect."""
         if self._stopping is None:
-            self._stopping = asyncio.create_task(self._close(), name="stop")
+            self._stopping = create_task(self._close(), name="stop")
         await asyncio.shield(self._stopping)
 
     def request_stop(self) -> None:

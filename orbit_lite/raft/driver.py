@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite._runtime.futures import settle
+from orbit_lite.background import create_task
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, Status
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
 from orbit_lite.raft._members.first_release import await_upgrade, is_shared_with_first_release
@@ -155,7 +156,7 @@ class Driver:
         self.is_stopped = True
         if self._stopping is None:
             self._give_up(None)
-            self._stopping = self.loop.create_task(self._end(), name=f"stop raft of {self.core.node_id}")
+            self._stopping = create_task(self._end(), name=f"stop raft of {self.core.node_id}", loop=self.loop)
         await asyncio.shield(self._stopping)
 
     async def _end(self) -> None:
@@ -373,7 +374,7 @@ class Driver:
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a task of this node; if it fails, the node has failed."""
-        job = self.loop.create_task(work)
+        job = create_task(work, loop=self.loop)
         self._jobs.add(job)
         job.add_done_callback(self._done)
         return job

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from orbit_lite._runtime.futures import settle
+from orbit_lite.background import create_task
 from orbit_lite.errors import ConnectionLost, Executed, InternalError, NetworkError, OrbitError, OverloadedError
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, NodeId, VoteRequest
 from orbit_lite.raft.core.log import wire_bytes
@@ -115,7 +116,7 @@ class Exchange:
             settle([answer], NetworkError(f"the request to {leader} was given up"))
 
     def _spawn(self, work: Any) -> None:
-        task = asyncio.get_running_loop().create_task(work)
+        task = create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

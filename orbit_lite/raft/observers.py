@@ -11,6 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft.core.messages import Configuration, Role
@@ -42,7 +43,7 @@ class Observers:
 
     def start(self) -> None:
         """Start the task that runs the callbacks."""
-        self._task = asyncio.get_running_loop().create_task(self._run(), name="raft observers")
+        self._task = create_task(self._run(), name="raft observers")
 
     async def close(self) -> None:
         """Stop calling back."""

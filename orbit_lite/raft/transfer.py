@@ -16,6 +16,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import IO, TypeVar
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, OverloadedError, ParseError, Status
 from orbit_lite.model import NodeId
 from orbit_lite.raft.core.errors import StoreCorrupt
@@ -80,7 +81,7 @@ class StateSource:
 
     async def _pieces(self, name: str, machine: LargeStateMachine) -> AsyncGenerator[StatePiece, None]:
         digest = blake2b(digest_size=32)
-        copying = asyncio.ensure_future(in_thread(machine.snapshot))
+        copying = create_task(in_thread(machine.snapshot))
         try:
             while not (await asyncio.wait([copying], timeout=_SIGN))[0]:
                 yield StatePiece(0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 
 import pytest
 
@@ -31,3 +32,17 @@ async def test_a_failure_is_logged_and_the_other_tasks_run_until_cancelled(caplo
     assert other.cancelled()
     assert not tasks.running
     assert caplog.messages == ["sweep failed"]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="asyncio has no eager tasks")
+async def test_an_eager_task_factory_does_not_start_the_work_before_its_creator_goes_on() -> None:
+    async def work(name):
+        order.append(name)
+
+    order = []
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+    tasks = [spawn(work(name), name) for name in ("first", "cancelled", "last")]
+    tasks[1].cancel()
+    order.append("creator")
+    await asyncio.wait(tasks)
+    assert order == ["creator", "first", "last"]

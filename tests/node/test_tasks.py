@@ -12,7 +12,7 @@ async def test_each_method_and_hook_has_a_task_that_ends_with_it():
         tasks.append(asyncio.current_task())
         tasks[-1].add_done_callback(ended.put_nowait)
 
-    @actor
+    @actor("Keeper")
     class Keeper:
         async def on_activate(self):
             note()

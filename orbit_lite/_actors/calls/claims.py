@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from contextvars import Context
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Life, Records
 
@@ -28,7 +29,7 @@ class Claims:
     def begin_early(self, actor: AddressableReference) -> None:
         """Claim an actor that has no cell, and is about to get its home here. `claim` or `drop` must follow."""
         if actor not in self._early:
-            self._early[actor] = asyncio.create_task(self._try(actor), context=Context())
+            self._early[actor] = create_task(self._try(actor), context=Context())
 
     async def _try(self, actor: AddressableReference) -> Life | None:
         try:

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, cast
 
+from orbit_lite.background import create_task
+
 __all__ = ["values_of"]
 
 _T = TypeVar("_T")
@@ -29,7 +31,7 @@ async def values_of(
             if not values.full():  # else the loop below finds the task done
                 values.put_nowait(_END)
 
-    task = asyncio.get_running_loop().create_task(run())
+    task = create_task(run())
     try:
         while not (task.done() and values.empty()) and (value := await values.get()) is not _END:
             yield cast(_T, value)

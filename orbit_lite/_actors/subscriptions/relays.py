@@ -13,6 +13,7 @@ from contextlib import aclosing
 
 from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite._actors.subscriptions.subscription import Attempt
+from orbit_lite.background import create_task
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._updates import Topic, Update
 
@@ -40,7 +41,7 @@ class Relays:
     async def relay(self, topic: Topic, source: AsyncGenerator[Update, None], inbox: Inbox) -> Attempt:
         """Yield what another node sends for a topic."""
         stream = self._streams[inbox] = _Stream(inbox)
-        stream.task = asyncio.create_task(self._read(stream, topic, source), name="read a subscription")
+        stream.task = create_task(self._read(stream, topic, source), name="read a subscription")
         try:
             while updates := await inbox.take():
                 yield updates

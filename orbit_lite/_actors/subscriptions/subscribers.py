@@ -24,6 +24,7 @@ from orbit_lite._actors.turns.scope import current_scope, refuse_stream
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite._values.arguments import render_json
 from orbit_lite._values.methods import refusal
+from orbit_lite.background import create_task
 from orbit_lite.errors import AddressableNotFound, DrainingError, OrbitError, Status
 from orbit_lite.model._updates import Kind, Topic, Update
 from orbit_lite.model.messages import EVENTS_METHOD
@@ -147,7 +148,7 @@ class _Watch:
         self._system, self._cell, self._feed, self._topic = system, cell, feed, topic
         self._is_due = asyncio.Event()
         self._runs = 0
-        self.task = asyncio.create_task(self._run(), name=f"watch {topic.actor}", context=context)
+        self.task = create_task(self._run(), name=f"watch {topic.actor}", context=context)
 
     def add(self, inbox: Inbox) -> None:
         """Add a subscriber. Its first value is from a run that begins now, so it has the subscriber's own changes."""

@@ -20,6 +20,7 @@ from orbit_lite._actors.proxy import raise_original
 from orbit_lite._actors.subscriptions.feed import Batch, Outlet
 from orbit_lite._values.arguments import parse_result
 from orbit_lite._values.forms import Form
+from orbit_lite.background import create_task
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -117,7 +118,7 @@ class _Reader:
         self._waiter: asyncio.Future[None] | None = None  # the subscriber's
         self._room: asyncio.Future[None] | None = None
         batches = follow(caller._subscribe, topic, is_patient=True, outlet=self._take)
-        self.task = self._loop.create_task(self._read(batches), name="subscription")
+        self.task = create_task(self._read(batches), name="subscription", loop=self._loop)
         self.task.add_done_callback(self._ended)
 
     async def _read(self, batches: Attempt) -> None:

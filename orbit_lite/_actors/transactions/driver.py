@@ -20,6 +20,7 @@ from orbit_lite._actors.transactions.locks import Locks
 from orbit_lite._actors.transactions.running import Run, run_transaction
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._values.arguments import parse_result, render_arguments
+from orbit_lite.background import create_task
 from orbit_lite.errors import (
     CommitRefused,
     ConfigurationError,
@@ -445,7 +446,7 @@ class LocalRun:
             self._coordinator.hold(self._enlisted.written(is_commit=is_commit))
         changes = self._coordinator.propose(result)
         if self._outside:
-            proposal = asyncio.ensure_future(self._commit_outside(changes))
+            proposal = create_task(self._commit_outside(changes))
         elif not has_ids and all(change.version == change.read for change in changes.changes):
             return await self._end_reading(result)
         else:

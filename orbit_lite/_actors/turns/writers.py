@@ -37,6 +37,7 @@ from orbit_lite._store.prepared import prepared_state
 from orbit_lite._values.arguments import render_json
 from orbit_lite._values.forms import Form
 from orbit_lite._values.methods import Method
+from orbit_lite.background import create_task
 from orbit_lite.errors import (
     CommitRefused,
     Executed,
@@ -195,7 +196,9 @@ class Turns:
         """
         commit = asyncio.ensure_future(self.records.commit(ChangeSet((change,))), loop=self.host.loop)
         if may_wait and change.index_keys and any(key.is_unique or key.is_reserved for key in change.index_keys):
-            self.undecided = commit = self.host.loop.create_task(self._once_ready(commit, change), context=Context())
+            self.undecided = commit = create_task(
+                self._once_ready(commit, change), context=Context(), loop=self.host.loop
+            )
             commit.add_done_callback(partial(self._decided, change))
         else:
             self.last_commit = commit

@@ -19,6 +19,7 @@ from typing import Any, Protocol, Self, TypeAlias
 from urllib.parse import parse_qsl
 
 from orbit_lite._admin.page.callers import is_from_elsewhere, is_our_name
+from orbit_lite.background import create_task
 from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, quote
 from orbit_lite.telemetry import Sample, expose
 
@@ -168,7 +169,7 @@ class Application:
             await _send(send, busy)
             return
         self._places -= 1
-        gone = asyncio.create_task(_until_gone(receive), name="watch page")
+        gone = create_task(_until_gone(receive), name="watch page")
         try:
             await _begin(send, 200, "text/event-stream", {})
             if method == "GET":

@@ -21,6 +21,7 @@ from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examina
 from orbit_lite._admin.status.service import AdminClient
 from orbit_lite._admin.status.stalls import Stalls
 from orbit_lite.actors import ActorRegistry
+from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeView
 from orbit_lite.rpc import Unimplemented
@@ -68,7 +69,7 @@ class Examiner:
         if not thoroughly:
             return self._examination()
         if self._measuring is None or self._measuring.done():
-            self._measuring = asyncio.create_task(self._measure(), name="examination")
+            self._measuring = create_task(self._measure(), name="examination")
         return await asyncio.shield(self._measuring)
 
     async def close(self) -> None:
@@ -114,7 +115,7 @@ class Examiner:
         if (folder := self._node.config.data_dir) is None:
             return None, None
         if self._writing is None or self._writing.done():
-            self._writing = asyncio.create_task(asyncio.to_thread(_try_disk, folder), name="measure disk")
+            self._writing = create_task(asyncio.to_thread(_try_disk, folder), name="measure disk")
         done, _ = await asyncio.wait([self._writing], timeout=_PATIENCE)
         return self._writing.result() if done else (_PATIENCE, None)
 

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from orbit_lite._admin.status.activity import ActivityClient, NodeActivity
 from orbit_lite._admin.status.chronicle import Event
 from orbit_lite._admin.status.overview import ClusterState, WatchedMember, overview, short_name
+from orbit_lite.background import create_task
 from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
 from orbit_lite.model import Directory, NodeId
 from orbit_lite.rpc import ConnectionPool
@@ -73,7 +74,7 @@ class ClusterWatch:
                 ended.result()  # raises the error that ended it
             if self._task is None:
                 self._latest = ""
-                self._task = asyncio.create_task(self._look_on(), name="watch cluster")
+                self._task = create_task(self._look_on(), name="watch cluster")
             if self._latest and self._number > after:
                 return self._number, self._latest
             self._is_awaited = True

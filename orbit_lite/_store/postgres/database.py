@@ -27,6 +27,7 @@ from orbit_lite._store.postgres.schema import (
     identify,
     schema_of,
 )
+from orbit_lite.background import create_task
 from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable
 
 __all__ = ["Database"]
@@ -143,7 +144,7 @@ class Database:
         """Return rows as they are at some time after the call. Concurrent callers share queries. Raises OrbitError."""
         if self._batch is None:
             wanted = set[Lookup]()
-            task = asyncio.create_task(self._load(wanted), name="read records", context=contextvars.Context())
+            task = create_task(self._load(wanted), name="read records", context=contextvars.Context())
             task.add_done_callback(self._loaded)
             self._loading.add(task)
             self._batch = wanted, task

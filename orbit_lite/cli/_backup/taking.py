@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite._text import moment
+from orbit_lite.background import create_task
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli._backup.shared import key_sources, members_document, names, read_passphrase, span
 from orbit_lite.cli._paths import UserPath
@@ -235,9 +236,7 @@ async def _follow(folder: Path, place: KeyPlace, keep: str, node: Remote, *, as_
             print(f"{moment(now_ms)}  {'warning: ' * is_warning}{text}", file=sys.stderr if is_warning else sys.stdout)
 
     asked, meter = place_of(node.url), partial(Meter, as_json=as_json)
-    following = asyncio.create_task(
-        Follower(folder, node.at(asked.url), place, keep=seconds, tell=tell, meter=meter).run()
-    )
+    following = create_task(Follower(folder, node.at(asked.url), place, keep=seconds, tell=tell, meter=meter).run())
     renewing = [] if asked.file is None else [spawn(keep_renewing(asked.file, tell), "renew the cluster file")]
     with suppress(NotImplementedError):  # Windows
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, following.cancel)

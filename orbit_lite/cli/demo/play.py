@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from orbit_lite._demo.cluster import Cluster, NodeProcess
 from orbit_lite._demo.rows import Sheet, Transfer
+from orbit_lite.background import create_task
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.cli.demo.progress import Progress
 from orbit_lite.errors import InvocationFailed, OrbitError
@@ -80,7 +81,7 @@ async def play(
         progress.say(f"{len(sheet.accounts)} accounts are opened")
         await _each(sheet.accounts, lambda name: client.actor(Account, name).credit(opening))
         traffic = Traffic(client, cluster, progress, limits)
-        killing = asyncio.create_task(traffic.kill_nodes(len(sheet.transfers))) if kill else None
+        killing = create_task(traffic.kill_nodes(len(sheet.transfers))) if kill else None
         try:
             await traffic.run(sheet.transfers)
             if killing is not None:
@@ -196,7 +197,7 @@ class Traffic:
         await node.kill()
         what = ", the leader, was killed and starts again" if is_leader else " was killed"
         self._progress.say(f"{node.name}{what} after {ended:,} transfers")
-        recovery = asyncio.create_task(recover())
+        recovery = create_task(recover())
         if is_leader:
             await node.start()
         self.result.kills.append(Kill(node.name, is_leader, ended, await recovery))

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from orbit_lite import _compat
+from orbit_lite.background import create_task
 from orbit_lite.backoff import Backoff, Redial
 from orbit_lite.errors import ConnectError, OrbitError, Status
 from orbit_lite.rpc.client._call_methods import CallMethods
@@ -225,7 +226,7 @@ class Channel(CallMethods):
             raise self._closed_error()
         if self._dialling is None:
             # The dial runs in its own context, since the connection outlives the call that caused it.
-            self._dialling = asyncio.create_task(self._dial(delay), name=f"dial {self.endpoint}", context=Context())
+            self._dialling = create_task(self._dial(delay), name=f"dial {self.endpoint}", context=Context())
             self._dialling.add_done_callback(self._dialled)
         dialling = self._dialling
         await asyncio.wait([dialling])  # cancelling this wait does not cancel the dial, which others may need

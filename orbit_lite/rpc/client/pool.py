@@ -18,6 +18,7 @@ from weakref import WeakSet
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
+from orbit_lite.background import create_task
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.channel import Channel
@@ -213,7 +214,7 @@ class ConnectionPool:
         """Close and forget an endpoint after its running calls, unless somebody else uses it."""
         self._unwanted.add(known)
         if not self.is_closed and (self._dropper is None or self._dropper.done()):
-            self._dropper = asyncio.create_task(self._drop_unwanted(), name="drop endpoints", context=Context())
+            self._dropper = create_task(self._drop_unwanted(), name="drop endpoints", context=Context())
 
     def unpin(self, endpoint: str) -> None:
         """`let_go` of an endpoint whose channels nobody uses any more. A new `channel` to it keeps it."""
@@ -302,7 +303,7 @@ class ConnectionPool:
     def start_background_tasks(self) -> None:
         """Clean up every `cleanup_interval` seconds until `close`. Further calls do nothing."""
         if self._cleaner is None and not self.is_closed:
-            self._cleaner = asyncio.create_task(self._clean(), name="pool clean-up")
+            self._cleaner = create_task(self._clean(), name="pool clean-up")
 
     async def _clean(self) -> None:
         while True:

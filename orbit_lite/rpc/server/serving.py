@@ -471,7 +471,7 @@ class Server:
         await self._closed.wait()
         await self._wait_for(set(self._calls))
         if self._connections:
-            waits = [asyncio.ensure_future(connection.wait_closed()) for connection in self._connections]
+            waits = [create_task(connection.wait_closed()) for connection in self._connections]
             await asyncio.wait(waits, timeout=CLOSE_GRACE)
             for connection in list(self._connections):
                 connection.abort()

@@ -22,6 +22,7 @@ from typing import Any
 
 from orbit_lite._compat import old_calls
 from orbit_lite._runtime.futures import settle
+from orbit_lite.background import create_task
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageConverter
 from orbit_lite.converters.presence import fields, int64
 from orbit_lite.errors import (
@@ -180,7 +181,7 @@ class _ServerStream:
 
     async def run(self) -> None:
         """Serve until the client has ended its side and has all answers. Raises the error that ends it earlier."""
-        reader = asyncio.create_task(self._read())
+        reader = create_task(self._read())
         try:
             await self._over  # if this task is cancelled, so is the future, and `_end` does nothing any more
         finally:
@@ -243,7 +244,7 @@ class _ServerStream:
                     self._places.release()
                     await self._reply(message.message_id, message.source, write_error(self._service.refusal()))
                     return
-                task = asyncio.create_task(self._serve(message, request))
+                task = create_task(self._serve(message, request))
                 self.running.add(task)
                 self._stream.may_be_left = False
                 task.add_done_callback(self._served)

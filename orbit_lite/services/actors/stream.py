@@ -24,7 +24,7 @@ from typing import Any, cast
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
-from orbit_lite.background import spawn
+from orbit_lite.background import create_task, spawn
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageContentConverter, MessageConverter
 from orbit_lite.converters.presence import fields, int64, required
 from orbit_lite.errors import (
@@ -246,7 +246,7 @@ class InvocationStream:
             self._next_id = 1
             self._is_open = True
             log.debug("= actor stream to %s opened", self.peer)
-            reader, writer = tasks = asyncio.create_task(self._read(stream)), asyncio.create_task(self._write(stream))
+            reader, writer = tasks = create_task(self._read(stream)), create_task(self._write(stream))
             try:
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
                 if not reader.done():  # it may still have to read answers that have arrived

@@ -15,7 +15,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite.background import spawn
+from orbit_lite.background import create_task, spawn
 from orbit_lite.errors import ConnectionLost, Executed, OrbitError, ParseError, TimeoutError, quote
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, LogEntry, NodeId, is_kind
 from orbit_lite.rpc import ClientCall, ServerCall
@@ -77,7 +77,7 @@ class Sender:
             return
         self._waiting.append(message)
         if len(self._waiting) == 1:
-            self._task = asyncio.create_task(self._catch_up(), name="messages for a member", context=Context())
+            self._task = create_task(self._catch_up(), name="messages for a member", context=Context())
 
     async def _catch_up(self) -> None:
         try:

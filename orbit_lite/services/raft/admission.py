@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from orbit_lite.background import create_task
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import NODE, NODE_OR_NONE, Form, quoted
 from orbit_lite.errors import OrbitError, quote
@@ -131,7 +132,7 @@ class JoinHandler:
         if claim.node_id != node_id:
             raise ChangeRefused(f"{claim.node_id} answers at {address}, not {node_id}: nothing was changed")
         self._check(claim)
-        adding = asyncio.get_running_loop().create_task(self._add(claim, learner=learner))
+        adding = create_task(self._add(claim, learner=learner))
         self._adding.add(adding)
         adding.add_done_callback(self._adding.discard)
         await asyncio.shield(adding)  # outlives its caller, so that no silent member is left behind

@@ -11,6 +11,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError, from_description
 
 __all__ = ["DeduplicationWindow"]
@@ -46,7 +47,7 @@ class DeduplicationWindow:
                 raise from_description(failure)
             return
         if task is None:
-            task = self._running[key] = asyncio.ensure_future(self._run(key, handle))
+            task = self._running[key] = create_task(self._run(key, handle))
             task.add_done_callback(_retrieve)
         else:
             self.duplicates += 1

@@ -16,6 +16,7 @@ from typing import Self
 
 from betterproto.lib.google.protobuf import BytesValue
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import Channel
 from orbit_lite.testing.processes.service import CLIENT, PROPOSE, READ, SEQ
@@ -138,7 +139,7 @@ class Load:
         self._is_over = False
 
     async def __aenter__(self) -> Self:
-        self._tasks = [asyncio.get_running_loop().create_task(self._work(client)) for client in self._clients]
+        self._tasks = [create_task(self._work(client)) for client in self._clients]
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:

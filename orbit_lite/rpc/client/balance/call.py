@@ -12,6 +12,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Generic, TypeVar, cast
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import InternalError, OrbitError
 from orbit_lite.rpc.client.balance.course import Course
 from orbit_lite.rpc.client.call import ClientCall
@@ -144,7 +145,7 @@ class BalancedCall(Generic[Q, R]):
             raise self._failure or InternalError("second message of a unary request", method=self.method.path)
         self._request = message
         if self.method.is_unary:
-            self._unary = asyncio.create_task(self._run_unary(), name=self.method.path)
+            self._unary = create_task(self._run_unary(), name=self.method.path)
         else:
             await self._send_stream()
 

@@ -8,6 +8,7 @@ from itertools import count
 from time import monotonic
 from typing import Any, TypeVar
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import Executed, OrbitError
 from orbit_lite.rpc.client.balance.attempts import Hedges
 
@@ -27,7 +28,7 @@ async def hedge(hedges: Hedges, attempt: Callable[[int], Coroutine[Any, Any, T]]
     try:
         while True:
             if begins:
-                running.add(asyncio.create_task(attempt(next(numbers))))
+                running.add(create_task(attempt(next(numbers))))
             pause = hedges.next_at - monotonic() if hedges.next_at < deadline else None
             done, _ = await asyncio.wait(running, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
             if not done:
