@@ -15,11 +15,13 @@ from typing import Any
 from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 
 _IS_POSSIBLE = FAST and (sys.version_info >= (3, 12) or IS_KNOWN_PYTHON)
+#: The task factories that make the same tasks as `start_now`.
+_PLAIN = None, getattr(asyncio, "eager_task_factory", None)
 
 
 def may_start_now(loop: asyncio.AbstractEventLoop) -> bool:
     """Return whether `start_now` may be used: it must neither pass over a task factory nor interrupt another task."""
-    return _IS_POSSIBLE and loop.get_task_factory() is None and asyncio.current_task(loop) is None
+    return _IS_POSSIBLE and loop.get_task_factory() in _PLAIN and asyncio.current_task(loop) is None
 
 
 if sys.version_info >= (3, 12):

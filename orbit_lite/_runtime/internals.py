@@ -22,10 +22,17 @@ _Ts = TypeVarTuple("_Ts")
 running_loop = asyncio._get_running_loop
 #: Makes a loop the running one, so that a workflow's loop can run inside a callback of the node's.
 set_running_loop = asyncio._set_running_loop
-#: Makes a task the current one of a loop, for code that runs in its name. Raises RuntimeError if another task runs.
-enter_task = asyncio._enter_task
-#: Undoes `enter_task`, so that the loop has no current task.
-leave_task = asyncio._leave_task
+
+
+def enter_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
+    """Make a task the current one of a loop. Raises RuntimeError if another task runs."""
+    asyncio._enter_task(loop, task)  # no alias: on a Python without it, only its few users fail
+
+
+def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
+    """Undo `enter_task`, so that the loop has no current task."""
+    asyncio._leave_task(loop, task)
+
 
 #: The attribute in which a running loop has the id of its thread. To read it is faster than `get_running_loop`, which
 #: makes a system call on Python 3.11. uvloop lacks it, so give `getattr` a default.

@@ -3,6 +3,8 @@
 When an `asyncio.Future` is done, it asks the loop to continue the waiting task. So a task hears of a received message
 one turn of the loop, and one system call, later: a third of the cost of a call that is alone. Where no other task runs,
 as at the end of `data_received`, the task can continue at once.
+
+That takes an imitation of a future. On an unknown Python, and without fast paths, the task waits for a real one.
 """
 
 from __future__ import annotations
@@ -13,15 +15,19 @@ from contextvars import Context
 from types import SimpleNamespace
 from typing import Any, cast
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite._runtime.internals import FutureLike
-from orbit_lite.fast import FAST
+from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 
 __all__ = ["Wakeup", "fire_all"]
 
+_IMITATES = FAST and IS_KNOWN_PYTHON
 #: For speed: a task that wakes up asks a future for its result, and one of asyncio's own answers without Python code.
 #: It needs no real loop, since nobody waits for it.
-_FINISHED: asyncio.Future[None] = asyncio.Future(loop=cast(Any, SimpleNamespace(get_debug=bool)))
-_FINISHED.set_result(None)
+_FINISHED: asyncio.Future[None] | None = None
+if _IMITATES:
+    _FINISHED = asyncio.Future(loop=cast(Any, SimpleNamespace(get_debug=bool)))
+    _FINISHED.set_result(None)
 
 
 class Wakeup(FutureLike):
@@ -53,12 +59,24 @@ class Wakeup(FutureLike):
 
     # ---------------------------------------------------------------- what a task needs of a future
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def _await_itself(self) -> Generator[Any, None, None]:
         if self.is_done:
             self.result()
             return iter(())  # type: ignore[return-value]  # `await` takes any iterator, and a generator costs more
         self.blocks_task = True
         return iter((self,))  # type: ignore[return-value]  # the same
+
+    def _await_future(self) -> Generator[Any, None, None]:
+        if not self.is_done:
+            future = self.loop.create_future()
+            self.add_done_callback(lambda _: settle([future], None), context=Context())
+            try:
+                yield from future.__await__()
+            finally:
+                self.is_done = True
+        self.result()
+
+    __await__ = _await_itself if _IMITATES else _await_future
 
     def add_done_callback(self, callback: Callable[[Any], object], *, context: Context | None = None) -> None:
         """Set the callback that continues the task. The task itself calls this."""

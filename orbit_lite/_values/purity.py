@@ -21,6 +21,7 @@ from orbit_lite._values.fields import fields_of, hooks_of, is_record, users_func
 from orbit_lite._values.messages import codec_of
 from orbit_lite._values.methods import instructions
 from orbit_lite._values.snapshot import IMMUTABLE
+from orbit_lite.fast import IS_KNOWN_PYTHON
 
 #: The methods by which Python's containers change.
 CHANGING = (
@@ -53,6 +54,8 @@ _TRUSTED = sys.stdlib_module_names - {"types"} | {"pydantic"}
 @lru_cache(1024)
 def is_pure(function: Any, classes: frozenset[type]) -> bool:
     """Return whether a method with JSON arguments certainly leaves alone a state that consists of these classes."""
+    if not IS_KNOWN_PYTHON:  # it may have more instructions that write
+        return False
     if type(function) is not FunctionType or function.__closure__ or not function.__code__.co_argcount:
         return False
     defaults = (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values())

@@ -7,6 +7,7 @@ from pathlib import Path
 PACKAGE = Path(__file__).parents[2] / "orbit_lite"
 #: These choose themselves when a task starts, or run on loops with a task factory of ours.
 EXEMPT = ("background.py", "_compat/parked.py", "_actors/workflows/", "testing/simulation/", "testing/_scenarios/")
+EXEMPT += ("_runtime/greenlets.py",)
 
 
 def test_no_other_module_asks_asyncio_for_a_task(nodes_of):

@@ -46,6 +46,7 @@ async def asleep() -> Sleeper:
     return sleeper
 
 
+@pytest.mark.fast_path
 async def test_a_task_goes_on_at_once_as_itself() -> None:
     sleeper = await asleep()
     at_once: list[object] = []
