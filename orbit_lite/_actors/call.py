@@ -75,6 +75,9 @@ class ActorCall:
     hold: waits until the state that the method found is durable, before a call by it or its tasks may leave.
     """
 
+    #: Begins the ids of its transactions.
+    transaction_prefix = ""
+
     # Set every attribute in `__init__`. If calls add them in different orders, PyPy's JIT fails, and retries forever.
     __slots__ = (
         "_cancels",
@@ -94,6 +97,7 @@ class ActorCall:
         "is_reading",
         "jobs",
         "loop",
+        "made",
         "method",
         "owner",
         "parent",
@@ -155,6 +159,8 @@ class ActorCall:
         self.arguments: JsonText | tuple[Json, ...] = ()
         #: The blocking functions that the method has begun, until their threads have left them.
         self.jobs: tuple[Job, ...] = ()
+        #: The `MadeCalls` of a method that runs as a workflow's step.
+        self.made: Any = None
         self._nested: Counter[int] | None = None
         self._cancels = 0
 

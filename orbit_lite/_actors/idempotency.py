@@ -15,7 +15,17 @@ _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
 
 def keyed_id(key: str, method: str, arguments: str) -> str:
     """Return the id of a call. arguments: a JSON array; the order of the members of its objects does not count."""
-    return f"={_digest(key)}:{_digest(json.dumps([method, json.loads(arguments)], sort_keys=True))}"
+    return f"={_digest(key)}:{call_digest(method, arguments)}"
+
+
+def call_digest(method: str, arguments: str | bytes) -> str:
+    """Return the part of that id behind the colon."""
+    return _digest(json.dumps([method, json.loads(arguments)], sort_keys=True))
+
+
+def step_of(call_id: str) -> str:
+    """Return the key of the workflow's step that has caused a call, with which its id begins; empty: none has."""
+    return call_id[:32] if call_id[32:33] == "/" else ""
 
 
 def key_mark(call_id: str) -> str | None:

@@ -16,6 +16,7 @@ from orbit_lite._actors.idempotency import keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.registry import ActorType, actor_type_of
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._values.arguments import render_arguments
@@ -130,7 +131,7 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
 
     def stream(self: Proxy, /, *args: Any, **named: Any) -> AsyncGenerator[Any, None]:
         if self._idempotency_key:
-            raise TypeError(f"{name}() returns a stream, which takes no idempotency key")
+            raise Misuse(f"{name}() returns a stream, which takes no idempotency key")
         values = self._caller.stream(self._reference, name, written(args, named), timeout=self._timeout)
         return values if is_direct else _read_each(method, values, errors)
 
@@ -156,7 +157,7 @@ def target_of(function: Any) -> Target:
     if not is_workflow(function) or not isinstance(owner, Proxy):
         if inspect.iscoroutine(function):
             function.close()
-        raise TypeError("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
+        raise Misuse("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
     method = getattr(getattr(owner, function.__name__), _METHOD)
     return Target(
         owner._caller, owner._reference, method, owner._actor_type.errors, owner._timeout, owner._idempotency_key
@@ -171,7 +172,7 @@ def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) 
         bound.apply_defaults()
     lost = [name for name in named if signature.parameters[name].kind is inspect.Parameter.KEYWORD_ONLY]
     if lost:
-        raise TypeError(f"{method.name}() cannot take {lost[0]!r} from a caller: arguments travel by position")
+        raise Misuse(f"{method.name}() cannot take {lost[0]!r} from a caller: arguments travel by position")
     return bound.args[1:]
 
 

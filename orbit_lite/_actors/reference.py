@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
 from orbit_lite import _compat
+from orbit_lite._actors.calls.routing import refuse_key
+from orbit_lite._actors.idempotency import keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import Proxy, invoke_once, proxy_to, target_of
 from orbit_lite._actors.queries.indexes import Indexes
 from orbit_lite._actors.queries.query import IndexStatus, ListIndexes, Query, Search
 from orbit_lite._actors.registry import ActorRegistry, ActorType, actor_type_of, check_names
-from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of
+from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of, without_key
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows import requests
 from orbit_lite._actors.workflows.handle import WorkflowRun, run_id
 from orbit_lite._actors.workflows.loop import refuse_in_workflow
-from orbit_lite._values.arguments import render_arguments
+from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
@@ -168,9 +172,9 @@ class ActorAccess:
         """
         if isinstance(actor, str):
             if idempotency_key is not None:
-                raise TypeError(f"give the key to the call: actor({actor!r}).invoke(…, idempotency_key=…)")
+                raise Misuse(f"give the key to the call: actor({actor!r}).invoke(…, idempotency_key=…)")
             if timeout is not None:
-                raise TypeError(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
+                raise Misuse(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
             return ActorRef(self._way(), AddressableReference.of(actor, key))
         if actor is None:
             return _compat.load("actors").actor(self, addressable_type, key)
@@ -198,7 +202,7 @@ class ActorAccess:
         cluster became unreachable during the commit: check the `outcome`.
         """
         if not callable(function):  # such as a coroutine, which could run only once
-            raise TypeError("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
+            raise Misuse("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
         name = None if id is None else transaction_id(id)
         return await self._way().run_transaction(function, args, id=name, timeout=limit_of(timeout))
 
@@ -207,7 +211,7 @@ class ActorAccess:
         return await self._way().outcome(transaction_id(id))
 
     async def launch(
-        self, workflow: Callable[..., Awaitable[_Result]], /, *args: object, id: str | UUID | int | None = None
+        self, workflow: Callable[[*_Args], Awaitable[_Result]], /, *args: *_Args, id: str | UUID | int | None = None
     ) -> WorkflowRun[_Result]:
         """Start a run of a workflow, as in `launch(order.fulfil, 500)`, and return its handle once it is saved.
 
@@ -217,7 +221,8 @@ class ActorAccess:
         target, name = target_of(workflow), None if id is None else run_id(id)
         arguments = arguments_for(target.method, args)
         if (runs := target.own_runs()) is not None:
-            return WorkflowRun(target, (await runs.start(target.method.name, name, arguments)).id)
+            run = await runs.start(target.method.name, name, arguments, key=target.keyed_id(name, arguments))
+            return WorkflowRun(target, run.id)
         return WorkflowRun(target, (await target.start(name, arguments))["id"])
 
     def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:
@@ -270,7 +275,7 @@ class ActorAccess:
         if isinstance(method, ActorRef) and args and isinstance(args[0], str) and args[0]:
             return Subscription(self._way(), Topic(method.reference, args[0], render_arguments(args[1:])))
         if not isinstance(proxy := getattr(method, "__self__", None), Proxy):
-            raise TypeError("watch takes an actor's method and its arguments, as in watch(order.total, 'EUR')")
+            raise Misuse("watch takes an actor's method and its arguments, as in watch(order.total, 'EUR')")
         actor_type = proxy._actor_type
         watched = actor_type.method(method.__name__).typed()
         topic = Topic(proxy._reference, watched.name, arguments_for(watched, args))
@@ -285,7 +290,7 @@ class ActorAccess:
         with None as their cursor. The loop raises CursorExpired and SubscriberTooSlow if events would be missing.
         """
         if not isinstance(actor, Proxy | ActorRef):
-            raise TypeError(f"events takes what `actor(…)` returns, not {type(actor).__name__}")
+            raise Misuse(f"events takes what `actor(…)` returns, not {type(actor).__name__}")
         reference, form = (
             (actor._reference, actor._actor_type._events) if isinstance(actor, Proxy) else (actor.reference, None)
         )
@@ -359,13 +364,13 @@ class ActorContext(ActorAccess):
         """
         recorder = self._recorder()
         if not isinstance(method, str):
-            raise TypeError("later takes the name of a method and its arguments, as in later('credit', 100)")
+            raise Misuse("later takes the name of a method and its arguments, as in later('credit', 100)")
         if to is None or isinstance(to, ActorRef):
             target, actor_type = self.reference if to is None else to.reference, None
         elif isinstance(to, Proxy):
             target, actor_type = to._reference, to._actor_type
         else:
-            raise TypeError(f"to= takes what `self.context.actor(…)` returns, not {type(to).__name__}")
+            raise Misuse(f"to= takes what `self.context.actor(…)` returns, not {type(to).__name__}")
         hosted = None if self._registry is None else self._registry.get(target.addressable_type)
         if actor_type is None or (hosted is not None and hosted.cls is actor_type.cls):
             actor_type = hosted
@@ -378,6 +383,13 @@ class ActorContext(ActorAccess):
             arguments = arguments_for(called if actor_type is hosted else called.typed(), args)
         rule = rule_of(every)
         due = first_time(recorder.records.now(), seconds_of(after, "after"), at, rule)
+        if isinstance(to, Proxy) and to._idempotency_key:
+            if rule:
+                raise Misuse("an idempotency key names one call, so it cannot be repeated with `every`")
+            if to._actor_type._state_type({}) is None if hosted is None else hosted.state is None:
+                raise refuse_key(target, method)
+            once = keyed_id(to._idempotency_key, method, arguments)
+            method, arguments = WORKFLOW, render_arguments(["once", once, method, [*parse_arguments(arguments)]])
         call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)
         recorder.schedule(call)
         return call.name
@@ -388,7 +400,8 @@ class ActorContext(ActorAccess):
 
     async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's scheduled calls, without those of the running method."""
-        return [one for one in await self._recorder().scheduled() if one.call.method != WORKFLOW]
+        calls = (replace(one, call=without_key(one.call)) for one in await self._recorder().scheduled())
+        return [one for one in calls if one.call.method != WORKFLOW]
 
     # ------------------------------------------------------------ workflows
 
@@ -396,10 +409,11 @@ class ActorContext(ActorAccess):
     def step(
         self,
         name: str,
-        function: Callable[..., Awaitable[_Result]],
+        function: Callable[[*_Args], Awaitable[_Result]],
         /,
-        *args: object,
+        *args: *_Args,
         retries: int = ...,
+        retry_if: Callable[[Exception], object] | None = ...,
         backoff: Duration = ...,
         timeout: Duration | None = ...,
     ) -> Coroutine[Any, Any, _Result]: ...
@@ -408,10 +422,11 @@ class ActorContext(ActorAccess):
     def step(
         self,
         name: str,
-        function: Callable[..., _Result],
+        function: Callable[[*_Args], _Result],
         /,
-        *args: object,
+        *args: *_Args,
         retries: int = ...,
+        retry_if: Callable[[Exception], object] | None = ...,
         backoff: Duration = ...,
         timeout: Duration | None = ...,
     ) -> Coroutine[Any, Any, _Result]: ...
@@ -423,6 +438,7 @@ class ActorContext(ActorAccess):
         /,
         *args: object,
         retries: int = 0,
+        retry_if: Callable[[Exception], object] | None = None,
         backoff: Duration = 1.0,
         timeout: Duration | None = None,
     ) -> Coroutine[Any, Any, Any]:
@@ -435,9 +451,12 @@ class ActorContext(ActorAccess):
             name: finds the saved step again. It may repeat, as in a loop.
             function: its return annotation says how the result is saved.
             retries: further attempts after an exception. backoff: the pause before the first; each next one doubles.
+            retry_if: gets the exception as it was raised, and returns whether to use one of the `retries`.
             timeout: for each attempt. By default none, and five minutes for a step that holds actors.
         """
-        return requests.step(self, name, function, args, retries=retries, backoff=backoff, timeout=limit_of(timeout))
+        return requests.step(
+            self, name, function, args, retries=retries, retry_if=retry_if, backoff=backoff, timeout=limit_of(timeout)
+        )
 
     def sleep(self, duration: Duration) -> Coroutine[Any, Any, None]:
         """In a workflow, wait for a time, such as "3d". A crash does not change when it is up."""

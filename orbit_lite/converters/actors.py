@@ -49,6 +49,8 @@ _TYPE, _KEY, _METHOD = b"\x0a", b"\x12", b"\x2a"
 _KEY_TAG, _ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _KEY[0], _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
 #: The first byte of a scheduled call's id.
 _RECORDED = ord("@")
+#: Follows the key in the id of a step's call, which the method must get.
+_OF_STEP = ord("/")
 #: For speed: tag and length of a short field, by length. Both are ASCII, so a field of ASCII text is text as a whole.
 _SHORT_ARGUMENTS, _SHORT_CALL_ID, _SHORT_VALUE = (
     tuple(tag.decode() + chr(size) for size in range(128)) for tag in (_ARGUMENTS, _CALL_ID, _VALUE)
@@ -152,7 +154,7 @@ def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int]
         arguments, forwards, call_id, left = data[at + 2 : end], 0, "", len(data) - end
         if left and data[end] == _CALL_ID_TAG:
             size = data[end + 1] + 2
-            if size > 129 or data[end + 2] == _RECORDED:
+            if size > 129 or data[end + 2] == _RECORDED or (size > 34 and data[end + 34] == _OF_STEP):
                 return None
             call_id = data[end + 2 : end + size].decode()
             left -= size

@@ -16,6 +16,9 @@ RELEASED: Mapping[str, Mapping[str, int]] = {
     "0.2.0": {"entries": 3, "log": 2, "records": 2, "schema": 2},
 }
 
+#: The tag of a member that finds the receipts of steps. Release 0.2.0 would run such a step again.
+RECEIPTS_TAG = "orbit-lite.receipts"
+
 
 def allowed_version(name: str, newest: int, release: str | None) -> int:
     """Return the newest version of a format that a node may write. release: its `compatible_with`."""

@@ -11,6 +11,11 @@ from orbit_lite.model.records import Change
 __all__ = ["Held", "Resolution", "Tentative", "Trail", "TransactionContext", "TransactionView", "Wait"]
 
 
+#: Begins the id of the transaction in which a workflow's step calls an actor. That method must run once, so the
+#: transaction does not yield to older ones, but only in a cycle of its own kind.
+STEP_CALL = "~step "
+
+
 @dataclass(frozen=True, slots=True)
 class TransactionContext:
     """One attempt to run a transaction, as the calls of the attempt carry it.

@@ -15,7 +15,7 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
-from orbit_lite.model._formats import allowed_version
+from orbit_lite.model._formats import RECEIPTS_TAG, allowed_version
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool
@@ -89,6 +89,8 @@ class LocalNode:
         schema = allowed_version("schema", 2, self.config.compatible_with)
         if self.config.state is not None and schema > 1:  # release 0.2.0 takes any value for 2
             tags[ROWS_TAG] = str(schema)
+        if allowed_version("steps", 2, self.config.compatible_with) > 1:
+            tags[RECEIPTS_TAG] = "1"
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 

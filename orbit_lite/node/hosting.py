@@ -6,7 +6,7 @@ A node has one `Hosting` for each of its shards.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -17,7 +17,8 @@ from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._admin.status.diagnosis import judge_attempt
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import ClusterError, quote
-from orbit_lite.model import Homes, NodeId, Records
+from orbit_lite.model import Homes, NodeId, NodeView, Records
+from orbit_lite.model._formats import RECEIPTS_TAG, allowed_version
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node._launchers import KnownLaunchers
@@ -85,6 +86,7 @@ class Hosting:
         *,
         registry: ActorRegistry,
         directory: Homes,
+        members: Callable[[], Sequence[NodeView]],
         records: Records,
         pool: ConnectionPool,
         peers: Peers,
@@ -109,6 +111,10 @@ class Hosting:
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
         runs = actors._workflows.observer = Telemetry(config.trace_ratio)
+        if allowed_version("steps", 2, config.compatible_with) > 1:
+            actors._workflows.has_receipts = lambda: all(
+                RECEIPTS_TAG in view.node.capabilities.tags for view in members() if view.reachable
+            )
         #: The parts that run actors, in the order in which they start.
         self.parts = [
             Part("probation", start=self.probation.load),
@@ -142,7 +148,7 @@ class GrpcHosting(Hosting):
         peers = PeerStreams(shard, routes, pool, config.actor_system, name_home=routes.home_for_callers)
         routes.on_shard_gone = peers.forget_shard
         options.update(peers=peers, coordinators=TransactionPeers(peers, pool), ask_verdict=self._ask_verdict)
-        super().__init__(shard, config, directory=routes, pool=pool, count=count, **options)
+        super().__init__(shard, config, directory=routes, members=directory.members, pool=pool, count=count, **options)
         self._config = config
         self.actors._is_cut_off = is_cut_off
         if protection.guard is not None:

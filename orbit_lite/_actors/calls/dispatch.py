@@ -145,7 +145,10 @@ class Dispatcher:
             if keyed_id:
                 call.id, call.attempt = keyed_id, Attempt.KEYED
                 self._check_repeat(call)
-            result: Json = await self._dispatch(call, cell)
+            if call.caller is None or call.caller.made is None:
+                result: Json = await self._dispatch(call, cell)
+            else:
+                result = await call.caller.made.make(call, partial(self._dispatch, call, cell))
             if call.away is None:
                 self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
             return result
@@ -543,7 +546,7 @@ class Dispatcher:
             request.method,
             request.arguments,
             transaction=transaction,
-            call_id=next(self._ids),
+            call_id=self.transactions.origin_of(transaction) + next(self._ids),
             attempt=attempt,
         )
         retries = Retries(Caller.TRANSACTION, self._backoff, deadline)

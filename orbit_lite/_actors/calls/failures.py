@@ -10,7 +10,21 @@ from orbit_lite._actors.collections.discovery import Declarable
 from orbit_lite._actors.raised import registered_class, write_exception
 from orbit_lite._actors.registry import ActorType
 from orbit_lite._actors.state import BadState
-from orbit_lite.errors import Executed, InvocationFailed, LeaseExpired, NetworkError, quote
+from orbit_lite.errors import (
+    AddressableNotFound,
+    ConfigurationError,
+    DeadlockError,
+    Executed,
+    IndexNotReady,
+    InvocationFailed,
+    LeaseExpired,
+    NetworkError,
+    ParseError,
+    SerializationError,
+    TimeoutError,
+    TransactionAborted,
+    quote,
+)
 from orbit_lite.model import AddressableReference, NodeId
 
 __all__ = ["failure_kind", "lease_over", "method_failed"]
@@ -18,6 +32,17 @@ __all__ = ["failure_kind", "lease_over", "method_failed"]
 _log = logging.getLogger("orbit_lite.actors")
 
 _NOT_AWAITABLE = re.compile(r"\b(int|NoneType)\b.* (in 'await' expression|be awaited)")
+#: The library's errors that tell a programmer what to change. Others may name hosts and files.
+_ADVICE = (
+    ConfigurationError,
+    ParseError,
+    SerializationError,
+    AddressableNotFound,
+    DeadlockError,
+    IndexNotReady,
+    TimeoutError,
+    TransactionAborted,
+)
 
 
 def method_failed(
@@ -25,7 +50,7 @@ def method_failed(
 ) -> InvocationFailed:
     """Return the caller's error for what a method or hook raised. doing: put before an unexpected error's class.
 
-    It has the text of an InvocationFailed, of a registered exception, and of an error in the state. It has only the
+    It has the text of an InvocationFailed, of a registered exception, and of the library's advice. It has only the
     class of any other error; the log has the rest.
     """
     name = actor_type.name
@@ -48,7 +73,9 @@ def method_failed(
         exc_info=cause,
         extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code},
     )
-    problem = cause.message if isinstance(cause, BadState) else type(cause).__name__
+    problem = type(cause).__name__
+    if isinstance(cause, _ADVICE):
+        problem = cause.message if isinstance(cause, BadState) else f"{problem}: {cause.message}"
     if type(cause) is TypeError and _NOT_AWAITABLE.search(str(cause)) and _has_collections(actor_type.cls):
         problem += "; changes of a collection, such as `append` and `clear`, need no `await`"
     return InvocationFailed.of(method, name, f"{doing}{problem} (reference {mark})")

@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from orbit_lite.errors import InternalError, OverloadedError, quote
 from orbit_lite.model import TransactionContext
+from orbit_lite.model.participation import STEP_CALL
 
 if TYPE_CHECKING:
     from orbit_lite._actors.call import ActorCall
@@ -152,8 +153,8 @@ class Mailbox:
 
     @property
     def has_plain_calls(self) -> bool:
-        """Whether any running or waiting call is outside a transaction."""
-        if self.holder is None and self.current is not None:
+        """Whether any running or waiting call is outside a transaction, or of one that older ones cannot wound."""
+        if self.current is not None if self.holder is None else self.holder.id.startswith(STEP_CALL):
             return True
         return any(call.transaction is None for call in self._waiting)
 
@@ -169,7 +170,7 @@ class Mailbox:
         A new attempt of the same transaction also counts, if this node missed the end of the previous one.
         """
         holder = self.holder
-        if holder is None or not self._waiting or self.runs_hook:  # it would have to wait for the hook anyway
+        if holder is None or not self._waiting or self.runs_hook or holder.id.startswith(STEP_CALL):
             return False
         return any(
             call.transaction is not None and call.transaction.age <= holder.age and call.transaction != holder

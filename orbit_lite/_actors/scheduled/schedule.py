@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from typing import Any, cast
 
 from cronsim import CronSim, CronSimError
 
@@ -12,7 +14,8 @@ from orbit_lite._values.arguments import json_copy, parse_arguments, render_argu
 from orbit_lite._values.methods import Method
 from orbit_lite.config import DURATION, Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, ParseError, SerializationError, quote
-from orbit_lite.model import Json
+from orbit_lite.model import Json, LaterCall
+from orbit_lite.model.messages import WORKFLOW
 
 __all__ = ["arguments_for", "check_name", "check_time", "first_time", "next_time", "rule_of"]
 
@@ -44,6 +47,14 @@ def arguments_for(method: Method, args: Sequence[object]) -> str:
     text = render_arguments(values)
     method.take(parse_arguments(text))
     return text
+
+
+def without_key(call: LaterCall) -> LaterCall:
+    """Return a scheduled call as its actor has written it. One with an idempotency key is saved as one of WORKFLOW."""
+    if call.method != WORKFLOW or not call.arguments.startswith('["once"'):
+        return call
+    _, _, method, values = cast(Any, parse_arguments(call.arguments))
+    return replace(call, method=method, arguments=render_arguments(values))
 
 
 def check_name(name: object) -> str:

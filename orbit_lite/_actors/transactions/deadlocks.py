@@ -24,6 +24,7 @@ from orbit_lite._actors.calls.in_flight import Forwarded, InFlight
 from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite.errors import DeadlockError, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId, Trail, TransactionContext, Wait
+from orbit_lite.model.participation import STEP_CALL
 
 if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
@@ -41,13 +42,13 @@ _LONGEST = 32
 
 
 def victim_of(cycle: Trail) -> Wait:
-    """Return the wait that has to end: the youngest transaction's, or else the one that began last."""
+    """Return the wait that has to end: the youngest transaction's, or else the one that began last; see STEP_CALL."""
     return max(cycle.waits, key=_priority)
 
 
-def _priority(wait: Wait) -> tuple[int, str, float, str, int]:
+def _priority(wait: Wait) -> tuple[bool, int, str, float, str, int]:
     age = (0, "") if wait.transaction is None else wait.transaction.age
-    return (*age, wait.since, str(wait.node_id), wait.number)
+    return (not age[1].startswith(STEP_CALL), *age, wait.since, str(wait.node_id), wait.number)
 
 
 @dataclass(slots=True)

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.idempotency import step_of
 from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, is_abandoned
 from orbit_lite._actors.transactions.locks import Locks
@@ -139,10 +140,13 @@ class Transactions:
         begun = self.records.index if transaction is None else await self.records.begin(transaction, first)
         if isinstance(begun, Outcome):
             return begun
-        name = transaction or name or secrets.token_hex(12)
+        call = current_call.get()
+        name = transaction or name or ("" if call is None else call.transaction_prefix) + secrets.token_hex(12)
         since = time.time_ns() // 1_000_000 if since is None else since
         attempt = TransactionContext(since, name, begun, self.node_id, next(self._numbers))
         run = self._runs[attempt] = LocalRun(self, attempt, is_named=transaction is not None)
+        if call is not None and (key := step_of(call.identify())):
+            run.origin = f"{key}/"
         return run
 
     async def recall(self, transaction: str) -> Outcome | None:
@@ -171,6 +175,10 @@ class Transactions:
     def is_late(self, attempt: TransactionContext | None) -> bool:
         """Return whether an attempt began so long after the first one that a node may have been lost in between."""
         return attempt is not None and (run := self._runs.get(attempt)) is not None and run.is_late
+
+    def origin_of(self, attempt: TransactionContext | None) -> str:
+        """Return how the ids of an attempt's calls begin; see `step_of`."""
+        return "" if attempt is None or (run := self._runs.get(attempt)) is None else run.origin
 
     def note_sent(self, attempt: TransactionContext, node_id: NodeId) -> None:
         """Note that a call of an attempt goes to another node, which may lock an actor even if no reply comes."""
@@ -318,6 +326,9 @@ class LocalRun:
         self.is_late = time.time_ns() // 1_000_000 - attempt.since > _LATE_MS
         #: The nodes to which calls were sent.
         self.reached: dict[NodeId, None] = {}
+        self.origin = ""
+        #: Takes the place of `Records.commit`, also if nothing has changed.
+        self.save: Callable[[ChangeSet], Awaitable[None]] | None = None
         self._transactions = transactions
         self._is_named = is_named
         self._coordinator = Coordinator(attempt, transactions.tally)
@@ -447,10 +458,10 @@ class LocalRun:
         changes = self._coordinator.propose(result)
         if self._outside:
             proposal = create_task(self._commit_outside(changes))
-        elif not has_ids and all(change.version == change.read for change in changes.changes):
+        elif not (has_ids or self.save) and all(change.version == change.read for change in changes.changes):
             return await self._end_reading(result)
         else:
-            proposal = asyncio.ensure_future(self._transactions.records.commit(changes))
+            proposal = asyncio.ensure_future((self.save or self._transactions.records.commit)(changes))
         proposal.add_done_callback(self._decided)
         return await self._learn(proposal, changes)
 
@@ -464,7 +475,8 @@ class LocalRun:
 
         async def own(marker: Change) -> None:
             try:
-                await self._transactions.records.commit(replace(changes, changes=(*changes.changes, marker)))
+                save = self.save or self._transactions.records.commit
+                await save(replace(changes, changes=(*changes.changes, marker)))
             except UniqueViolation as violation:
                 violations.append(violation)
                 raise

@@ -36,6 +36,7 @@ class Activation:
         "_repeated",
         "_totals",
         "actor",
+        "answers",
         "buffer",
         "epoch",
         "keys",
@@ -60,13 +61,15 @@ class Activation:
         self._totals = [(0, 0)]  # for each length of that list: its calls, and the bytes of their arguments
         #: Its keys in the indexes of its type; None if that has none.
         self.keys: ActorKeys | None = None
+        #: Answers that the next change saves besides its own; see `DurableTurn.within_turn`.
+        self.answers = _NOTHING
         self._kept = 0  # this many are from successful calls
         self._repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
 
     @property
     def has_changed(self) -> bool:
         """Whether the calls since the last accepted change did anything that must be saved."""
-        return self.state != self.saved or bool(self._later) or self.buffer.has_pending
+        return self.state != self.saved or bool(self._later or self.answers) or self.buffer.has_pending
 
     def record(self, call: LaterCall | str) -> None:
         """Record a call, or cancel the scheduled call of this name, if the running method succeeds.
@@ -88,7 +91,7 @@ class Activation:
 
     def has_written(self) -> bool:
         """Return whether the running method has changed a row, or scheduled or cancelled a call."""
-        return len(self._later) > self._kept or self.buffer.has_written
+        return len(self._later) > self._kept or self.buffer.has_written or self.answers is not _NOTHING
 
     def count_recorded(self) -> int:
         """Return how many calls were scheduled or cancelled since the last accepted change."""
@@ -97,6 +100,7 @@ class Activation:
     def forget_recorded(self, keep: int = 0) -> None:
         """Drop what the running method has scheduled, because it failed. keep: an earlier `count_recorded`."""
         del self._later[max(keep, self._kept) :]
+        self.answers = _NOTHING
 
     def keep(self, state: bytes | None) -> None:
         """Note the state after a call that succeeded. None: the call deleted the record."""
@@ -111,7 +115,7 @@ class Activation:
     def roll_back(self) -> None:
         """Undo all calls since the last accepted change."""
         self.state = self.saved
-        self._later, self._kept = [], 0
+        self._later, self._kept, self.answers = [], 0, _NOTHING
         self.buffer.roll_back()
 
     def change(self, answers: Mapping[str, str] = _NOTHING, repeated: Mapping[str, str] = _NOTHING) -> Change:
@@ -119,6 +123,8 @@ class Activation:
 
         answers, repeated: see `Change`.
         """
+        if self.answers:
+            answers = {**self.answers, **answers}
         is_new = self.has_changed or answers or repeated
         version = self.version + 1 if is_new else self.version
         keys = self.keys.of(self.state) if self.keys is not None and is_new and self.state is not None else ()
@@ -135,7 +141,7 @@ class Activation:
 
     def accept(self, change: Change, *, now: float) -> None:
         """Build on a change that is on its way to the log. If it gets lost, the activation ends."""
-        self.version = change.version
+        self.version, self.answers = change.version, _NOTHING
         self.saved = self.state = change.state
         if self.keys is not None:
             self.keys.accept(change.state)

@@ -110,11 +110,22 @@ class DurableTurn:
             await turns.make_room()  # the next call waits
         return result
 
-    async def _perform_once(self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object]) -> object:
+    def within_turn(self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object]) -> Awaitable[object]:
+        """Make a call with an idempotency key as the last part of the running turn, which may be a transaction's."""
+        return work if method.is_read_only else self._perform_once(call, method, work, is_inner=True)
+
+    async def _keep_answer(self, call: ActorCall, method: Method, work: Awaitable[object]) -> object:
+        result = await work
+        self._activation.answers = self._change(call, method.write_result(result, render_json)).answers
+        return result
+
+    async def _perform_once(
+        self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object], *, is_inner: bool = False
+    ) -> object:
         """Like `run`, but if an earlier attempt has taken effect, return its answer instead."""
         with closing(work):
             if (answer := await self._recall(call, method)) is None:
-                return await self.run(call, method, work)
+                return await (self._keep_answer if is_inner else self.run)(call, method, work)
         if (failure := failure_in(answer)) is None:
             return method.read_result(parse_result(answer))
         if failure.violation:

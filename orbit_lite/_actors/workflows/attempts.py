@@ -1,7 +1,7 @@
 """Makes one attempt at a step, and saves how it has ended.
 
-An attempt begins only when all earlier steps are durable. A step of the cluster's own writes its row with its changes,
-so whatever goes wrong, the row says whether it has taken effect.
+An attempt begins only when all earlier steps are durable. A step of the cluster's own commits its row, or a receipt for
+it, with its changes. So whatever goes wrong, that says whether it has taken effect.
 """
 
 from __future__ import annotations
@@ -11,15 +11,20 @@ import builtins
 import inspect
 import logging
 import random
-from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.idempotency import is_from_key, step_of
 from orbit_lite._actors.raised import write_exception
 from orbit_lite._actors.threads import Job
+from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import current_workflow
+from orbit_lite._actors.workflows.made_calls import MadeCalls
+from orbit_lite._actors.workflows.receipts import receipt_name
 from orbit_lite._actors.workflows.replay import Request
 from orbit_lite._actors.workflows.requests import Place, Step, text_of
 from orbit_lite._actors.workflows.runs import StepRow
@@ -37,6 +42,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import Attempt
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
 from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.participation import STEP_CALL
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.execution import Execution
@@ -45,7 +51,6 @@ __all__ = ["StepAttempt", "step_key", "texts_of"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
-_current_key: ContextVar[str | None] = ContextVar("orbit_lite.step_key", default=None)
 
 #: Milliseconds before a step runs again that the cluster could not serve, at least and at most.
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 100, 60_000
@@ -60,9 +65,13 @@ _PATIENCE = 2 * LONGEST_SHARED_STEP
 def step_key() -> str:
     """Return a key for the running step of a workflow: the same in each attempt, and in no other step of any run.
 
-    Give it to outside services as their idempotency key. Raises TypeError outside of a step.
+    Give it to outside services as their idempotency key. It also works in the actors that the step calls. Raises
+    TypeError elsewhere.
     """
-    if (key := _current_key.get()) is None:
+    id = "" if (call := current_call.get()) is None else call.identify()
+    if call is not None and is_from_key(id):  # its idempotency key has taken the place of the step's
+        return sha256(f"{call.reference} {id}".encode()).hexdigest()[:32]
+    if not (key := step_of(id)):
         raise Misuse("`step_key()` works only in a function that a workflow runs by `self.context.step`")
     return key
 
@@ -85,6 +94,12 @@ class _StepCall(ActorCall):
         """Keep no job: nothing waits for a thread that outlives the step."""
 
 
+class _ActorStepCall(_StepCall):
+    __slots__ = ()
+
+    transaction_prefix = STEP_CALL
+
+
 class _Unsaved(SerializationError):
     """The step has run, and its result cannot be saved. Another attempt would only repeat its effect."""
 
@@ -102,17 +117,21 @@ class StepAttempt:
         self._row: StepRow | None = None  # the last one that it has written
         self._entries = 0  # how often its transaction has begun
         self._raised: BaseException | None = None  # in its turn
+        self._calls = [] if request.row is None else request.row.calls
+        self._made: MadeCalls | None = None
+        self._receipt: LocalRun | None = None  # the transaction that commits one
+        self._has_receipts = self._step.place is Place.CALL and self._activation.workflows.has_receipts()
 
     async def run(self) -> StepRow | None:
         """Make the attempt, and return its row. Raises OrbitError or Moved if the actor cannot save that."""
         owner, activation, step = self._owner, self._activation, self._step
         await activation.saved()
-        call = _StepCall(activation.system, activation.cell.reference, owner.run.method)
+        kind = _ActorStepCall if self._has_receipts else _StepCall
+        call = kind(activation.system, activation.cell.reference, owner.run.method)
         self._identify(call)
         current_call.set(call)
         activation.workflows.launchers.enter(owner.run.launcher)
         current_workflow.set(activation.turns)
-        _current_key.set(self._key)
         limit = asyncio.timeout(None)
         try:
             with owner.observer.attempt(activation.cell.reference, owner.run, self._request.name):
@@ -129,11 +148,15 @@ class StepAttempt:
         except BaseException as error:
             if (task := asyncio.current_task()) is None or task.cancelling() or not self._is_own(error, limit):
                 raise
+            if self._receipt is not None and isinstance(error, TransactionInDoubt):
+                raise
             failure = self._late() if limit.expired() and isinstance(error, builtins.TimeoutError) else error
             await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired()))
         else:
             if step.place is Place.OUTSIDE:
                 await activation.save(partial(self._save_result, result))
+            elif self._receipt is not None:
+                await activation.save(self._redeem)
         finally:
             call.end()
         return self._row
@@ -156,14 +179,16 @@ class StepAttempt:
             advice = "" if request.form else "; annotate what its function returns, or return JSON values"
             raise _Unsaved(error.message + advice) from error
 
-    def _write(self, result: str = "", error: tuple[str, str] | None = None) -> None:
-        """Write the step's outcome in the running turn."""
+    def _write(self, result: str = "", error: tuple[str, str] | None = None, *, is_applied: bool = False) -> None:
+        """Write the step's outcome in the running turn, or make it for its receipt."""
         self._owner.reserve(self._request)
         row = self._owner.row_for(self._request, "completed" if error is None else "failed")
         row.attempts, row.result = self._number, result
         if error is not None:
             row.problem, row.error = error
-        self._activation.rows.save_step(self._owner.run, row, self._row or self._request.row)
+            row.calls, row.is_applied = self._calls, is_applied
+        if self._receipt is None:
+            self._activation.rows.save_step(self._owner.run, row, self._row or self._request.row)
         self._row = row
 
     # ------------------------------------------------------------ the four places
@@ -193,26 +218,37 @@ class StepAttempt:
     async def _in_turn(self, call: ActorCall, limit: asyncio.Timeout) -> None:
         try:
             if self._step.place is Place.TRANSACTION:
+                self._identify(call)
                 await self._transact(limit, self._save_in_transaction)
                 return
             self._start(limit)
             self._row = None  # an earlier run of this turn was rolled back
             # A transaction of the method commits this row, and with it that the method must not run again.
-            self._write(error=_INTERRUPTED)
+            self._write(error=_INTERRUPTED, is_applied=True)
             self._identify(call)
+            self._made = call.made = MadeCalls(self._activation.system, self._calls)
             result = self._step.call()
             self._write(self._text_of(await result if inspect.isawaitable(result) else result))
         except Exception as error:
             self._raised = call.refused = error  # the workflow gets it as it is
             raise
         finally:
-            call.id, call.attempt = "", Attempt.FIRST  # the row is its answer
+            call.id, call.attempt, call.made = "", Attempt.FIRST, None  # the row is its answer
 
     async def _beside_turn(self, limit: asyncio.Timeout) -> None:
         activation, savers = self._activation, self._activation.savers
         token = f"{self._key}/{activation.turns.activation.epoch}/{id(self)}"
 
         async def save(result: str) -> None:
+            transaction, mailbox = cast(LocalRun, cast(Scope, current_scope.get()).run), activation.cell.mailbox
+            if self._has_receipts and not mailbox.is_idle and mailbox.holder != transaction.attempt:
+                if not limit.expired():
+                    limit.reschedule(None)  # no lock makes anybody wait for this commit, so its end must be seen
+                self._receipt = transaction
+                await self._save_in_transaction(result)
+                activation.receipts.open[transaction.attempt.id] = self._owner.run.uid
+                transaction.save = partial(activation.receipts.commit, self._owner.run, cast(StepRow, self._row))
+                return
             savers[token] = lambda: self._save_in_transaction(result)
             await activation.system.invoke(activation.cell.reference, WORKFLOW, ["save", token], timeout=_PATIENCE)
 
@@ -221,11 +257,23 @@ class StepAttempt:
         finally:
             savers.pop(token, None)
 
+    def _redeem(self) -> None:
+        row = cast(StepRow, self._row)
+        self._activation.rows.save_step(self._owner.run, row, self._request.row)
+        self._activation.record(receipt_name(self._owner.run, row))
+        self._forget_receipt()
+
+    def _forget_receipt(self) -> None:
+        if self._receipt is not None:
+            self._activation.receipts.open.pop(self._receipt.attempt.id, None)
+            self._receipt = None
+
     async def _transact(self, limit: asyncio.Timeout, save: Any) -> None:
         async def step() -> None:
             self._start(limit)
             self._owner.settle(self._request, None)
             self._row = None
+            self._forget_receipt()
             await save(self._text_of(await self._step.call()))
 
         await self._activation.system.run_transaction(step, (), timeout=_PATIENCE)
@@ -257,26 +305,38 @@ class StepAttempt:
             return self._step.timeout is None or isinstance(error, TransactionInDoubt)
         return isinstance(error, OrbitError) and error.retryable and not isinstance(error, TimeoutError)
 
+    def _is_worth_retry(self, error: BaseException) -> bool:
+        try:
+            return not isinstance(error, Misuse) and (self._step.retry_if is None or bool(self._step.retry_if(error)))
+        except Exception:  # noqa: BLE001  # the step fails with its own exception
+            _log.exception("`retry_if` of the %s has raised, so the step is not tried again", self._request)
+            return False
+
     async def _save_failure(self, error: BaseException, *, is_late: bool) -> None:
         owner, request, step, now = self._owner, self._request, self._step, self._activation.now()
+        self._forget_receipt()
+        calls = self._calls if self._made is None else await self._made.to_save()
         if self._row is not None:
             self._row = await self._activation.rows.step(owner.run, self._row.number)
         if (self._row is not None and self._row.status == "completed") or not owner.is_pending(request):
             return
         request.cause, retries = error, step.retries
+        self._calls, is_applied = calls or [], calls is None or self._row is not None or isinstance(error, _Unsaved)
         if is_late and step.timeout is None and step.place is not Place.TURN:
             retries = max(retries, _AFTER_SILENCE)
+        number = self._number - (0 if request.row is None else request.row.spent)
         if is_passing := self._is_passing(error, is_late=is_late):
             pause = min(max((now - request.began) // 2, _SHORTEST_PAUSE), _LONGEST_PAUSE)
-        elif self._number <= retries and self._row is None and not isinstance(error, _Unsaved | Misuse):
+        elif number <= retries and not is_applied and self._is_worth_retry(error):
             pauses = Backoff(step.backoff, max(step.backoff, _LONGEST_BACKOFF), growth=2.0)
-            pause = int(1000 * pauses.after(self._number, random.random()))
+            pause = int(1000 * pauses.after(number, random.random()))
         else:
-            self._write(error=texts_of(SerializationError(error.message) if isinstance(error, _Unsaved) else error))
+            told = SerializationError(error.message) if isinstance(error, _Unsaved) else error
+            self._write(error=texts_of(told), is_applied=is_applied)
             return
         row = self._row = owner.row_for(request, "retrying")
         row.attempts, row.due = self._number - is_passing, now + pause
-        row.problem = texts_of(error)[0]
+        row.problem, row.calls, row.spent = texts_of(error)[0], self._calls, self._number - number
         self._activation.rows.save_step(owner.run, row, request.row)
         where = quote(str(self._activation.cell.reference)), quote(owner.run.id)
         _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *where, request, pause / 1000, row.problem)

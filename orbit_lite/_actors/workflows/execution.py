@@ -25,6 +25,7 @@ from orbit_lite._actors.workflows.attempts import StepAttempt, texts_of
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.handle import failure_of
 from orbit_lite._actors.workflows.loop import workflow_context
+from orbit_lite._actors.workflows.receipts import receipt_name
 from orbit_lite._actors.workflows.replay import Replay, Request
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
@@ -47,6 +48,8 @@ _LONG_RUN, _STAY_PER_STEP = 50, 0.05
 _IN_A_ROW = 200
 #: Executions in a row that may be lost without a new step. Then the run pauses: it may be what ends the nodes.
 _MOST_LOSSES = 10
+#: Receipts whose rows surely fit into one turn.
+_RECEIPTS = 8
 
 
 class _Presence(ActorCall):
@@ -152,7 +155,8 @@ class Execution:
             if self._is_new and (run := activation.rows.accepted_run(self._id)) is not None:
                 self._take_up(run, [])
             else:
-                await activation.turn(self._load, is_durable=self._was_lost)
+                while await activation.turn(self._load, is_durable=self._was_lost):
+                    pass
             while self._history is not None:
                 history, self._history = self._history, None
                 await self._play(history)
@@ -162,15 +166,24 @@ class Execution:
             self.stop()
         self.activation.rest()
 
-    async def _load(self, _: object) -> None:
+    async def _load(self, _: object) -> bool:
+        """Read the run. Return True if that needs another turn."""
         rows = self.activation.rows
         if (run := await rows.run(self._id)) is None or run.status in ENDED:  # its start was rolled back
             self._leave()
-            return
-        self._take_up(run, [] if self._is_new else await rows.steps(run))
+            return False
+        history = [] if self._is_new else await rows.steps(run)
+        if run.status == "running" and not self._is_new and (left := await self.activation.receipts.left_by(run)):
+            earlier = {(row.kind, row.name, row.count): row for row in history}
+            for row in left[:_RECEIPTS]:
+                rows.save_step(run, row, earlier.get((row.kind, row.name, row.count)))
+                self.activation.record(receipt_name(run, row))
+            return True
+        self._take_up(run, history)
         if self._was_lost:
             run.losses, run.lost_at = run.losses + 1 if run.lost_at == self._next else 1, self._next
             rows.save(run)
+        return False
 
     def _take_up(self, run: RunRow, history: Sequence[StepRow]) -> None:
         self.run, self._history = run, history
@@ -422,6 +435,7 @@ class Execution:
         row.due = request.due
         if request.row is not None:
             row.attempts, row.problem = request.row.attempts, request.row.problem
+            row.calls, row.spent = request.row.calls, request.row.spent
         self.activation.rows.save_step(self.run, row, request.row)
         request.row = row
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
 
-from orbit_lite._actors.idempotency import keyed_id
+from orbit_lite._actors.idempotency import call_digest, keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.scheduled.schedule import arguments_for
@@ -41,6 +41,11 @@ def run_id(id: object) -> str:
     if (size := len(text.encode())) > LONGEST_RUN_ID:
         raise ParseError(f"{size:,} bytes in a run's id are past the limit of {LONGEST_RUN_ID:,}")
     return text
+
+
+def start_id(keyed: str, method: str, id: str | None, arguments: str) -> str:
+    """Return the id of the call that starts a run under the same idempotency key as this call id."""
+    return f"{keyed.partition(':')[0]}:" + call_digest(f"{method}$start", f"[{json.dumps(id)},{arguments}]")
 
 
 def failure_of(view: Mapping[str, Any], errors: Sequence[type[Exception]]) -> BaseException:
@@ -84,14 +89,17 @@ class Target:
             return context._runs()
         return None
 
+    def keyed_id(self, id: str | None, arguments: str) -> str:
+        """Return the id of the call that starts a run under the proxy's idempotency key; empty: it has none."""
+        return self.key and start_id(keyed_id(self.key, "", "[]"), self.method.name, id, arguments)
+
     async def start(self, id: str | None, arguments: str, call_id: str = "", *, waits: bool = False) -> dict[str, Any]:
         """Start a run, unless there is one of this id, and return `RunRow.view`.
 
         call_id: that of an idempotency key. waits: for a moment, so that a short run needs no second call.
         """
         name = f"{self.method.name}$start"
-        if self.key:
-            call_id = keyed_id(self.key, name, f"[{json.dumps(id)},{arguments}]")
+        call_id = self.keyed_id(id, arguments) or call_id
         args = (id, arguments, True) if waits else (id, arguments)
         view = await self.caller.invoke(self.reference, name, args, timeout=self.timeout, keyed_id=call_id)
         return cast("dict[str, Any]", view)

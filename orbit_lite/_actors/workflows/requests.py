@@ -6,6 +6,7 @@ import asyncio
 import enum
 import inspect
 import math
+from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from copy import copy
 from dataclasses import dataclass
@@ -16,8 +17,9 @@ from hashlib import sha256
 from typing import Any, NoReturn, cast
 from uuid import UUID
 
+from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.collections.pending import Pending
-from orbit_lite._actors.proxy import Proxy, target_of
+from orbit_lite._actors.proxy import target_of
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.transactions.running import result_form
 from orbit_lite._actors.turns.declared import Misuse
@@ -30,8 +32,17 @@ from orbit_lite._values.arguments import json_copy, render_json
 from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite.config import Duration, limit_of, seconds_of
-from orbit_lite.errors import ConfigurationError, SerializationError, quote
+from orbit_lite.errors import (
+    AddressableNotFound,
+    ConfigurationError,
+    InvocationFailed,
+    SerializationError,
+    Status,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Json
 from orbit_lite.model._limits import LARGEST_RUN_VALUE, LONGEST_NAME, LONGEST_SHARED_STEP
+from orbit_lite.model.messages import WORKFLOW
 
 #: Levels of an argument that its digest covers.
 _DEPTH = 8
@@ -57,6 +68,7 @@ class Step:
     retries: int
     backoff: float
     timeout: float | None
+    retry_if: Callable[[Any], object] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +173,7 @@ def step(
     args: Sequence[Any],
     *,
     retries: int,
+    retry_if: Callable[[Any], object] | None,
     backoff: Duration,
     timeout: float | None,
 ) -> Coroutine[Any, Any, Any]:
@@ -176,6 +189,10 @@ def step(
         raise Misuse(f"a step takes a function without `yield` and its arguments, as in step({name!r}, charge, 500)")
     if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
         raise Misuse(f"step {name!r}: `retries` is a whole number from 0, and `timeout` more than 0")
+    if retry_if is not None and (
+        isinstance(retry_if, type) or inspect.iscoroutinefunction(retry_if) or not callable(retry_if)
+    ):
+        raise Misuse(f"step {name!r}: `retry_if` is a plain function, such as lambda error: isinstance(error, OSError)")
     plain = [_plain(args, _DEPTH - 1), _plain(named, _DEPTH - 1) if named else []]
     digest = sha256(repr(plain).encode(errors="backslashreplace")).hexdigest()[:12]
     work: Step | Child
@@ -193,11 +210,17 @@ def step(
             raise Misuse(f"step {name!r} is a transaction, whose `timeout` is at most {LONGEST_SHARED_STEP:g} s")
         kind, form = "step", _form_of_step(name, args[0] if place is Place.TRANSACTION and args else function)
         if place is Place.CALL:
-            function = _with_time(function)
-        elif place is not Place.OUTSIDE:
-            function = partial(_call_with_copies, function)
+            owner = copy(function.__self__)
+            owner._caller = _StepCaller(owner._caller)
+            function = getattr(owner, function.__name__)
+        call = partial(function, *args)
+        if named or not _SCALARS.issuperset(map(type, args)):
+            # An attribute of the actor, such as a client or a fake of one, is no value even if it is a dataclass.
+            own = getattr(context.recorder.host.instance, "__dict__", {}) if place is Place.OUTSIDE else {}
+            shared = {id(one): one for one in own.values()}
+            call = partial(_call_with_copies, function, _copy((tuple(args), named), dict(shared)), shared)
         pause = max(0.0, seconds_of(backoff, "backoff"))
-        work = Step(place, partial(function, *args, **named), is_async, retries, pause, timeout)
+        work = Step(place, call, is_async, retries, pause, timeout, retry_if)
     request = replay.make(kind, name)
     request.digest, request.form, request.work = digest, form, work
     return _Requested(replay, request, "step")
@@ -223,31 +246,56 @@ def _place_of(context: Any, function: Any) -> Place:
     return Place.CALL if getattr(owner, "_caller", None) is context._caller else Place.OUTSIDE
 
 
-def _with_time(method: Any) -> Any:
-    """Return the method of a proxy or an ActorRef, with the step's time limit instead of a call's default."""
-    if not isinstance(proxy := method.__self__, Proxy):
-        return partial(method, timeout=2 * LONGEST_SHARED_STEP)
-    limit = proxy._timeout or 2 * LONGEST_SHARED_STEP
-    return getattr(type(proxy)(proxy._caller, proxy._reference, limit), method.__name__)
+@dataclass(slots=True)
+class _StepCaller:
+    """Makes the call that is a step: with the step's time limit, and with its key although it is in a transaction."""
+
+    system: Any
+
+    async def invoke(
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None,
+        keyed_id: str = "",
+    ) -> Any:
+        call = (WORKFLOW, ["once", keyed_id, method, [*args]]) if keyed_id else (method, args)
+        try:
+            return await self.system.invoke(reference, *call, timeout=timeout or 2 * LONGEST_SHARED_STEP)
+        except InvocationFailed as error:
+            if not keyed_id or not error.message.startswith(WORKFLOW):
+                raise
+            if error.code is Status.UNIMPLEMENTED:
+                raise refuse_key(reference, method) from error
+            if "cannot do" in error.reason:
+                raise AddressableNotFound(
+                    f"{reference} on a release that knows keys in steps: upgrade its node"
+                ) from error
+            raise
 
 
-def _call_with_copies(function: Any, /, *args: Any, **named: Any) -> Any:
-    """A step may put an argument into the state. The workflow must neither change that nor see it change."""
-    return function(*_copy(args, {}), **_copy(named, {}))
+def _call_with_copies(function: Any, arguments: Any, shared: dict[int, Any]) -> Any:
+    """An attempt may change or keep an argument. Neither the workflow nor the next attempt must see that."""
+    args, named = _copy(arguments, dict(shared))
+    return function(*args, **named)
 
 
 def _copy(value: Any, copies: dict[int, Any]) -> Any:
     """Return a deep copy of collections and records. Other objects, such as proxies and clients, stay themselves."""
-    if type(value) is tuple:
-        return tuple(_copy(item, copies) for item in value)
-    if type(value) in _SCALARS or not (isinstance(value, list | dict | set) or is_record(type(value))):
+    if type(value) is tuple or (isinstance(value, tuple) and hasattr(value, "_make")):
+        return getattr(value, "_make", tuple)(_copy(item, copies) for item in value)
+    if type(value) in _SCALARS or not (
+        isinstance(value, list | dict | set | deque | bytearray) or is_record(type(value))
+    ):
         return value
     if id(value) not in copies:
         own = copies[id(value)] = copy(value)
-        if isinstance(own, list | dict):
+        if isinstance(own, list | dict | deque):
             for key in list(own) if isinstance(own, dict) else range(len(own)):
                 own[key] = _copy(own[key], copies)
-        elif not isinstance(own, set):
+        elif not isinstance(own, set | bytearray):
             for name in list(getattr(own, "__dict__", ())) or [field.name for field in fields_of(type(own))]:
                 object.__setattr__(own, name, _copy(getattr(own, name, None), copies))
     return copies[id(value)]

@@ -6,6 +6,7 @@
     STEPS       uid, number                 a `StepRow`
     INBOX       position                    a `Signal`                  the first position and the next one
     SIGNALS     uid, name, position         a `Signal`
+    KEYS        an idempotency key's mark   the id of its last run
 
 A method sends a signal without `await`, so it cannot read which runs are open. It appends the signal to the inbox, and
 a later turn gives a copy to each run that began before it.
@@ -55,6 +56,7 @@ OPEN: Final = "workflow open"
 STEPS: Final = "workflow steps"
 INBOX: Final = "workflow inbox"
 SIGNALS: Final = "workflow signals"
+KEYS: Final = "workflow keys"
 
 #: The statuses of a run that is not open.
 ENDED: Final = ("completed", "failed", "cancelled")
@@ -118,12 +120,16 @@ class RunRow(_Row):
         waits: the names of the signals that a waiting run would take.
         problem, raised: why it is paused or has not completed; `raised` is as in InvocationFailed.
         parent: the actor, the run and the signal that its end goes to.
+        key: the `keyed_id` of the call that has started it, if any.
         losses: how often in a row it was lost with its node, while `lost_at` was the number of its next step.
         launcher: the URI of the identity that has launched it, or its first ancestor; empty: unknown.
     """
 
     _texts = ("arguments", "result")
-    _added = ("launcher",)
+    _added = (
+        "key",
+        "launcher",
+    )
 
     id: str
     method: str
@@ -143,6 +149,7 @@ class RunRow(_Row):
     parent: list[str] = field(default_factory=list)
     losses: int = 0
     lost_at: int = 0
+    key: str = ""
     launcher: str = ""
 
     def is_launched_by(self, name: str) -> bool:
@@ -166,10 +173,14 @@ class StepRow(_Row):
         digest: of its arguments.
         began, at: when the workflow asked for it, and when the row was written.
         due: when its time is up, or its next attempt begins; 0: never.
+        calls: the actor and method, the digest and the result of each call that failed attempts have made.
+        is_applied: it has failed after an effect that another attempt would repeat.
+        spent: its attempts before the run was last retried.
         problem, error: the last exception, for people and as `write_exception` has it.
     """
 
     _texts = ("result",)
+    _added = ("calls", "is_applied", "spent")
 
     kind: str
     name: str
@@ -184,6 +195,9 @@ class StepRow(_Row):
     result: str = ""
     problem: str = ""
     error: str = ""
+    calls: list[list[str]] = field(default_factory=list)
+    is_applied: bool = False
+    spent: int = 0
 
     @property
     def is_outcome(self) -> bool:
@@ -207,6 +221,11 @@ class Signal(_Row):
 def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:
     """Return the start and the end of the keys of a run's steps."""
     return _step_key(run.uid, run.first), after(bytes.fromhex(run.uid))
+
+
+def key_row(key: str) -> bytes:
+    """Return the key in KEYS for a `keyed_id`."""
+    return key.partition(":")[0].encode()
 
 
 def _step_key(uid: str, number: int) -> bytes:
@@ -255,6 +274,15 @@ class RunRows:
         data = await self._access(RUNS).get(id.encode())
         return None if data is None else RunRow.read(data)
 
+    async def is_open(self, id: str) -> bool:
+        """Return whether there is such a run, and it has not ended."""
+        return await self._access(OPEN).get(id.encode()) is not None
+
+    async def run_of_key(self, key: str) -> RunRow | None:
+        """Return the last run that has used the idempotency key in a `keyed_id`."""
+        id = await self._access(KEYS).get(key_row(key))
+        return None if id is None else await self.run(id.decode())
+
     def accepted_run(self, id: str) -> RunRow | None:
         """Return a run whose last change is on its way to the store. This needs no turn: nothing rolls that back."""
         with self._buffer.lock:
@@ -266,6 +294,8 @@ class RunRows:
         run.since = self.inbox.stop
         self._write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (open_runs(self._turns) + 1))
         self._write(OPEN, {run.id.encode(): f"{run.uid} {run.since}".encode()})
+        if run.key:
+            self._write(KEYS, {key_row(run.key): run.id.encode()})
 
     def save(self, run: RunRow) -> None:
         """Save a change of an open run, which may be its end."""
@@ -284,12 +314,14 @@ class RunRows:
             if len(keys) == PAGE_ITEMS:
                 return False
         if has_ended:
+            if run.key and await self.run_of_key(run.key) == run:
+                self._write(KEYS, {key_row(run.key): None})
             self._write(RUNS, {run.id.encode(): None})
         return True
 
     async def is_all_gone(self) -> bool:
         """Return whether the actor has neither a run nor other rows."""
-        if {*self._buffer.names()} - {RUNS, OPEN, STEPS, INBOX, SIGNALS}:
+        if {*self._buffer.names()} - {RUNS, OPEN, STEPS, INBOX, SIGNALS, KEYS}:
             return False
         return not [key async for key, _ in self._access(RUNS).scan(b"", None, limit=1)]
 

@@ -25,11 +25,13 @@ from orbit_lite._actors.call import RUNNING, ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
+from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution import Execution
-from orbit_lite._actors.workflows.handle import Target, failure_of, run_id
+from orbit_lite._actors.workflows.handle import Target, failure_of, run_id, start_id
 from orbit_lite._actors.workflows.launchers import Launchers
+from orbit_lite._actors.workflows.receipts import Receipts
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
 from orbit_lite._actors.workflows.telemetry import Telemetry
@@ -40,14 +42,17 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import (
     AuthenticationError,
     DrainingError,
+    Executed,
+    IdempotencyKeyReused,
     InvocationFailed,
     OrbitError,
     OverloadedError,
     Status,
+    TransactionAborted,
     quote,
 )
 from orbit_lite.fast import FAST
-from orbit_lite.model import AddressableReference, Attempt, Json, LaterCall
+from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
@@ -75,6 +80,8 @@ class Workflows:
     def __init__(self, system: Any) -> None:
         self.observer = Telemetry(None)
         self.launchers = Launchers()
+        #: Whether all members know the receipts of steps.
+        self.has_receipts: Callable[[], bool] = lambda: False
         self.is_draining = False
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
@@ -153,11 +160,11 @@ class Workflows:
         text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
         delivery = delivery_of(call.id)
         origin = call.identify() if delivery is None else str(delivery)
-        id = _digest(origin, name) if origin else None
+        id = _digest(origin, name) if origin and not key_mark(call.id) else None
         arguments = text if isinstance(text, str) else text.decode(errors="replace")
 
         async def run() -> Json:
-            key = call.id if call.attempt is Attempt.KEYED else ""
+            key = start_id(call.id, name, None, arguments) if key_mark(call.id) else ""
             view = await target.start(id, arguments, key, waits=delivery is None)
             if delivery is not None:  # nobody waits for a scheduled call
                 return None
@@ -214,6 +221,7 @@ class Runs:
         self.savers: dict[str, Callable[[], Awaitable[None]]] = {}
         self.workflows = workflows
         self.cell, self.turns, self.rows = turns.host, turns, RunRows(turns)
+        self.receipts = Receipts(turns)
         self._tasks = Tasks()
         self._is_called = False  # a turn that empties the inbox will follow
         self._is_saving = False  # `save` runs its function without a turn
@@ -291,9 +299,10 @@ class Runs:
 
     def schedule(self, name: str, due: int, *arguments: Json, to: AddressableReference | None = None) -> None:
         """Schedule a call of WORKFLOW. It replaces the one of the same name."""
-        self._record(LaterCall(name, to or self.cell.reference, WORKFLOW, render_arguments(arguments), due))
+        self.record(LaterCall(name, to or self.cell.reference, WORKFLOW, render_arguments(arguments), due))
 
-    def _record(self, call: LaterCall | str) -> None:
+    def record(self, call: LaterCall | str) -> None:
+        """Schedule a call, or cancel the one of this name."""
         (self.turns.activation.record if self._is_saving else self.turns.schedule)(call)
 
     def schedule_run(self, operation: str, id: str, due: int) -> None:
@@ -301,7 +310,7 @@ class Runs:
         if due:
             self.schedule(f"workflow {id}", due, operation, id)
         else:
-            self._record(f"workflow {id}")
+            self.record(f"workflow {id}")
 
     def park(self, id: str) -> None:
         """Set the scheduled call of a paused run; see `is_paused_run`."""
@@ -334,7 +343,7 @@ class Runs:
                     problem = f"{quote(str(caller))} has not launched run {quote(found.id)!r}, and has `own_runs`"
                     raise AuthenticationError(problem, code=Status.PERMISSION_DENIED)
             if operation == "start":
-                run = await self.start(method, None if id is None else run_id(id), arguments)
+                run = await self.start(method, None if id is None else run_id(id), arguments, key=call.id)
                 # A repeated call may be on probation, which must end soon.
                 waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
             else:
@@ -366,6 +375,10 @@ class Runs:
                     self._steer("cancel", run)
                 elif run.status in ENDED:
                     self.tell_parent(run)
+            case "once", str(key), str(method), list(values):
+                return await self._call_once(key, method, values)
+            case "receipt", str(id), _ if not await self.rows.is_open(id):
+                pass
             case "save", str(token) if token in self.savers:
                 await self.savers[token]()
             case _:
@@ -374,16 +387,45 @@ class Runs:
             del self.cell.instance.state  # else the call's answer would bring a deleted actor back
         return None
 
+    async def _call_once(self, key: str, name: str, values: list[Json]) -> Json:
+        """Serve the call of a step, or a scheduled one, that has an idempotency key. key: its `keyed_id`."""
+        cell, outer = self.cell, cast(ActorCall, current_call.get())
+        with _for_caller(name, cell.actor_type.name):
+            method = cell.actor_type.method(name)
+            if is_workflow(method.function):
+                if outer.transaction is not None:
+                    raise InvocationFailed.because("is a workflow: give the step the method of its class's proxy")
+                await self.start(name, None, text := render_arguments(values), key=start_id(key, name, None, text))
+                return None
+            work = method.function(cell.instance, *method.take(values))
+        call = ActorCall(self.system, cell.reference, name)
+        call.id, call.attempt = key, Attempt.KEYED
+        try:
+            return method.write_result(await cast(Any, cell.durable).within_turn(call, method, work), json_copy)
+        except Exception as error:
+            if isinstance(error, TransactionAborted):
+                raise
+            outer.refused = told = cell._told(call, error) or error
+            raise told from error.__cause__
+
     async def _find(self, id: str, method: str | None) -> RunRow:
         if (run := await self.rows.run(id)) is None:
             problem = f"{quote(str(self.cell.reference))} has no run {quote(id)!r}, or it has expired"
             raise InvocationFailed(problem, code=Status.NOT_FOUND)
         return _of_method(run, method)
 
-    async def start(self, method: str, id: str | None, arguments: str, parent: list[str] | None = None) -> RunRow:
-        """Return the run of this id, and create it if there is none. Raises OrbitError."""
+    async def start(
+        self, method: str, id: str | None, arguments: str, parent: list[str] | None = None, *, key: str = ""
+    ) -> RunRow:
+        """Return the run of this id or `keyed_id`, and create it if there is none. Raises OrbitError."""
         activation, reference = self.turns.activation, self.cell.reference
         launcher = await self.workflows.launchers.of_new_run(parent)
+        key = key if key_mark(key) else ""
+        run = await self.rows.run_of_key(key) if key else None
+        if run is not None and (run.status not in ENDED or self.now() < run.ended + 1000 * ANSWERS_KEPT):
+            if run.key not in (key, ""):
+                raise IdempotencyKeyReused("its idempotency key was used before, for another method or other arguments")
+            return _of_method(run, method)
         if id is not None and (run := await self.rows.run(id)) is not None:
             return _of_method(run, method)
         called = self.cell.actor_type.method(method)
@@ -394,6 +436,7 @@ class Runs:
         uid = _digest(reference, id, activation.new_name(), now)
         text = render_arguments(values) if "\n" in arguments else arguments
         run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [], launcher=launcher)
+        run.key = key
         self.guard(run.id, now)
         self.rows.add(run)
         self._begin(run.id, is_new=True)
@@ -549,6 +592,9 @@ def _for_caller(method: str, owner: str) -> Iterator[None]:
     try:
         yield
     except OrbitError as error:
-        told = refusal(method, owner, error.reason, error.code) if isinstance(error, InvocationFailed) else error
+        told = error
+        if isinstance(error, InvocationFailed):
+            told = type(error).of(method, owner, error.reason)
+            told.code, told.executed = error.code, Executed.NO
         cast(ActorCall, current_call.get()).refused = told
         raise told from None

@@ -15,6 +15,8 @@ _PURPOSES = {
     "recover": "checks that a run is still running",
     "resume": "resumes a paused run",
     "expire": "deletes an ended run",
+    "receipt": "stands for a step that its run has not saved yet",
+    "once": "makes a call with an idempotency key",
     "inbox": "delivers signals",
     "signal": "gets the result of a child run",
     "child": "starts or cancels a child run",

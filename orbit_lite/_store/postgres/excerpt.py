@@ -116,6 +116,8 @@ def _stale(
     """Yield actor and epoch of the activations that have given a refused transaction a version that is not stored."""
 
     def differs(change: lite.RecordChange) -> bool:
+        if change.version == change.read and change.later:  # a step's receipt, which holds no lock and tries again
+            return False
         record = state.record(change.actor)
         return record is not None and record[0] == change.epoch and record[1] != change.read
 

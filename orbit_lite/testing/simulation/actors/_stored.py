@@ -37,7 +37,9 @@ class Commits:
 
 def changes_in(commits: Iterable[lite.RecordsCommit]) -> list[Change]:
     """Return the changes of commits, without the actors that they have only read."""
-    return [change_from_proto(one) for commit in commits for one in commit.changes if one.version != one.read]
+    return [
+        change_from_proto(one) for commit in commits for one in commit.changes if one.version != one.read or one.later
+    ]
 
 
 def values_in(state: RecordsState, actor: AddressableReference, space: str) -> list[Any]:

@@ -309,7 +309,7 @@ class Member(LocalNode):
 
     async def _start(self, raft: ReplicatedState, resources: Mapping[str, Resource]) -> None:
         calls = self.calls
-        host = partial(Hosting, peers=calls, coordinators=calls, ask_verdict=calls.ask_verdict)
+        host = partial(Hosting, peers=calls, coordinators=calls, ask_verdict=calls.ask_verdict, members=tuple)
         self.wiring = Wiring(self, host, raft, sender=calls)
         probation = self.wiring.hosting.probation
         probation.inherit(*self._evidence())

@@ -41,6 +41,7 @@ class Model:
         self._world = world
         self._ids: dict[bytes, str] = {}  # by uid
         self._outcomes: dict[str, StepRow] = {}
+        self._receipts: dict[str, StepRow] = {}
         self._results = {"0"}
         self._keys: dict[str, str] = {}
         self._effects = Counter[str]()
@@ -80,10 +81,17 @@ class Model:
         runs = [RunRow.read(row) for change in changes for _, row in _rows_in(change, RUNS)]
         self._ids.update((bytes.fromhex(run.uid), run.id) for run in runs)
         for change in changes:
-            self._marks[change.actor] = json.loads(change.state or b"{}").get("steps", [])
+            if change.version != change.read:
+                self._marks[change.actor] = json.loads(change.state or b"{}").get("steps", [])
             steps = [(self._ids[key[:8]], StepRow.read(row)) for key, row in _rows_in(change, STEPS)]
             for id, step in sorted(steps, key=lambda pair: pair[1].number):
-                self._take_step(id, step)
+                if self._receipts.pop(step.name, None) != step:
+                    self._take_step(id, step)
+            for operation, *rest in (json.loads(call.arguments) for call in change.later):
+                if operation == "receipt":
+                    self._take_step(rest[0], step := StepRow.read(rest[1].encode()))
+                    self._receipts[step.name] = step
+                    self._world.coverage["receipt saved"] += 1
         for run in runs:
             self._take_run(run)
         marks = Counter(itertools.chain(*self._marks.values()))

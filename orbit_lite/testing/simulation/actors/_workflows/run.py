@@ -32,6 +32,7 @@ WORKFLOW_EFFECTS = (
     "ambush at a step",
     "effect repeated",
     "race won",
+    "receipt saved",
     "signal taken",
     "child ended",
     "run recovered",
