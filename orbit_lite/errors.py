@@ -346,7 +346,7 @@ class UniqueViolation(CommitRefused):
     """A change was refused because another actor has the same value in a unique field. Nothing has changed.
 
     index: the name of the index. actor, holder: the actor that wanted the value and the one that has it, each as type,
-    kind of key and key, such as "Chat:s:lobby".
+    kind of key and key, such as "Chat:s:lobby". The holder is empty for a client that may not query the type.
     """
 
     code = Status.ALREADY_EXISTS

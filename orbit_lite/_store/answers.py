@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 #: Begins the ids under which nodes keep facts about answers, which expire with them. No client may send such an id.
@@ -15,6 +17,8 @@ UNDONE: Final = "it ran before an operator's restore, which may have undone it: 
 _MARK: Final = "!"
 #: Begins the first line of a violation, and no `InvocationFailed.raised`.
 _UNIQUE: Final = "unique "
+#: In the message of a UniqueViolation, the words before its holder, and the holder's type.
+_HOLDER: Final = re.compile(r" would have the same \S{1,500} as (?=([^:]{0,500}))")
 
 
 class Failure(NamedTuple):
@@ -41,3 +45,9 @@ def failure_in(answer: str) -> Failure | None:
     if kind.startswith(_UNIQUE):
         return Failure(message, violation=tuple(json.loads(kind[len(_UNIQUE) :])))
     return Failure(message, kind)
+
+
+def without_holder(text: str, may_query: Callable[[str], bool] = lambda _: False) -> str:
+    """Cut a text where it quotes the holder of a unique value, unless its reader may query that type."""
+    cut = next((match.end() for match in _HOLDER.finditer(text) if not may_query(match[1])), None)
+    return text if cut is None else f"{text[:cut]}another actor"

@@ -11,6 +11,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from orbit_lite._store.answers import without_holder
 from orbit_lite._two_phase.entries import Close, Hold, Refused
 from orbit_lite._two_phase.ledger import Ledger
 from orbit_lite._two_phase.machine import Branch
@@ -244,7 +245,7 @@ class Participants:
             work = self._resource(task.participant).prepare(task.name, task.operations)
             await attempt(work, task.participant, task.time_limit)
         except OrbitError as error:
-            task.reason = error.message
+            task.reason = without_holder(error.message)
             return BranchState.HELD, Order.REFUSE
         return None
 

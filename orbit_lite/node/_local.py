@@ -24,6 +24,8 @@ __all__ = ["ROWS_TAG", "STATUS", "LocalNode", "NodeState", "Peers"]
 
 #: Members with a `state` say which version of its schema they can use. Older releases do not.
 ROWS_TAG = "orbit-lite.schema"
+#: Says that a node keeps apart the transaction ids of callers with different rights.
+IDS_TAG = "orbit-lite.ids"
 
 _log = logging.getLogger("orbit_lite.node")
 
@@ -91,6 +93,8 @@ class LocalNode:
             tags[ROWS_TAG] = str(schema)
         if allowed_version("steps", 2, self.config.compatible_with) > 1:
             tags[RECEIPTS_TAG] = "1"
+        if self._url.startswith("https:") and allowed_version("ids", 2, self.config.compatible_with) > 1:
+            tags[IDS_TAG] = "2"
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 

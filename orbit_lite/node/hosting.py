@@ -22,13 +22,14 @@ from orbit_lite.model._formats import RECEIPTS_TAG, allowed_version
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node._launchers import KnownLaunchers
-from orbit_lite.node._local import Peers
+from orbit_lite.node._local import IDS_TAG, Peers
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security._protection import CertificateSource, Protection
 from orbit_lite.security.bearer import Authenticate
+from orbit_lite.security.guard import Guard
 from orbit_lite.services import (
     ActorsService,
     OrbitConnectionService,
@@ -164,6 +165,9 @@ class GrpcHosting(Hosting):
         self._subscriptions = SubscriptionsService(self.actors._subscribers, allow, recheck)
         self._coordination = TransactionsService(transactions, allow, routes.locate)
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
+        self._members = directory.members
+        if protection.guard is not None:
+            self._coordination._caller = partial(self._caller, protection.guard)
         relayed: list[Any] = [
             self._coordination,
             TransactionPeerService(self.actors, transactions, self.actors.deadlocks),
@@ -195,6 +199,14 @@ class GrpcHosting(Hosting):
         """Invocations and unary calls in progress."""
         return self.actors.in_flight + self._connections.in_flight
 
+    def _caller(self, guard: Guard) -> tuple[str, str]:
+        """Return the current client's name and rights. Those count only once no member would miss its outcomes."""
+        name, rights = guard._client()
+        is_early = rights and any(
+            one.reachable and IDS_TAG not in one.node.capabilities.tags for one in self._members()
+        )
+        return name, "" if is_early else rights
+
     async def _ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
         channel = self._pool.channel(await self.routes.resolve_node(node_id), retry=False)
         return await judge_attempt(channel, life, mark, timeout=_PATIENCE)
@@ -204,6 +216,8 @@ class GrpcHosting(Hosting):
         ratio = self._config.trace_ratio
         tracing = None if ratio is None else CallTracing(ratio, decided_by=CLUSTER_METADATA)
         self._server = Server(services, config=self._config.server, guard=self._refuse_strangers, tracing=tracing)
+        if (guard := self._protection.guard) is not None:
+            self._server._conceal = self._connections._conceal = guard._conceal
         self._protection.watch_over(self._server, self._pool)
         return self._server
 

@@ -433,6 +433,8 @@ class OrbitNode(LocalNode, ActorAccess):
         """Accept calls and report that the node is ready: all other parts have started."""
         self._is_open = True
         self.actors.let_in()
+        if self.config.security.allow:
+            self._examiner.log_unmatched_rules()
         self._health.start(_service_names(self._parts.services))
 
     # ------------------------------------------------------------ drain and stop

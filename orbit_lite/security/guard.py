@@ -10,10 +10,11 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
-from orbit_lite.errors import AuthenticationError, ParseError, Status, quote
+from orbit_lite._store.answers import without_holder
+from orbit_lite.errors import AuthenticationError, OrbitError, ParseError, Status, UniqueViolation, quote
 from orbit_lite.model import Identity, NodeId, Prepare, Role, TransactionMessage
 from orbit_lite.rpc import CallContext, ServerCall, current_call
 from orbit_lite.rpc.tls import Caller
@@ -59,6 +60,7 @@ class Guard:
         self._cluster = cluster
         self._authenticate = authenticate
         self._rules = rules or Rules(())
+        self._rights = lru_cache(1_000)(self._rules._rights)
         self._methods = methods
         self._clock = clock
         self._open = frozenset(path for path, roles in methods.items() if not roles)
@@ -137,6 +139,19 @@ class Guard:
         if method is None:
             raise self._forbidden("actor", name, f"{name} may not query {quote(actor)}: no rule says `find = true`")
         raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}")
+
+    def _client(self) -> tuple[str, str]:
+        """Return the current client's name and `Rules._rights`. Both are empty for a node."""
+        call = _call_of_client()
+        return (call.identity.name, self._rights(call.identity)) if call and call.identity else ("", "")
+
+    def _conceal(self, error: BaseException) -> None:
+        """Take the holder of a unique value out of an error, unless the current caller could find it by a query."""
+        if isinstance(error, OrbitError) and (call := _call_of_client()) and isinstance(call.identity, Identity):
+            may_query = partial(self._rules._allow_query, caller=call.identity)
+            error.message = without_holder(error.message, may_query)
+            if isinstance(error, UniqueViolation) and not may_query(error.holder.partition(":")[0]):
+                error.holder, error.message = "", without_holder(error.message)
 
     def operator(self, token: str) -> str:
         """Return the name of the operator who enters this token on the admin page. Raises AuthenticationError."""

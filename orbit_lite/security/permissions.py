@@ -140,6 +140,22 @@ class Rules:
         rules = self._by_actor.get(actor)
         return rules is None or any(not rule.own_runs and rule.covers(method, caller) for rule in rules)
 
+    def _rights(self, caller: Identity) -> str:
+        """Return a text that is the same for all who may make the same calls; empty if they may make all."""
+        denied = [
+            (actor, method, self.allow(actor, method, caller))
+            for actor, rules in self._by_actor.items()
+            for method in {""}.union(*(rule.methods for rule in rules))  # "": those that no rule lists
+            if not self._allow_all_runs(actor, method, caller)
+        ]
+        has_own_runs = any(is_allowed for _, _, is_allowed in denied)
+        return ascii((sorted(denied), has_own_runs and caller.name)) if denied else ""
+
+    def _subjects(self) -> list[str]:
+        """Return all that the rules name, as `Type` and `Type:method`."""
+        methods = (f"{one.actor}:{name}" for rules in self._by_actor.values() for one in rules for name in one.methods)
+        return sorted({*self._by_actor, *methods})
+
     def _allow_query(self, actor: str, caller: Identity) -> bool:
         """Return whether the caller may query such actors. Operators may see every state anyway."""
         rules = self._by_actor.get(actor)

@@ -267,7 +267,7 @@ class _Client:
         scope = current_scope.get()
         if scope is not None and isinstance(node := scope.run.owner, ActorSystem):  # a transaction runs on its node
             return await scope.in_loop(node.invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id))
-        text, name = render_arguments(args), keyed_id or f"test-{next(self._numbers)}"
+        text, name = render_arguments(args), keyed_id or f"test-cluster-{next(self._numbers)}"
 
         async def call(attempt: Attempt, member: Member) -> Json:
             attempt = attempt or (Attempt.KEYED if keyed_id else Attempt.FIRST)

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import copy
+
 import pytest
 
 from orbit_lite.errors import ConfigurationError
@@ -16,6 +18,11 @@ def test_rules_are_written_as_tables() -> None:
         Rule(actor="Vault", names=frozenset({"shop"})),
     )
     assert RULES.show(config.allow) == written
+
+
+def test_an_empty_list_and_a_missing_one_stay_apart_on_their_way_to_a_shard() -> None:
+    written = [{"actor": "Account", "names": [], "own_runs": True}]
+    assert RULES.show(copy.deepcopy(SecurityConfig(allow=written).allow)) == written
 
 
 @pytest.mark.parametrize(

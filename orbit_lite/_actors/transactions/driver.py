@@ -331,6 +331,8 @@ class LocalRun:
         self.save: Callable[[ChangeSet], Awaitable[None]] | None = None
         self._transactions = transactions
         self._is_named = is_named
+        #: The ids of nested transactions that end with the attempt, and have its result.
+        self._aliases: list[str] = []
         self._coordinator = Coordinator(attempt, transactions.tally)
         self._enlisted: Enlistment | None = None
         self._callers: list[asyncio.Task[Any]] = []
@@ -451,6 +453,8 @@ class LocalRun:
             await self._transactions.records.begin(inner.id, inner.begun)
 
     async def _commit(self, result: str) -> Outcome:
+        for alias in self._aliases:
+            self._coordinator.end_nested(alias, result)
         has_ids = self._is_named or bool(self._coordinator.nested)
         if self._enlisted is not None and self._coordinator.is_running:
             is_commit = has_ids or bool(self._outside) or self._coordinator.has_changed

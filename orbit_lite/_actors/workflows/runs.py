@@ -32,6 +32,7 @@ from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.turns.declared import Declared, key_of_position, list_header, positions_in
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import RUNS, Turns, open_runs
+from orbit_lite._store.answers import without_holder
 from orbit_lite._store.keys import after
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model import Identity
@@ -158,7 +159,8 @@ class RunRow(_Row):
 
     def view(self) -> dict[str, Any]:
         """Return what callers learn of the run."""
-        return {name: getattr(self, name) for name in ("id", "status", "result", "problem", "raised")}
+        view = {name: getattr(self, name) for name in ("id", "status", "result", "problem", "raised")}
+        return view | {"problem": without_holder(self.problem)}
 
 
 @dataclass

@@ -12,7 +12,7 @@ import statistics
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from orbit_lite._admin.status.diagnosis import Contact, Examination, Stall
+from orbit_lite._admin.status.diagnosis import Contact, Examination, Stall, unmatched
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
 from orbit_lite._text import duration
 from orbit_lite.services import RaftReport
@@ -436,6 +436,13 @@ def _code(cluster: _Cluster) -> _Found:
         yield Verdict.ADVICE, f"the code of {', '.join(names)} differs: one version on {split}", fix
 
 
+def _rules(cluster: _Cluster) -> _Found:
+    hosted = {name for _, found in cluster.examined for name in found.hosted}
+    unlisted = {name for patient, found in cluster.examined for name in patient.types - {*found.hosted}}  # old releases
+    for problem in unmatched({name for _, found in cluster.examined for name in found.ruled}, hosted, unlisted):
+        yield Verdict.BAD, problem, "correct the rule on all nodes: a type without rules is open to all clients"
+
+
 def _ms(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms"
 
@@ -455,5 +462,6 @@ _CHECKS: dict[str, tuple[Callable[[_Cluster], _Found], str]] = {
     "calls": (_calls, ""),
     "actor types": (_types, ""),
     "actor code": (_code, ""),
+    "rules": (_rules, ""),
     "versions": (_versions, "all the same"),
 }

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from orbit_lite.config import suggestion
 from orbit_lite.converters._derived import Converter, Custom, Field
 from orbit_lite.converters._forms import quoted
 from orbit_lite.converters.presence import Fields, each, fields, pairs
@@ -84,6 +85,7 @@ class Examination:
     now: Unix time. problems: why it is not ready. loop_lag: its worst event loop lag. sync: how long a small write to
     `data_dir` takes to reach the disk. contacts: other members. etcd: its endpoints. stalls: the recent
     ones of any member. code: a digest of each actor type's source. compatible_with: that setting, if it is set.
+    ruled, hosted: the types and methods that its rules name, and that it has, as `Type` and `Type:method`.
     """
 
     node_id: str
@@ -102,6 +104,17 @@ class Examination:
     stalls: tuple[Stall, ...] = ()
     code: Mapping[str, str] = field(default_factory=dict, hash=False)
     compatible_with: str = ""
+    ruled: tuple[str, ...] = ()
+    hosted: tuple[str, ...] = ()
+
+
+def unmatched(ruled: Iterable[str], hosted: set[str], unlisted: set[str]) -> Iterator[str]:
+    """Describe the rules that match nothing; see `Examination`. unlisted: types whose methods are not known."""
+    for name in sorted({*ruled} - hosted):
+        actor, _, method = name.partition(":")
+        if actor not in unlisted and (not method or actor in hosted):
+            what = f"method {method!r} of {actor}" if method else f"actor type {actor!r}"
+            yield f"security.allow names the unknown {what}{suggestion(name, sorted(hosted))}"
 
 
 class Diagnosable(Protocol):

@@ -4,30 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import os
 import shutil
 import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 import orbit_lite
 from orbit_lite._admin.node import Node
-from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination
+from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination, unmatched
 from orbit_lite._admin.status.service import AdminClient
 from orbit_lite._admin.status.stalls import Stalls
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeView
+from orbit_lite.model.messages import EVENTS_METHOD
 from orbit_lite.rpc import Unimplemented
 from orbit_lite.telemetry.recorder import Event, Recorder
 
 __all__ = ["CodeDigests", "Examiner"]
+
+_log = logging.getLogger("orbit_lite.security")
 
 #: Seconds in which another member, or the disk, must answer.
 _PATIENCE = 2.0
@@ -53,6 +57,7 @@ class Examiner:
         self.recorder = Recorder()
         self.stalls = Stalls()
         self._code = CodeDigests(node.actors.registry)
+        self._ruled = () if (guard := node.protection.guard) is None else tuple(guard._rules._subjects())
         self._measuring: asyncio.Task[Examination] | None = None
         self._writing: asyncio.Task[tuple[float | None, int | None]] | None = None
         if node.config.raft:
@@ -79,6 +84,19 @@ class Examiner:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    def log_unmatched_rules(self) -> None:
+        """Warn of rules for a type that no member has so far, or for a method that this node's class lacks."""
+        hosted = {*self._hosted()}
+        types = {name for view in self._node.directory.members() for name in view.node.capabilities.addressable_types}
+        if problems := list(unmatched(self._ruled, hosted, types - hosted)):
+            _log.warning("%s", "; ".join(problems))
+
+    def _hosted(self) -> Iterator[str]:
+        registry = self._node.actors.registry
+        for one in filter(None, map(registry.get, registry.types)):
+            yield from (one.name, f"{one.name}:{EVENTS_METHOD}")
+            yield from (f"{one.name}:{method}" for method in one.methods if "$" not in method)
 
     # ------------------------------------------------------------ measurements
 
@@ -108,7 +126,8 @@ class Examiner:
         if len(others) > _MOST_CONTACTS:  # each node takes those after itself, so that all are called
             others = sorted(others, key=lambda view: view.node.id < self._node.node_id)[:_MOST_CONTACTS]
         etcd, contacts = await asyncio.gather(self._call_etcd(), asyncio.gather(*map(self._call, others)))
-        return self._examination(loop_lag=lag, sync=sync, free_bytes=free, contacts=tuple(contacts), etcd=tuple(etcd))
+        found = self._examination(loop_lag=lag, sync=sync, free_bytes=free, contacts=tuple(contacts), etcd=tuple(etcd))
+        return replace(found, ruled=self._ruled, hosted=tuple(self._hosted()))
 
     async def _measure_disk(self) -> tuple[float | None, int | None]:
         """See `_try_disk`. A hung disk reports the full timeout. Its thread stays blocked, so start no second one."""

@@ -170,6 +170,7 @@ class Excerpt:
         self._records = RECORDS[version]
         self._guards: set[bytes] = set()
         self._changes = 0
+        self._is_deciding = False  # on an entry
 
     def state(self) -> RecordsState:
         """Return the records, to answer a query."""
@@ -203,7 +204,7 @@ class Excerpt:
 
         Both are valid only if nothing is `missing`. last_number: scheduled calls get the numbers after it.
         """
-        state = self.state()
+        state, self._is_deciding = self.state(), True
         state.head.last_number, state.indexes = last_number, _Indexes(state, self)
         self._changes = sum([len(commit.changes) for commit in entry.commits])
         if (author := self._row(JOURNALS, key_of(entry.journal))) is not None:
@@ -315,7 +316,7 @@ class Excerpt:
             return None
         _, index, span, result = row
         # Entries of different nodes have no order, so a commit refuses all other attempts, whenever they began.
-        return (span, index, None) if result is None else (span, _LAST, result.decode())
+        return (span, index, None) if result is None else (span, _LAST if self._is_deciding else index, result.decode())
 
     def call(self, number: int) -> StoredCall | None:
         row = self._row(CALLS, number)

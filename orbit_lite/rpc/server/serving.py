@@ -119,6 +119,8 @@ class Server:
 
             self._reporter = LoadReporter(self.stats, utilization)
             handlers = [*handlers, self._reporter]
+        #: Takes out of a handler's error what its caller must not learn.
+        self._conceal: Callable[[BaseException], None] = lambda _: None
         self._routes = routes_of(handlers, guard, None if self._reporter is None else self._reporter.attach)
         self._listeners = Listeners(self.config.handshake_timeout, self.config.max_handshakes)
         self._connections: set[Connection] = set()
@@ -384,6 +386,7 @@ class Server:
             raise
         except BaseException as error:  # noqa: BLE001  # status_of logs what the caller does not get
             if not call.is_over:
+                self._conceal(error)
                 call.finish(status_of(error))
             else:
                 log.debug("handler of %s ended with %r after its call was over", call.method.path, error)

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -91,6 +92,7 @@ class OrbitConnectionService(ConnectionServiceBase):
     ) -> None:
         self.node_id = node_id
         self._allow = allow
+        self._conceal: Callable[[BaseException], None] = lambda _: None  # as in Server
         self.max_concurrent = max_concurrent
         self.is_draining = False
         self._handler = handler
@@ -267,6 +269,7 @@ class _ServerStream:
         except (KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:  # noqa: BLE001  # every request is answered, whatever its handler raises
+            self._service._conceal(error)
             content = write_error(error)
         await self._reply(message.message_id, message.source, content)
 

@@ -32,6 +32,7 @@ from orbit_lite.rpc import current_call, current_deadline
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import AllowCall, check_invocation, check_node
 from orbit_lite.services.streaming import ClosingService
+from orbit_lite.services.transactions._ids import Ids
 from orbit_proto.orbit import lite
 
 __all__ = ["TransactionsService"]
@@ -110,6 +111,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         self._locate = locate
         self._transactions = transactions
         self._allow = allow
+        self._caller: Callable[[], tuple[str, str]] = lambda: ("", "")  # see `Ids`
         self._clients: dict[int, _Client] = {}
         self._is_draining = False
 
@@ -172,12 +174,19 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     ) -> LocalRun | Outcome:
         self._refuse_if_draining()
         number, since = uint64(state, "number"), uint64(state, "since")
-        run = await self._transactions.begin(name if is_named else None, since or None, name=name, first=first)
+        ids = Ids(name, *self._caller())
+        id = await ids.committed(self._transactions) or ids.saved[0] if is_named else None
+        run = await self._transactions.begin(id, since or None, name=ids.saved[-1], first=first)
         if isinstance(run, Outcome):
             return run
         try:
+            if is_named and ids.own in ids.saved:
+                # `begin` has caught up with the log, which may have brought the commit.
+                if await ids.committed(self._transactions) or (await run.nest(ids.own, None)).is_committed:
+                    raise ClusterError(f"transaction {quote(name)} has committed meanwhile", retryable=True)
+                run._aliases = [ids.own]
             self._client(state).check(number)  # only now: the client may have left during the record lookup
-        except OrbitError:
+        except BaseException:
             await run.abandon()
             raise
         client.runs[number] = run
@@ -231,7 +240,12 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             else:
                 check_node(current_call())
                 run = self._transactions.find(required(state, "transaction", TransactionContextConverter.from_proto))
-            return OutcomeConverter.to_proto(await run.nest(text(state, "id", MAX_ID), text(state, "result") or None))
+            ids, result = Ids(text(state, "id", MAX_ID), *self._caller()), text(state, "result") or None
+            earlier = None if result else await ids.committed(self._transactions)
+            for id in [earlier] if earlier else ids.saved:
+                if (outcome := await run.nest(id, result)).is_committed:
+                    break
+            return OutcomeConverter.to_proto(outcome)
 
     async def _end(self, client: _Client, number: int) -> None:
         """Forget an attempt, and roll it back if it is still open."""
@@ -267,4 +281,9 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         """Return how a transaction ended."""
         state = fields(settle_request)
         settle = self._transactions.outcome if flag(state, "is_final") else self._transactions.settle
-        return OutcomeConverter.to_proto(await settle(text(state, "id", MAX_ID)))
+        ids = Ids(text(state, "id", MAX_ID), *self._caller())
+        for id in ids.saved:
+            if (outcome := await settle(id)).is_committed:
+                return OutcomeConverter.to_proto(outcome)
+        earlier = await ids.committed(self._transactions)
+        return OutcomeConverter.to_proto(await settle(earlier) if earlier else outcome)

@@ -11,10 +11,11 @@ import signal
 import sys
 import threading
 from contextlib import contextmanager
+from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import OrbitNode
+from orbit_lite import BlockingClient, OrbitError, OrbitNode, actor
 from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data import transfer as _transfer
 
@@ -197,7 +198,7 @@ def test_a_stopped_node_exports_what_it_did_while_it_ran(orbit, file, tmp_path):
     assert actors_in(out.read_text(encoding="utf-8")) == actors_in(LINES)
     assert os.name == "nt" or out.stat().st_mode & 0o777 == 0o600
     chosen = orbit("actors", "export", "--data-dir", folder, "--actor", "Note:7", "--key-kind", "int64").out
-    assert [actor["key"] for actor in actors_in(chosen)] == [7]
+    assert [one["key"] for one in actors_in(chosen)] == [7]
 
 
 @pytest.mark.slow
@@ -206,3 +207,36 @@ def test_a_database_exports_without_a_node(orbit, file, database_url):
     with running(state=database_url) as endpoint:
         orbit("actors", "import", file, endpoint)
     assert actors_in(orbit("actors", "export", "--state", database_url).out) == actors_in(LINES)
+
+
+@dataclass
+class Count:
+    value: int = 0
+
+
+@actor("Counter")
+class Counter:
+    state: Count
+
+    async def add(self) -> int:
+        self.state.value += 1
+        return self.state.value
+
+
+@pytest.mark.parametrize("store", ["log", pytest.param("database", marks=pytest.mark.slow)])
+def test_no_kept_answer_confirms_what_a_replacement_has_undone(orbit, tmp_path, request, store):
+    options = {"data_dir": tmp_path} if store == "log" else {"state": request.getfixturevalue("database_url")}
+    with running(actors=[Counter], **options) as endpoint, BlockingClient(endpoint.partition("=")[2]) as client:
+
+        def add(name, key=None):
+            return client.actor(Counter, name, idempotency_key=key).add()
+
+        add("a")
+        orbit("actors", "export", tmp_path / "out.jsonl", endpoint)
+        assert [add("a", "1"), add("b", "1"), client.transact(add, "a", id="1")] == [2, 1, 3]
+        orbit("actors", "import", tmp_path / "out.jsonl", "--replace", endpoint)
+        for repeat in (lambda: add("a", "1"), lambda: client.transact(add, "a", id="1"), lambda: client.outcome("1")):
+            with pytest.raises(OrbitError, match="may have undone it"):
+                repeat()
+        for _ in range(2):
+            assert [add("a", "2"), add("b", "1"), client.transact(add, "a", id="2")] == [2, 1, 3]

@@ -842,6 +842,13 @@ class ExamineResponse(orbit_lite.codec.Message):
     The release whose stored formats the node keeps. Empty: it holds none back.
     """
 
+    ruled: List[str] = betterproto.string_field(24)
+    """
+    What its rules for callers name, and what its actors have: each TYPE and TYPE:METHOD.
+    """
+
+    hosted: List[str] = betterproto.string_field(25)
+
 
 @dataclass(eq=False, repr=False)
 class Stall(orbit_lite.codec.Message):
