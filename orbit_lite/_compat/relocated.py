@@ -301,6 +301,7 @@ MOVED_NAMES = {
     "actors.transactions.running": {"orbit_lite._actors.turns.scope": "Joined current_run=current_scope refuse_stream"},
     "cli.cluster": {"orbit_lite.cli._data.actors": "actors"},
     "cli.output": {"orbit_lite._text": "duration moment"},
+    "cli.protoc": {"orbit_lite._compat.plugin_output": "with_own_bases"},
     "codec.constructor": {"orbit_lite.codec.compile": "constructor_source"},
     "directory": {"orbit_lite._compat.directory": "CachingNodeResolver MemberView Membership StaticNodeResolver"},
     "directory.commands": {

@@ -1,50 +1,31 @@
-"""Run protoc with betterproto's plugin: .proto files become modules whose classes use this library's bases.
+"""Get descriptors from protoc or from a file, and write the files that are generated from them.
 
-protoc comes with grpcio-tools, the plugin with betterproto[compiler]. Both are in the extra `generate`, which nothing
-else needs. This module imports neither of them, nor generated code, since it also generates orbit_proto.
+protoc comes with grpcio-tools, which is the extra `generate`, or from PATH. This package imports no generated code,
+since it also generates orbit_proto.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 import sys
-import sysconfig
 import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
+from orbit_lite._generator.modules import DESCRIPTORS, MARK, files_of
+from orbit_lite.codec import DecodeError, decode
+from orbit_lite.codec.descriptors import FileSet
 from orbit_lite.errors import ConfigurationError, IoError, ParseError, quote
 
-__all__ = ["DESCRIPTORS", "Generated", "ToolsMissing", "generate", "read_tree", "with_own_bases"]
-
-#: File beside the modules: a FileDescriptorSet with all files and their imports, for `reflection_services`.
-DESCRIPTORS = "descriptors.binpb"
-
-#: The first line of every module that betterproto's plugin writes.
-_MARK = b"# This file has been @generated"
-_PLUGIN = "protoc-gen-python_betterproto"
-#: The module that runs protoc, and those that the plugin needs.
-_MODULES = ("grpc_tools", "betterproto", "black", "isort", "jinja2")
-_BASE = re.compile(r"^(class \w+)\(betterproto\.(Message|ServiceStub)\):$", re.MULTILINE)
-#: The loop in generated stubs that forwards replies. Closing its generator would leave the inner one, which holds the
-#: call open, to the garbage collector.
-_REPLIES = re.compile(
-    r"^        async for response in (self\._(?:unary|stream)_stream\(\n(?: {12}.+\n)+ {8}\)):\n {12}yield response$",
-    re.MULTILINE,
-)
-_REPLIES_CLOSED = r"""        responses = \1
-        async with aclosing(responses):
-            async for response in responses:
-                yield response"""
+__all__ = ["DESCRIPTORS", "Generated", "ToolsMissing", "generate", "read_tree"]
 
 
 class ToolsMissing(ConfigurationError):
-    """The extra `generate` is missing or incomplete."""
+    """There is no protoc."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,42 +37,49 @@ class Generated:
 
 
 def generate(sources: Sequence[str], *, include: Sequence[Path]) -> Generated:
-    """Compile .proto files and everything that they import, except google.protobuf, which comes with betterproto.
+    """Compile .proto files and everything that they import, except the well-known types of betterproto.
 
     sources: paths of files in a folder of `include`, or their names as in an import. Raises ToolsMissing, IoError if a
     file does not exist, and ParseError with protoc's lines `file:line:column: …`.
     """
-    plugin = _find_tools()
+    protoc = _find_protoc()
     found = [_find(source, include) for source in sources]
     with tempfile.TemporaryDirectory() as folder:
-        # The plugin omits an __init__.py that exists below the current directory, so it runs in an empty one.
-        output = Path(folder)
+        output = Path(folder, DESCRIPTORS)
         command = [
-            *(sys.executable, "-m", "grpc_tools.protoc"),
+            *protoc,
             *(f"--proto_path={os.path.abspath(path)}" for path in include),
-            *(f"--plugin={_PLUGIN}={plugin}", f"--python_betterproto_out={output}"),
-            *(f"--descriptor_set_out={output / DESCRIPTORS}", "--include_imports"),
+            *(f"--descriptor_set_out={output}", "--include_imports", "--include_source_info"),
             *found,
         ]
         done = subprocess.run(  # noqa: S603  # no shell; all paths are absolute, so none can be read as an option
-            command, cwd=output, capture_output=True, encoding="utf-8", errors="backslashreplace", check=False
+            command, cwd=folder, capture_output=True, encoding="utf-8", errors="backslashreplace", check=False
         )
-        said = [quote(line, 1000) for line in done.stderr.splitlines() if not line.startswith("Writing ")]
+        said = [quote(line, 1000) for line in done.stderr.splitlines()]
         if done.returncode:
             raise ParseError("\n".join(said) or f"protoc ended with status {done.returncode} and said nothing")
-        for path in output.rglob("*.py"):
-            path.write_bytes(with_own_bases(path.read_bytes().decode()).encode())
-        return Generated(read_tree(output), tuple(said))
+        return Generated(from_descriptor_set(output).files, tuple(said))
 
 
-def _find_tools() -> str:
-    """Return the path of the plugin. Raises ToolsMissing."""
-    scripts = sysconfig.get_path("scripts"), str(Path(sys.executable).parent)
-    plugin = shutil.which(_PLUGIN, path=os.pathsep.join(scripts)) or shutil.which(_PLUGIN)
-    missing = [name for name in _MODULES if find_spec(name) is None] + ([] if plugin else [_PLUGIN])
-    if plugin is None or missing:
-        raise ToolsMissing(f"the compiler for .proto files is not installed: {', '.join(missing)} not found")
-    return plugin
+def from_descriptor_set(path: Path, sources: Sequence[str] = ()) -> Generated:
+    """Generate the files of a FileDescriptorSet, or only `sources` and their imports. Raises an OrbitError."""
+    try:
+        if not (descriptors := decode(FileSet, path.read_bytes()).file):
+            raise ParseError(f"{quote(str(path))!r} describes no files")
+        return Generated(files_of(descriptors, sources), ())
+    except OSError as error:
+        raise IoError(f"cannot read {quote(str(path))!r}: {error.strerror}") from error
+    except DecodeError as error:
+        raise ParseError(f"{quote(str(path))!r} is not a valid descriptor set: {error}") from error
+
+
+def _find_protoc() -> list[str]:
+    """Return the command that runs protoc. Raises ToolsMissing."""
+    if find_spec("grpc_tools"):
+        return [sys.executable, "-m", "grpc_tools.protoc"]
+    if program := shutil.which("protoc"):
+        return [os.path.abspath(program)]
+    raise ToolsMissing("the compiler for .proto files is not installed: found neither grpc_tools, nor protoc on PATH")
 
 
 def _find(source: str, include: Sequence[Path]) -> str:
@@ -101,22 +89,6 @@ def _find(source: str, include: Sequence[Path]) -> str:
             return os.path.abspath(path)
     places = " or ".join(quote(str(folder)) for folder in include)
     raise IoError(f"no file {quote(source)!r} here or in {places}")
-
-
-def with_own_bases(source: str) -> str:
-    """Return the module with messages and stubs that use orbit-lite's bases, which are much faster than betterproto's.
-
-    Closing a stub's stream also ends its call.
-    """
-    source, count = _BASE.subn(r"\1(orbit_lite.codec.\2):", source)
-    if not count:
-        return source
-    source, count = _REPLIES.subn(_REPLIES_CLOSED, source)
-    if count:
-        source = re.sub("^from ", "from contextlib import aclosing\nfrom ", source, count=1, flags=re.MULTILINE)
-    # Insert it after the last plain import, where isort would put it.
-    *_, last = re.finditer(r"^import .+\n", source, re.MULTILINE)
-    return f"{source[: last.end()]}import orbit_lite.codec\n{source[last.end() :]}"
 
 
 def read_tree(root: Path) -> dict[Path, bytes]:
@@ -139,7 +111,7 @@ def state_of(target: Path, content: bytes) -> str:
     # An empty __init__.py only makes its folder a package; an existing one does that as well.
     if found == content or (target.suffix == ".py" and not content):
         return ""
-    if target.suffix == ".py" and found.strip() and _MARK not in found:
+    if target.suffix == ".py" and found.strip() and MARK.encode() not in found:
         raise IoError(f"{quote(str(target))!r} was not generated, and is not overwritten; name another folder by --out")
     return "differs"
 

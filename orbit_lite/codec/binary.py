@@ -9,8 +9,8 @@ import betterproto
 
 from orbit_lite.codec.compile import codec_of
 from orbit_lite.codec.errors import CodecLimits, DecodeError, EncodeError
-from orbit_lite.codec.faults import WRITE_ERRORS, explain
-from orbit_lite.codec.wire import Fault
+from orbit_lite.codec.faults import WRITE_ERRORS, culprit, explain
+from orbit_lite.codec.wire import Fault, NotedBuffer, NotesNeeded
 
 __all__ = ["decode", "decode_into", "decoder_of", "encode", "encoder_of"]
 
@@ -44,6 +44,8 @@ def decode(cls: type[M], buffer: bytes | bytearray | memoryview, *, limits: Code
         raise DecodeError(cls.__name__, 0, f"{len(buffer)} bytes are over the limit of {limits.max_size}")
     try:
         return codec_of(cls).decode(buffer, 0, len(buffer), limits.max_depth)  # type: ignore[no-any-return]  # an M
+    except NotesNeeded:
+        return _decode_with_notes(cls, buffer, limits.max_depth)
     except (Fault, RecursionError) as error:
         raise _located(cls, error) from (None if isinstance(error, Fault) else error)
 
@@ -72,6 +74,8 @@ def decoder_of(cls: type[M]) -> Callable[[bytes], M]:
     def decode_one(data: bytes) -> M:
         try:
             return read(data, 0, len(data), depth)  # type: ignore[no-any-return]  # an M
+        except NotesNeeded:
+            return _decode_with_notes(cls, data, depth)
         except (Fault, RecursionError) as error:
             raise _located(cls, error) from (None if isinstance(error, Fault) else error)
 
@@ -83,11 +87,18 @@ def decode_into(message: betterproto.Message, buffer: bytes | bytearray | memory
 
     Raises DecodeError; the message then holds the fields before the invalid one.
     """
-    data, cls = bytes(buffer), type(message)
+    _decode_with_notes(type(message), buffer, _DEFAULT_LIMITS.max_depth, message)
+
+
+def _decode_with_notes(cls: type[M], buffer: bytes | bytearray | memoryview, depth: int, into: M | None = None) -> M:
+    data = NotedBuffer(buffer)
     try:
-        codec_of(cls).decode(data, 0, len(data), _DEFAULT_LIMITS.max_depth, message)
+        message: M = codec_of(cls).decode(data, 0, len(data), depth, into)
+        if data.incomplete and (found := culprit(message)):
+            raise DecodeError(f"{cls.__name__}.{found[0]}", len(data), str(found[1])) from None
     except (Fault, RecursionError) as error:
         raise _located(cls, error) from (None if isinstance(error, Fault) else error)
+    return message
 
 
 def _located(cls: type[betterproto.Message], error: Fault | RecursionError) -> DecodeError:

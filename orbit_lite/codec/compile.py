@@ -20,9 +20,10 @@ import betterproto
 
 from orbit_lite.codec.decoder import decoder_source, tuple_source
 from orbit_lite.codec.encoder import encoder_source
-from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, plan_of
+from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, is_sent, plan_of, raw_state
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
+from orbit_lite.codec.wire import notes_of
 
 __all__ = ["Codec", "codec_of", "constructor_of"]
 
@@ -34,13 +35,36 @@ Reader = Callable[..., Any]  # (buffer, pos, end, depth, value so far or None) â
 class Codec:
     """The functions of one class: encode(message) and decode(buffer, pos, end, depth, message so far or None)."""
 
-    __slots__ = ("cls", "decode", "encode")
-
     def __init__(self, cls: type[betterproto.Message]) -> None:
-        plan = plan_of(cls)
         self.cls = cls
-        self.encode: Encoder = _compiled("encode", *encoder_source(plan))
-        self.decode: Reader = _compiled("decode", *decoder_source(plan))
+        self._required = [field for field in plan_of(cls).fields if field.required]
+
+    @functools.cached_property
+    def encode(self) -> Encoder:
+        write: Encoder = _compiled("encode", *encoder_source(plan_of(self.cls)))
+
+        def write_complete(message: object) -> bytes:
+            if not self._is_complete(message):
+                raise ValueError("a required field is not set")
+            return write(message)
+
+        return write_complete if self._required else write
+
+    @functools.cached_property
+    def decode(self) -> Reader:
+        read = _compiled("decode", *decoder_source(plan_of(self.cls)))
+
+        def read_and_note(buffer: bytes, *arguments: object) -> object:
+            message = read(buffer, *arguments)
+            if not self._is_complete(message):
+                notes_of(buffer).incomplete = True
+            return message
+
+        return read_and_note if self._required else read
+
+    def _is_complete(self, message: object) -> bool:
+        state = raw_state(message)
+        return all(is_sent(field, state.get(field.name)) for field in self._required)
 
 
 def codec_of(cls: type[betterproto.Message]) -> Codec:
@@ -92,13 +116,13 @@ def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Calla
     return first
 
 
-def _part(name: str, number: int, kind: str, cls: type[Any] | None = None) -> FieldPlan:
-    return FieldPlan(name=name, number=number, kind=kind, label=Label.IMPLICIT, cls=cls)
+def _part(name: str, number: int, kind: str) -> FieldPlan:
+    return FieldPlan(name=name, number=number, kind=kind, label=Label.IMPLICIT)
 
 
 def _entry_reader(field: FieldPlan) -> Reader:
     """Return a reader of map entries. Missing keys and values get defaults; unknown fields of an entry are dropped."""
-    parts = _part("key", 1, field.key or ""), _part("value", 2, field.kind, field.cls)
+    parts = _part("key", 1, field.key or ""), dataclasses.replace(field, name="value", number=2, label=Label.IMPLICIT)
     default = field.cls.try_value(0) if field.kind == "enum" and field.cls else None
     if field.kind in SCALARS and field.kind != "enum":
         default = SCALARS[field.kind].default

@@ -44,6 +44,8 @@ _FEATURES: Final = {
     "field_presence": ("explicit", 2),
     "repeated_field_encoding": ("packed", 2),
     "message_encoding": ("delimited", 1),
+    "enum_type": ("closed", 1),
+    "utf8_validation": ("utf8", 3),
 }
 
 #: Types that a map's keys cannot have.
@@ -79,6 +81,8 @@ class Rules:
     explicit: bool  # singular scalars have presence
     packed: bool
     delimited: bool = False  # sub-messages are written as groups
+    closed: bool = False  # enums take only the numbers that they name
+    utf8: bool = True  # strings are checked
 
     def of(self, features: Any) -> Rules:
         """Return these rules with the changes of a FeatureSet; None changes nothing."""
@@ -94,7 +98,8 @@ class Rules:
 def rules_of(file: pb.FileDescriptorProto) -> Rules:
     """Return the rules of a file's syntax or edition."""
     syntax = get(file, "syntax", "") or "proto2"
-    return Rules(explicit=syntax != "proto3", packed=syntax != "proto2").of(features_of(file))
+    proto2 = syntax == "proto2"
+    return Rules(explicit=syntax != "proto3", packed=not proto2, closed=proto2, utf8=not proto2).of(features_of(file))
 
 
 def get(message: Any, name: str, default: Any) -> Any:
@@ -129,8 +134,14 @@ def is_repeated(field: pb.FieldDescriptorProto) -> bool:
     return bool(get(field, "label", 1) == 3)
 
 
+def is_required(field: pb.FieldDescriptorProto) -> bool:
+    """Return whether the field is `required`, or LEGACY_REQUIRED in an edition."""
+    features = features_of(field)
+    return bool(get(field, "label", 1) == 2 or (features is not None and get(features, "field_presence", 0) == 3))
+
+
 def is_group(rules: Rules, field: pb.FieldDescriptorProto) -> bool:
-    """Return whether the field's messages stand between group tags; such fields stay unknown."""
+    """Return whether the field's messages stand between group tags, unless it is a map."""
     return kind_of(field) == "group" or (kind_of(field) == "message" and rules.of(features_of(field)).delimited)
 
 
@@ -205,7 +216,7 @@ def _check_fields(name: str, message: pb.DescriptorProto) -> None:
             raise DescriptorError(f"{name}.{field_name}: {number} is not a field number")
         if int(get(field, "type", 0)) not in _KINDS:
             raise DescriptorError(f"{name}.{field_name}: no such type")
-        if not 0 <= get(field, "oneof_index", 0) < max(len(oneofs), 1):
+        if get(field, "oneof_index", None) is not None and not 0 <= field.oneof_index < len(oneofs):
             raise DescriptorError(f"{name}.{field_name}: no such oneof")
         names.add(field_name)
         numbers.add(number)

@@ -10,7 +10,7 @@ received field. A tag that matches no test reaches the end of the loop: if the f
 the tests start again from the top; if it is unknown, it is kept.
 
 Strings and bytes are sliced; sub-messages are read in place. A known field with the wrong wire type counts as unknown,
-but repeated numbers may come packed or unpacked.
+but repeated numbers may come packed or unpacked. A number that a closed enum does not name counts as unknown, too.
 
 Only generated identifiers and integers enter the source. Names from a schema are bound to identifiers by `names`.
 """
@@ -25,7 +25,20 @@ from typing import Any
 from orbit_lite.codec.faults import READ_ERRORS, locate
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, raw_state
 from orbit_lite.codec.scalars import SCALARS, unzigzag
-from orbit_lite.codec.wire import LEN, Fault, overrun, read_length, read_tag, read_uint64, skip, tag_of
+from orbit_lite.codec.wire import (
+    GROUP_START,
+    LEN,
+    VARINT,
+    Fault,
+    overrun,
+    read_group,
+    read_length,
+    read_tag,
+    read_uint64,
+    skip,
+    tag_of,
+    varint,
+)
 
 __all__ = ["decoder_source", "tuple_source"]
 
@@ -56,10 +69,8 @@ if tag > 127:
   tag, pos = read_tag(buf, pos, tag)"""
 
 
-_UNKNOWN = """\
-pos = skip(buf, pos, end, tag, depth)
-if not rest: rest = []
-rest.append(buf[start:pos])"""
+_KEEP = "if not rest: rest = []\nrest.append({})"
+_UNKNOWN = "pos = skip(buf, pos, end, tag, depth)\n" + _KEEP.format("buf[start:pos]")
 
 _CHECK_DEPTH = "if depth < 0: raise Fault('nested deeper than the limit', pos, between=True)"
 
@@ -120,6 +131,9 @@ def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
         rest = "if tag in known: continue\nif tag == buf[pos - 1]: start = pos - 1"
     else:
         rest = f"if tag in known: continue\nstart = pos - 1\n{_LONG_TAG}\n  if tag in known: continue"
+    if numbers := getattr(plan.cls, "_utf8_extensions", ()):
+        names["texts"] = {tag_of(number, LEN) for number in numbers}
+        rest += "\nif tag in texts:\n" + _inside(f"x = pos\n{_BOUNDED}\nbuf[pos:stop].decode()\npos = x")
     loop = "\n".join([*tests, rest, _UNKNOWN, following])
     first = "tag = buf[pos]\npos += 1" + (f"\n{_LONG_TAG}" if wide else "")
     # A class without oneofs never writes to `_group_current`, so its messages share one empty dict.
@@ -167,6 +181,8 @@ def _inside(text: str) -> str:
 
 def _tags(field: FieldPlan) -> list[int]:
     """Return the tags under which the field is read, starting with the one that it is written with."""
+    if field.delimited:
+        return [tag_of(field.number, GROUP_START)]
     scalar = SCALARS.get(field.kind)
     if scalar is None or field.label is Label.MAP or scalar.wire_type == LEN:
         return [tag_of(field.number, LEN)]
@@ -181,21 +197,43 @@ def _field(i: int, field: FieldPlan, plan: MessagePlan, following: str, names: d
     """Return code that tests for the field's tags and reads its value."""
     first, *others = _tags(field)
     if field.label is Label.MAP:
-        read = f"{_BOUNDED}\nk, v = f{i}(buf, pos, stop, depth - 1, None)\npos = stop\nitems[k] = v"
+        store = _if_named(i, field, "items[k] = v", names)
+        read = _nested(field, f"k, v = f{i}(buf, pos, stop, depth - 1, None)\n{store}")
         return _several(i, first, read, following, plan)
     if field.label is Label.REPEATED:
         reads = [(tag, _append(i, field, tag, names)) for tag in (first, *others)]
         return "\n".join(_several(i, tag, read, following, plan) for tag, read in reads)
-    if field.kind in SCALARS:
-        read = _scalar(i, field.kind, field.cls, names, into=f"d[n{i}]")
-    else:
-        so_far = f"v = d[n{i}] if n{i} in d else None" if plan.lean else f"v = d[n{i}]\nif v is unset: v = None"
-        read = f"{_BOUNDED}\n{so_far}\nd[n{i}] = f{i}(buf, pos, stop, depth - 1, v)\npos = stop"
+    choose = ""
     if field.oneof is not None:
         gone = "d.pop(x, None)" if plan.lean else "d[x] = unset"
         group = f"k{plan.oneofs.index(field.oneof)}"
-        read += f"\nx = g[{group}]\nif x != n{i}:\n  if x is not None: {gone}\n  g[{group}] = n{i}"
+        choose = f"\nx = g[{group}]\nif x != n{i}:\n  if x is not None: {gone}\n  g[{group}] = n{i}"
+    if field.closed:
+        store = _if_named(i, field, f"d[n{i}] = v{choose}", names)
+        read = f"{_scalar(i, field.kind, field.cls, names, into='v')}\n{store}"
+    elif field.kind in SCALARS:
+        read = _scalar(i, field.kind, field.cls, names, into=f"d[n{i}]") + choose
+    else:
+        so_far = f"v = d[n{i}] if n{i} in d else None" if plan.lean else f"v = d[n{i}]\nif v is unset: v = None"
+        read = _nested(field, f"{so_far}\nd[n{i}] = f{i}(buf, pos, stop, depth - 1, v)") + choose
     return f"if tag == {first}:\n{_inside(read)}\n{_inside(following)}"
+
+
+def _nested(field: FieldPlan, read: str) -> str:
+    """Return code that runs `read` with the field's body in `buf[pos:stop]`, and then moves behind the field."""
+    if field.delimited:
+        return f"stop, after = read_group(buf, pos, end, tag, depth)\n{read}\npos = after"
+    return f"{_BOUNDED}\n{read}\npos = stop"
+
+
+def _if_named(i: int, field: FieldPlan, store: str, names: dict[str, object]) -> str:
+    """Return code that runs `store`, unless `v` is of a closed enum and has no name: that becomes an unknown field."""
+    if not field.closed:
+        return store
+    is_map = field.label is Label.MAP
+    names[f"t{i}"] = varint(tag_of(field.number, LEN if is_map else VARINT))
+    unknown = f"t{i} + varint(n) + buf[pos:stop]" if is_map else f"t{i} + varint(v & 0xFFFF_FFFF_FFFF_FFFF)"
+    return f"if v.name is None:\n{_inside(_KEEP.format(unknown))}\nelse:\n{_inside(store)}"
 
 
 def _several(i: int, tag: int, read: str, following: str, plan: MessagePlan) -> str:
@@ -211,9 +249,10 @@ def _append(i: int, field: FieldPlan, tag: int, names: dict[str, object]) -> str
     """Return code that appends one value, or a packed run of them, to the list `items`."""
     scalar = SCALARS.get(field.kind)
     if scalar is None:
-        return f"{_BOUNDED}\nitems.append(f{i}(buf, pos, stop, depth - 1, None))\npos = stop"
+        return _nested(field, f"items.append(f{i}(buf, pos, stop, depth - 1, None))")
+    store = _if_named(i, field, "items.append(v)", names)
     if scalar.wire_type == LEN or tag & 7 != LEN:
-        return f"{_scalar(i, field.kind, field.cls, names, into='v')}\nitems.append(v)"
+        return f"{_scalar(i, field.kind, field.cls, names, into='v')}\n{store}"
     names[f"p{i}"] = scalar.unpack
     values = f"p{i}(buf, pos, stop)"
     if scalar.zigzag:
@@ -223,7 +262,7 @@ def _append(i: int, field: FieldPlan, tag: int, names: dict[str, object]) -> str
     elif field.kind == "enum":
         names[f"q{i}"] = field.cls.try_value  # type: ignore[union-attr]  # an enum field has a class
         values = f"map(q{i}, {values})"
-    return f"{_BOUNDED}\nitems.extend({values})\npos = stop"
+    return _nested(field, f"for v in {values}:\n{_inside(store)}" if field.closed else f"items.extend({values})")
 
 
 def _scalar(i: int, kind: str, cls: type[Any] | None, names: dict[str, object], *, into: str) -> str:
@@ -231,6 +270,8 @@ def _scalar(i: int, kind: str, cls: type[Any] | None, names: dict[str, object], 
     scalar = SCALARS[kind]
     if kind == "string":
         return f"{_LENGTH}\n{into} = buf[pos:stop].decode()\npos = stop"
+    if kind == "lax_string":
+        return f"{_LENGTH}\n{into} = buf[pos:stop].decode('utf-8', 'surrogateescape')\npos = stop"
     if kind == "bytes":
         return f"{_LENGTH}\n{into} = buf[pos:stop]\npos = stop"
     if scalar.layout is not None:
@@ -269,6 +310,7 @@ _COMMON: dict[str, object] = {
     "keep": _keep,
     "locate": locate,
     "overrun": overrun,
+    "read_group": read_group,
     "read_length": read_length,
     "read_tag": read_tag,
     "read_uint64": read_uint64,
@@ -276,4 +318,5 @@ _COMMON: dict[str, object] = {
     "state": raw_state,
     "unset": UNSET,
     "unzigzag": unzigzag,
+    "varint": varint,
 }

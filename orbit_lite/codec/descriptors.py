@@ -5,12 +5,11 @@
     method = pool.service("orbit.shared.ConnectionService").method("GetConnectionInfo")
     request = from_json(pool.message(method.input_type), {})
 
-The classes derive from betterproto.Message and use the same codec as generated ones. They keep what betterproto's
-generator loses: well-known types are messages of their own (a Timestamp keeps its nanoseconds), enum members keep their
-full names, and `[packed = false]` and JSON names are known.
+The classes derive from betterproto.Message and use the same codec as generated ones. Unlike in those, well-known types
+are messages of their own (a Timestamp keeps its nanoseconds), enum members keep their full names, and each scalar with
+presence is None while it is not set.
 
-A class is built on first request. proto2 and editions work as far as they share features with proto3; groups and
-extensions stay unknown fields.
+A class is built on first request. Extensions stay unknown fields.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ import keyword
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial
+from types import GenericAlias
 from typing import Any, ClassVar, Optional
 
 import betterproto
@@ -28,7 +28,7 @@ import betterproto.lib.google.protobuf as pb
 from betterproto.casing import snake_case
 from betterproto.enum import EnumType
 
-from orbit_lite.codec import decode
+from orbit_lite.codec.binary import decode
 from orbit_lite.codec.declarations import (
     DescriptorError,
     Rules,
@@ -40,12 +40,13 @@ from orbit_lite.codec.declarations import (
     is_group,
     is_map_entry,
     is_repeated,
+    is_required,
     kind_of,
     option,
     rules_of,
 )
 from orbit_lite.codec.describe import describe
-from orbit_lite.codec.plan import UNSET, DescribedField, json_name
+from orbit_lite.codec.plan import PACKABLE, UNSET, DescribedField, json_name
 from orbit_lite.errors import quote
 
 __all__ = [
@@ -85,7 +86,7 @@ WELL_KNOWN: dict[str, type[betterproto.Message]] = {
 #: Longest name, in characters, for which similar ones are suggested: the search grows with the square of the length.
 _LONGEST_HINTED = 200
 
-_PYTHON = {"double": float, "float": float, "bool": bool, "string": str, "bytes": bytes}  # int for all others
+PYTHON_TYPES = {"double": float, "float": float, "bool": bool, "string": str, "bytes": bytes}  # int for all others
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +154,7 @@ class DescriptorPool:
         self._files: dict[str, ProtoFile] = {}
         self._symbols: dict[str, Symbol] = {}
         self._classes: dict[str, type[Any]] = {}
+        self._utf8_extensions: dict[str, list[int]] = {}  # by message: unknown fields, but checked as strings
 
     def add(self, serialized_file: bytes) -> ProtoFile:
         """Add a serialized FileDescriptorProto.
@@ -178,12 +180,17 @@ class DescriptorPool:
             raise DescriptorError(f"{quote(name)}: {error.message}") from None
         self._files[name] = file
         self._symbols |= symbols
+        for item in (descriptor, *(symbol.descriptor for symbol in symbols.values())):
+            is_scope = isinstance(item, pb.FileDescriptorProto | pb.DescriptorProto)
+            for field in get(item, "extension", ()) if is_scope else ():
+                if field.type == pb.FieldDescriptorProtoType.TYPE_STRING and rules.of(features_of(field)).utf8:
+                    self._utf8_extensions.setdefault(_plain(field.extendee), []).append(field.number)
         return file
 
     def add_set(self, descriptor_set: bytes) -> tuple[ProtoFile, ...]:
         """Add each file of a serialized FileDescriptorSet, such as `protoc --descriptor_set_out` writes."""
         # Read the files as bytes, not as messages: encoding them again would lose which defaults were given.
-        holder = decode(_FileSet, descriptor_set)
+        holder = decode(FileSet, descriptor_set)
         return tuple(self.add(file) for file in get(holder, "file", ()))
 
     @property
@@ -278,18 +285,18 @@ class DescriptorPool:
         return found
 
     def _build_message(self, full_name: str, symbol: Symbol) -> type[betterproto.Message]:
-        fields = [field for field in get(symbol.descriptor, "field", ()) if not is_group(symbol.rules, field)]
-        oneofs = [get(oneof, "name", "") for oneof in get(symbol.descriptor, "oneof_decl", ())]
+        fields = get(symbol.descriptor, "field", ())
         hints: dict[str, Callable[[], object]] = {}
         members: list[tuple[str, object, Any]] = []
         for name, field in zip(_python_names(get(field, "name", "") for field in fields), fields, strict=True):
-            metadata = self._metadata(full_name, symbol.rules, field, oneofs)
-            hints[name] = partial(self._hint, full_name, field, metadata)
+            metadata, _ = described(self, full_name, field)
+            hints[name] = partial(self._hint, full_name, field)
             default = None if metadata.optional else UNSET
             members.append((name, Any, dataclasses.field(default=default, metadata={"betterproto": metadata})))
         namespace = {
             "__module__": __name__,
             "_full_name": full_name,
+            "_utf8_extensions": self._utf8_extensions.get(full_name, ()),
             "_hints": staticmethod(cache(lambda: {name: hint() for name, hint in hints.items()})),
         }
         simple_name = full_name.rpartition(".")[2]
@@ -302,58 +309,56 @@ class DescriptorPool:
             repr=False,
         )
 
-    def _metadata(
-        self, full_name: str, rules: Rules, field: pb.FieldDescriptorProto, oneofs: list[str]
-    ) -> DescribedField:
-        name, kind = get(field, "name", ""), kind_of(field)
-        proto3_optional = get(field, "proto3_optional", False)
-        group = oneofs[get(field, "oneof_index", 0)] if "oneof_index" in given(field) and not proto3_optional else None
-        rules = rules.of(features_of(field))
-        single = group is None and not is_repeated(field)
-        map_types = None
-        if entry := self._map_entry(full_name, field):
-            key, value = get(entry, "field", ())
-            kind, map_types = "map", (kind_of(key), kind_of(value))
-        return DescribedField(
-            number=get(field, "number", 0),
-            proto_type=kind,
-            map_types=map_types,
-            group=group,
-            optional=single and (proto3_optional or (rules.explicit and kind != "message")),
-            packed=option(field, "packed", rules.packed),
-            proto_name=name,
-            json_name=get(field, "json_name", "") or json_name(name),
-        )
-
-    def _map_entry(self, full_name: str, field: pb.FieldDescriptorProto) -> pb.DescriptorProto | None:
-        """Return the entry message of a map field, or None for other fields."""
-        if not is_repeated(field) or kind_of(field) != "message":
-            return None
-        symbol = self._symbols.get(self.resolve(full_name, get(field, "type_name", "")))
-        if symbol is None or not isinstance(symbol.descriptor, pb.DescriptorProto):
-            return None
-        return symbol.descriptor if is_map_entry(symbol.descriptor) else None
-
-    def _hint(self, full_name: str, field: pb.FieldDescriptorProto, metadata: DescribedField) -> object:
+    def _hint(self, full_name: str, field: pb.FieldDescriptorProto) -> object:
         """Return the type annotation which betterproto's generator would have written."""
-        if entry := self._map_entry(full_name, field):
-            key, value = (self._item_type(full_name, part) for part in get(entry, "field", ()))
-            return dict[key, value]  # type: ignore[valid-type]  # made at run time
-        item = self._item_type(full_name, field)
+        metadata, type_name = described(self, full_name, field)
+        key, kind = metadata.map_types or (None, metadata.proto_type)
+        item: Any = PYTHON_TYPES.get(kind, int)
+        if kind in ("enum", "message"):
+            item = self.enum(type_name) if kind == "enum" else self.message(type_name)
+        if key:
+            return GenericAlias(dict, (PYTHON_TYPES.get(key, int), item))
         if is_repeated(field):
-            return list[item]  # type: ignore[valid-type]
+            return list[item]
         return Optional[item] if metadata.optional else item  # noqa: UP045  # no type that `|` knows
 
-    def _item_type(self, full_name: str, field: pb.FieldDescriptorProto) -> Any:
-        kind = kind_of(field)
-        type_name = self.resolve(full_name, get(field, "type_name", ""))
-        if kind == "enum":
-            return self.enum(type_name)
-        return self.message(type_name) if kind == "message" else _PYTHON.get(kind, int)
+
+def described(pool: DescriptorPool, message: str, field: pb.FieldDescriptorProto) -> tuple[DescribedField, str]:
+    """Return the metadata of a message's field, and the full name of the message or enum that its values are."""
+    owner, name = pool.symbol(message), get(field, "name", "")
+    rules = owner.rules.of(features_of(field))
+    kind, map_types, group = kind_of(field).replace("group", "message"), None, None
+    proto3_optional = get(field, "proto3_optional", False)
+    if "oneof_index" in given(field) and not proto3_optional:
+        group = owner.descriptor.oneof_decl[field.oneof_index].name
+    type_name = pool.resolve(message, get(field, "type_name", ""))
+    entry = getattr(pool.find(type_name), "descriptor", None)
+    if kind == "message" and is_repeated(field) and isinstance(entry, pb.DescriptorProto) and is_map_entry(entry):
+        key, value = get(entry, "field", ())
+        kind, map_types = "map", (kind_of(key), kind_of(value))
+        type_name = pool.resolve(message, get(value, "type_name", ""))
+    kinds = map_types or (kind,)
+    enum = pool.find(type_name) if "enum" in kinds else None
+    single = group is None and not is_repeated(field)
+    metadata = DescribedField(
+        number=get(field, "number", 0),
+        proto_type=kind,
+        map_types=map_types,
+        group=group,
+        optional=single and (proto3_optional or (rules.explicit and kind != "message")),
+        packed=option(field, "packed", rules.packed) if is_repeated(field) and kind in PACKABLE else True,
+        proto_name=name,
+        json_name=get(field, "json_name", "") or json_name(name),
+        required=is_required(field),
+        delimited=kind == "message" and is_group(owner.rules, field),
+        closed=enum is not None and enum.rules.of(features_of(enum.descriptor)).closed,
+        utf8=rules.utf8 or "string" not in kinds,
+    )
+    return metadata, type_name
 
 
 @dataclass(eq=False, repr=False)
-class _FileSet(betterproto.Message):
+class FileSet(betterproto.Message):
     """google.protobuf.FileDescriptorSet whose files stay bytes."""
 
     file: list[bytes] = betterproto.bytes_field(1)  # noqa: RUF009  # how betterproto declares fields

@@ -20,14 +20,24 @@ Only generated identifiers and integers enter the source. Names from a schema ar
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import groupby
 from textwrap import indent
 from typing import Any
 
-from orbit_lite.codec.plan import READ_DURATION, READ_TIMESTAMP, UNSET, FieldPlan, Label, MessagePlan, raw_state
+from orbit_lite.codec.plan import (
+    READ_DURATION,
+    READ_TIMESTAMP,
+    UNSET,
+    FieldPlan,
+    Label,
+    MessagePlan,
+    is_sent,
+    raw_state,
+)
 from orbit_lite.codec.scalars import SCALARS, is_negative_zero
 from orbit_lite.codec.values import write_duration, write_timestamp
-from orbit_lite.codec.wire import LEN, head_table, tag_of, varint
+from orbit_lite.codec.wire import GROUP_END, GROUP_START, LEN, head_table, tag_of, varint
 
 __all__ = ["encoder_source", "wrapper_writer"]
 
@@ -120,9 +130,25 @@ def _oneof(group: int, members: Iterable[tuple[int, FieldPlan, str]], *, lean: b
 
 def _put(i: int, field: FieldPlan, names: dict[str, object]) -> str:
     """Return code that writes the value `v` (the entry `k`, `v` of a map) without testing for presence."""
+    put = _put_value(i, field, names)
+    if field.closed:  # the class raises for a number that it does not name
+        names[f"c{i}"] = field.cls
+        return f"for x in v: c{i}(x)\n{put}" if field.packed else f"c{i}(v)\n{put}"
+    if field.kind == "message" and field.label is Label.IMPLICIT and (field.delimited or _has_required(field.cls)):
+        names[f"s{i}"] = partial(is_sent, field)  # a sub-message that was only read must not be checked
+        return f"if s{i}(v):\n{_inside(put)}"
+    return put
+
+
+def _has_required(cls: Any) -> bool:
+    # Not from its plan: that needs all classes which it mentions, although the field may never be used.
+    return any(getattr(one.metadata.get("betterproto"), "required", False) for one in cls.__dataclass_fields__.values())
+
+
+def _put_value(i: int, field: FieldPlan, names: dict[str, object]) -> str:
     scalar = SCALARS.get(field.kind)
     wire_type = LEN if scalar is None or field.packed or field.label is Label.MAP else scalar.wire_type
-    tag = tag_of(field.number, wire_type)
+    tag = tag_of(field.number, GROUP_START if field.delimited else wire_type)
     names |= {f"n{i}": field.name, f"t{i}": varint(tag)}
     tabled = field.number <= _TABLED
     if tabled:
@@ -135,12 +161,15 @@ def _put(i: int, field: FieldPlan, names: dict[str, object]) -> str:
         names[f"w{i}"] = scalar.pack if field.packed else scalar.write
     head = f"h{i}[n] if n < 128 else t{i} + varint(n)" if tabled else f"t{i} + varint(n)"
     body = f"n = len(b)\no.append({head})\no.append(b)"
+    if field.delimited:
+        names[f"u{i}"] = varint(tag_of(field.number, GROUP_END))
+        body = f"o += t{i}, b, u{i}"
     if field.label is Label.MAP:
         return _put_entry(i, field, names) + body
     if field.packed:
         return f"b = w{i}(v)\n{body}"
     if field.kind == "message":
-        if field.label is Label.IMPLICIT:
+        if field.label is Label.IMPLICIT and not field.delimited:
             empty = f"elif v._serialized_on_wire: o.append(t{i} + b'\\0')"
             body = f"if b:\n{_inside(body)}\n{empty}"
         return f"if type(v) is not c{i}: expect(v, c{i})\nb = e{i}(v)\n{body}"
@@ -176,6 +205,8 @@ def _put_entry(i: int, field: FieldPlan, names: dict[str, object]) -> str:
         return f"{start}w{i}(v)\n"
     if field.kind == "message":
         write = f"if type(v) is not c{i}: expect(v, c{i})\nx = e{i}(v)\n"
+    elif field.kind == "wrapper":
+        write = f"x = e{i}(v)\n"
     else:
         write = f"x = write_{field.kind}(v)\n"
     return f"{write}{start}varint(len(x)) + x\n"

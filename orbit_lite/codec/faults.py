@@ -10,7 +10,7 @@ import betterproto
 
 from orbit_lite.codec.encoder import wrapper_writer
 from orbit_lite.codec.errors import EncodeError
-from orbit_lite.codec.plan import UNSET, FieldPlan, Label, field_states, plan_of
+from orbit_lite.codec.plan import FieldPlan, Label, field_states, is_sent, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import write_duration, write_timestamp
 from orbit_lite.codec.wire import Fault
@@ -45,7 +45,7 @@ def locate(error: Exception, labels: Mapping[int, str], state: Mapping[str, obje
 
 def explain(message: betterproto.Message, error: Exception) -> EncodeError:
     """Return an EncodeError that names the value which cannot be written. error: the one that encoding raised."""
-    path, reason = (None if isinstance(error, RecursionError) else _culprit(message)) or ("", error)
+    path, reason = (None if isinstance(error, RecursionError) else culprit(message)) or ("", error)
     name = type(message).__name__
     return EncodeError(f"{name}.{path}" if path else name, _sentence(reason))
 
@@ -58,7 +58,7 @@ def _sentence(error: Exception) -> str:
     return str(error)
 
 
-def _culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
+def culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
     """Return the path and error of the first value that cannot be written."""
     try:
         state, fields = field_states(message), plan_of(type(message)).fields
@@ -66,6 +66,10 @@ def _culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
         return "", error
     for field in fields:
         try:
+            if not is_sent(field, state[field.name]):
+                if field.required:
+                    raise ValueError("the field is required, and is not set")
+                continue
             for suffix, value in _values(field, state[field.name]):
                 if found := _check(field, value):
                     return f"{field.name}{suffix}{found[0]}", found[1]
@@ -76,8 +80,6 @@ def _culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
 
 def _values(field: FieldPlan, value: Any) -> Iterator[tuple[str, object]]:
     """Yield each single value of a field, after the suffix that its place adds to the path."""
-    if value is UNSET or value is None:
-        return
     if field.label is Label.REPEATED:
         if isinstance(value, str | bytes | bytearray | memoryview):
             raise TypeError(f"expected a list, found {type(value).__name__}")
@@ -94,6 +96,8 @@ def _values(field: FieldPlan, value: Any) -> Iterator[tuple[str, object]]:
 def _check(field: FieldPlan, value: Any) -> tuple[str, Exception] | None:
     """Return the path inside a single value and the error there, or None when it can be written."""
     try:
+        if field.closed and field.cls is not None:
+            field.cls(value)
         if field.kind != "message":
             _writer(field)(value)
             return None
@@ -101,7 +105,7 @@ def _check(field: FieldPlan, value: Any) -> tuple[str, Exception] | None:
             return "", TypeError(f"expected {getattr(field.cls, '__name__', None)}, found {type(value).__name__}")
     except WRITE_ERRORS as error:
         return "", error
-    found = _culprit(value)
+    found = culprit(value)
     return found and (f".{found[0]}" if found[0] else "", found[1])
 
 

@@ -2,9 +2,8 @@
 
 JSON here means the values of the standard library's json module: dict, list, str, int, float, bool, None.
 
-Classes built from descriptors have all that the mapping needs. Generated classes lack the .proto spelling of names that
-betterproto changed: enum members appear without the prefix that betterproto removes (both forms can be read), and the
-JSON name of a field is derived from its Python name.
+Classes from betterproto's own generator lack the .proto spelling of names that it changed: enum members appear without
+the prefix that it removes, and the JSON name of a field is derived from its Python name. Our classes read these, too.
 
 Source: https://protobuf.dev/programming-guides/json/.
 """
@@ -16,15 +15,14 @@ from typing import TypeVar
 import betterproto
 
 from orbit_lite.codec import encode
-from orbit_lite.codec._json.messages import MAX_DEPTH, Json, JsonError, Reader, Types, Writer
-from orbit_lite.codec.descriptors import WELL_KNOWN
+from orbit_lite.codec._json.messages import MAX_DEPTH, Json, JsonError, Reader, Types, Writer, known_class
 
 __all__ = ["Json", "JsonError", "Types", "from_json", "to_json"]
 
 M = TypeVar("M", bound=betterproto.Message)
 
 
-def to_json(message: betterproto.Message, *, defaults: bool = False, types: Types = WELL_KNOWN.__getitem__) -> Json:
+def to_json(message: betterproto.Message, *, defaults: bool = False, types: Types = known_class) -> Json:
     """Return the message as JSON: usually a dict, for some well-known types another value. Unknown fields are omitted.
 
     defaults: include scalars, lists and maps that are not set. types: finds the classes of messages in an Any.
@@ -38,14 +36,11 @@ def to_json(message: betterproto.Message, *, defaults: bool = False, types: Type
         raise JsonError("$", "nested too deeply for what is left of the stack") from error
 
 
-def from_json(cls: type[M], value: Json, *, types: Types = WELL_KNOWN.__getitem__) -> M:
+def from_json(cls: type[M], value: Json, *, types: Types = known_class, ignore_unknown: bool = False) -> M:
     """Return the message of class `cls` that the JSON describes. Names may be those of JSON or of the .proto file.
 
-    types: finds the classes of messages in an Any. Raises JsonError, which says where and what is wrong, when the value
-    does not fit the class.
+    types: finds the classes of messages in an Any. ignore_unknown: pass over fields and enum values that the class
+    lacks. Raises JsonError, which says where and what is wrong, when the value does not fit the class.
     """
-    try:
-        message: M = Reader(types).message(cls, value, "$", MAX_DEPTH)
-    except RecursionError as error:
-        raise JsonError("$", "nested too deeply for what is left of the stack") from error
+    message: M = Reader(types, ignore_unknown=ignore_unknown).read(cls, value)
     return message

@@ -18,8 +18,8 @@ betterproto.serialized_on_wire returns, is False only for these. betterproto its
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable
-from typing import Any, TypeVar
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar, get_type_hints
 
 import betterproto
 
@@ -32,10 +32,14 @@ from orbit_lite.codec.plan import (
     FieldPlan,
     Label,
     MessagePlan,
+    is_sent,
     plan_of,
     raw_state,
 )
 from orbit_lite.codec.scalars import SCALARS
+
+if TYPE_CHECKING:
+    from orbit_lite.codec._json.dicts import Dicts
 
 __all__ = ["Message"]
 
@@ -75,7 +79,6 @@ class _Member:
         raise AttributeError(problem, name=self._name, obj=message)
 
 
-# No annotations here: betterproto evaluates those of all bases in the namespace of the subclass's module.
 class Message(betterproto.Message):
     """A betterproto message whose fields are stored plainly. Subclasses are dataclasses, as betterproto's are."""
 
@@ -106,6 +109,13 @@ class Message(betterproto.Message):
         if getattr(vars(cls).get("__init__"), "_orbit_first", False):
             cls.__init__ = constructor_of(cls, plan, hook=cls.__post_init__ is not Message.__post_init__)  # type: ignore[method-assign]
 
+    @classmethod
+    def _type_hints(cls) -> dict[str, Any]:
+        # betterproto would evaluate all annotations twice for each field, and those of a base in the wrong module.
+        if "_orbit_hints" not in vars(cls):
+            cls._orbit_hints = get_type_hints(cls, localns={})  # type: ignore[attr-defined]
+        return cls._orbit_hints  # type: ignore[attr-defined,no-any-return]
+
     def __post_init__(self) -> None:
         """Do nothing; subclasses may extend it, as betterproto's plugin does for deprecated fields."""
 
@@ -120,7 +130,7 @@ class Message(betterproto.Message):
             state.pop("_serialized_on_wire", None)
             if isinstance(value, betterproto.Message) and not value._serialized_on_wire:
                 value._serialized_on_wire = True
-        if value is UNSET:
+        if value is UNSET or (value is None and plan_of(type(self)).unset.get(name, UNSET) is None):
             state.pop(name, None)
         else:
             state[name] = value
@@ -165,6 +175,34 @@ class Message(betterproto.Message):
         """Return the message that the bytes encode. Raises DecodeError."""
         return decode(cls, data)
 
+    def is_set(self, name: str) -> bool:
+        """Return whether the field was given a value. A sub-message that was only read was not."""
+        value = raw_state(self).get(name)
+        if isinstance(value, betterproto.Message) and not value._serialized_on_wire:
+            return any(is_sent(field, value) for field in plan_of(type(self)).fields if field.name == name)
+        return super().is_set(name)
+
+    def to_dict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> dict[str, Any]:
+        """Return the fields as values that `json.dumps` turns into protobuf's JSON."""
+        if not hasattr(self, "_full_name"):  # the class does not know the names of its .proto file
+            return super().to_dict(casing, include_default_values)
+        return _dicts(python=False).write(self, casing, include_default_values)
+
+    @classmethod
+    def _from_dict_init(cls, mapping: Mapping[str, Any]) -> Mapping[str, Any]:
+        if not hasattr(cls, "_full_name"):
+            return super()._from_dict_init(mapping)
+        return _dicts(python=False).read(cls, mapping)
+
+    def to_pydict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> dict[str, Any]:
+        """Return the fields with their Python values, and sub-messages as dicts."""
+        return _dicts(python=True).write(self, casing, include_default_values)
+
+    def from_pydict(self: M, value: Mapping[str, Any]) -> M:
+        """Merge what `to_pydict` returns into this message. Raises ValueError."""
+        _dicts(python=True).merge(self, value)
+        return self
+
     def dump(self, stream: Any, delimit: bool = False) -> None:
         data = encode(self)
         if delimit:  # betterproto.SIZE_DELIMITED or True
@@ -178,6 +216,12 @@ class Message(betterproto.Message):
         if size is not None and len(data) < size:
             raise ValueError(f"expected a message of {size} bytes, and the stream had {len(data)}")
         return self.parse(data)
+
+
+def _dicts(*, python: bool) -> Dicts:
+    from orbit_lite.codec._json.dicts import Dicts  # noqa: PLC0415  # few programs need it
+
+    return Dicts(python=python)
 
 
 def _with_state(message: M, state: dict[str, Any]) -> M:
@@ -196,6 +240,8 @@ def _attribute(field: FieldPlan) -> object:
         return _MadeOnRead(field.name, list)
     if field.label is Label.MAP:
         return _MadeOnRead(field.name, dict)
+    if field.default is not None:
+        return field.default if field.cls is None else field.cls.try_value(field.default)
     if field.label is Label.EXPLICIT or field.kind == "wrapper":
         return None
     if field.kind == "message":

@@ -4,20 +4,21 @@ betterproto tells the rest only by type annotations: list and dict, datetime for
 Optional for a wrapper. A plan states all of it, so no other module needs to look at annotations.
 
 betterproto's metadata has no place for some options of a .proto file (`[packed = false]`, the name in JSON).
-`DescribedField` carries them for classes that are built from descriptors at run time.
+`DescribedField` carries them for classes that we generate, or build from descriptors at run time.
 """
 
 from __future__ import annotations
 
 import enum
+from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import betterproto
 
-from orbit_lite.codec.scalars import SCALARS
+from orbit_lite.codec.scalars import SCALARS, is_negative_zero
 from orbit_lite.codec.wire import LEN
 
 __all__ = [
@@ -49,14 +50,17 @@ class _ReadDuration(timedelta):
 READ_TIMESTAMP = datetime(1970, 1, 1, tzinfo=UTC)
 READ_DURATION = _ReadDuration(0)
 
-_PACKABLE = frozenset(kind for kind, scalar in SCALARS.items() if scalar.wire_type != LEN)
+#: The generated message classes that this process has imported, by their full names.
+CLASSES: dict[str, type[betterproto.Message]] = {}
+
+PACKABLE = frozenset(kind for kind, scalar in SCALARS.items() if scalar.wire_type != LEN)
 
 
 class Label(enum.Enum):
     """How often a field may occur, and what its absence means."""
 
     IMPLICIT = "implicit"  # absent means default; for messages: absent
-    EXPLICIT = "explicit"  # `optional`: None when absent
+    EXPLICIT = "explicit"  # `optional`: when absent, it reads as `FieldPlan.default`
     ONEOF = "oneof"
     REPEATED = "repeated"
     MAP = "map"
@@ -69,6 +73,14 @@ class DescribedField(betterproto.FieldMetadata):
     packed: bool = True
     proto_name: str | None = None
     json_name: str | None = None
+    default: object = None  # what an `optional` field reads as while it is not set
+    required: bool = False
+    delimited: bool = False  # the message stands between the tags of a group
+    closed: bool = False  # a number that the enum does not name is an unknown field
+    utf8: bool = True  # strings must be valid UTF-8
+
+
+_NO_OPTIONS = DescribedField(0, "")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +89,7 @@ class FieldPlan:
 
     kind: the scalar kind as in a .proto file, or `enum`, `message`, `timestamp`, `duration`, `wrapper`; for a map, the
     kind of its values. key: scalar kind of a map's keys. wrapped: scalar kind in a wrapper. cls: message or enum class.
+    A string that need not be UTF-8 has the kind `lax_string`. DescribedField explains the rest.
     """
 
     name: str
@@ -90,6 +103,10 @@ class FieldPlan:
     packed: bool = False
     proto_name: str = ""
     json_name: str = ""
+    default: object = None
+    required: bool = False
+    delimited: bool = False
+    closed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,6 +162,22 @@ def field_states(message: betterproto.Message) -> Mapping[str, Any]:
     return {**plan.unset, **raw_state(message)} if plan.lean else raw_state(message)
 
 
+def is_sent(field: FieldPlan, value: Any) -> bool:
+    """Return whether the encoder writes a field that has this value in `field_states`."""
+    if value is UNSET or value is None:
+        return False
+    if field.label in (Label.REPEATED, Label.MAP):
+        return bool(value)
+    if field.label is not Label.IMPLICIT:
+        return True
+    if field.kind in SCALARS:
+        return bool(value) or is_negative_zero(value)
+    if isinstance(value, betterproto.Message) and not value._serialized_on_wire:
+        state = field_states(value)
+        return any(is_sent(inner, state[inner.name]) for inner in plan_of(type(value)).fields)
+    return value is not READ_TIMESTAMP and value is not READ_DURATION
+
+
 def _plan(cls: type[betterproto.Message]) -> MessagePlan:
     metadata = getattr(cls, "_betterproto", None)
     if not isinstance(metadata, betterproto.ProtoClassMetadata):
@@ -152,7 +185,9 @@ def _plan(cls: type[betterproto.Message]) -> MessagePlan:
     if metadata.meta_by_field_name.keys() != {item.name for item in fields(cls)}:  # type: ignore[arg-type]  # a dataclass
         # A subclass with fields of its own: betterproto would use its parent's metadata.
         cls._betterproto_meta = metadata = betterproto.ProtoClassMetadata(cls)
-    declared = (_field(cls, metadata, name, meta) for name, meta in metadata.meta_by_field_name.items())
+    declared = [_field(cls, metadata, name, meta) for name, meta in metadata.meta_by_field_name.items()]
+    uses = Counter(field.json_name for field in declared)  # proto2 allows `a_b` beside `aB`
+    declared = [one if uses[one.json_name] == 1 else replace(one, json_name=one.proto_name) for one in declared]
     planned = tuple(sorted(declared, key=lambda field: field.number))
     oneofs = tuple(dict.fromkeys(field.oneof for field in planned if field.oneof is not None))
     unset: dict[str, object] = {
@@ -173,6 +208,8 @@ def _mark_read_defaults(metadata: betterproto.ProtoClassMetadata, planned: tuple
             metadata.default_gen[field.name] = lambda: READ_TIMESTAMP
         elif field.label is Label.IMPLICIT and field.kind == "duration":
             metadata.default_gen[field.name] = lambda: READ_DURATION
+        elif field.default is not None:  # betterproto's bool() compares with this
+            metadata.default_gen[field.name] = lambda: None
 
 
 def _field(
@@ -194,6 +231,10 @@ def _field(
         label = Label.EXPLICIT  # a oneof of its own in older output of betterproto's plugin
     if kind == "message":
         kind = _kind_of_message(cls, name, meta, item)
+    options = meta if isinstance(meta, DescribedField) else _NO_OPTIONS
+    if not options.utf8:
+        kind, key = kind.replace("string", "lax_string"), key and key.replace("string", "lax_string")
+    proto_name = options.proto_name or name.removesuffix("_")
     return FieldPlan(
         name=name,
         number=meta.number,
@@ -203,9 +244,13 @@ def _field(
         key=key,
         wrapped=meta.wraps,
         oneof=meta.group if label is Label.ONEOF else None,
-        packed=label is Label.REPEATED and kind in _PACKABLE and getattr(meta, "packed", True),
-        proto_name=getattr(meta, "proto_name", None) or name.removesuffix("_"),
-        json_name=getattr(meta, "json_name", None) or json_name(name.removesuffix("_")),
+        packed=label is Label.REPEATED and kind in PACKABLE and options.packed,
+        proto_name=proto_name,
+        json_name=options.json_name or json_name(proto_name),
+        default=options.default,
+        required=options.required,
+        delimited=options.delimited,
+        closed=options.closed,
     )
 
 

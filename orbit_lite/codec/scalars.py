@@ -121,6 +121,10 @@ def _string(value: str) -> bytes:
     return varint(len(body)) + body
 
 
+def _lax_string(value: str) -> bytes:
+    return _bytes(value.encode(errors="surrogateescape"))
+
+
 def _bytes(value: bytes | bytearray | memoryview) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
         raise TypeError(f"expected bytes, found {type(value).__name__}")
@@ -151,5 +155,6 @@ SCALARS: Final[dict[str, Scalar]] = {
     "float": _fixed("f", 0.0),
     "double": _fixed("d", 0.0),
     "string": Scalar(wire_type=LEN, default="", write=_string),
+    "lax_string": Scalar(wire_type=LEN, default="", write=_lax_string),
     "bytes": Scalar(wire_type=LEN, default=b"", write=_bytes),
 }

@@ -8,11 +8,13 @@ betterproto uses them.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Coroutine
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 import betterproto
 
 __all__ = ["ServiceStub"]
+
+T = TypeVar("T", bound=betterproto.Message)
 
 
 class ServiceStub(betterproto.ServiceStub):
@@ -28,12 +30,12 @@ class ServiceStub(betterproto.ServiceStub):
         self,
         route: str,
         request: Any,
-        response_type: Any,
+        response_type: type[T],
         *,
         timeout: float | None = None,
         deadline: Any = None,
         metadata: Any = None,
-    ) -> Coroutine[Any, Any, Any]:
+    ) -> Coroutine[Any, Any, T]:
         whole = self._whole
         if whole is None:
             return super()._unary_unary(

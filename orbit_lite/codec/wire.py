@@ -59,6 +59,29 @@ class Fault(Exception):
         self.path: list[str] = []
 
 
+class NotesNeeded(Fault):
+    """Decoding must start again, with a NotedBuffer."""
+
+
+class NotedBuffer(bytes):
+    """A buffer with what its decoders have learnt. Only groups and missing required fields pay for one.
+
+    groups: the results of `read_group` by position, so that nested groups are scanned once.
+    incomplete: a message lacked a required field, which a later part of that message may still have brought.
+    """
+
+    def __init__(self, _: object) -> None:
+        self.groups: dict[int, tuple[int, int]] = {}
+        self.incomplete = False
+
+
+def notes_of(buffer: bytes) -> NotedBuffer:
+    """Return the buffer if it takes notes. Raises NotesNeeded."""
+    if not isinstance(buffer, NotedBuffer):
+        raise NotesNeeded("", 0)
+    return buffer
+
+
 def overrun(pos: int, end: int) -> Fault:
     """Return the error for a value that ends at `pos`, past the `end` of the message around it."""
     return Fault(f"cut off: it ends {pos - end} bytes past the message around it", end)
@@ -169,7 +192,7 @@ def skip(buffer: bytes, pos: int, end: int, tag: int, depth: int) -> int:
     elif wire_type == FIXED32:
         pos += 4
     elif wire_type == GROUP_START:
-        pos = _skip_group(buffer, pos, end, tag, depth - 1)
+        _, pos = _skip_group(buffer, pos, end, tag, depth - 1)
     elif wire_type == GROUP_END:
         raise Fault(f"the end of group {tag >> 3}, which was not opened", pos, between=True)
     else:
@@ -179,16 +202,24 @@ def skip(buffer: bytes, pos: int, end: int, tag: int, depth: int) -> int:
     return pos
 
 
-def _skip_group(buffer: bytes, pos: int, end: int, opening: int, depth: int) -> int:
+def read_group(buffer: bytes, pos: int, end: int, opening: int, depth: int) -> tuple[int, int]:
+    """Return the positions before and after the tag that closes the group whose fields start at `pos`."""
+    return notes_of(buffer).groups.pop(pos, None) or _skip_group(buffer, pos, end, opening, depth - 1)
+
+
+def _skip_group(buffer: bytes, pos: int, end: int, opening: int, depth: int) -> tuple[int, int]:
     if depth < 0:
         raise Fault("nested deeper than the limit", pos, between=True)
+    start = pos
     while pos < end:
-        tag = buffer[pos]
+        stop, tag = pos, buffer[pos]
         pos += 1
         if tag > 127:
             tag, pos = read_tag(buffer, pos, tag)
         if tag == opening + 1:  # GROUP_END of the same field
-            return pos
+            if isinstance(buffer, NotedBuffer):
+                buffer.groups[start] = stop, pos
+            return stop, pos
         pos = skip(buffer, pos, end, tag, depth)
     raise Fault(f"group {opening >> 3} is not closed", end, between=True)
 

@@ -31,9 +31,9 @@ class ProtobufCodec:
 
     def from_json(self, cls: Any, value: Json) -> Any:
         """Return the message of this class that the JSON stands for. Raises SerializationError."""
-        from orbit_lite.codec.json import from_json  # noqa: PLC0415  # see above
+        from orbit_lite.codec._json.messages import Reader  # noqa: PLC0415  # see above
 
-        return from_json(cls, value)
+        return Reader(complete=False).read(cls, value)  # earlier classes saved no required field that was zero
 
     def encode(self, message: Any) -> bytes:
         """Return the message's bytes. Raises SerializationError."""

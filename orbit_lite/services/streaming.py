@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
 from typing import Any, Protocol
 
-from betterproto.grpc.grpclib_server import ServiceBase
+from orbit_lite.codec.generated import ServiceBase
 
 __all__ = ["ClosingService", "ReplyStream"]
 
@@ -23,12 +21,6 @@ class ClosingService(ServiceBase):
     """Base of services whose streaming methods hold resources: it closes the method's generator whatever ends the call.
 
     betterproto's own loop abandons the generator when sending fails or is cancelled. Its `finally` then runs only when
-    the garbage collector finds it, which can be much later on PyPy. List this class before the generated one.
+    the garbage collector finds it, which can be much later on PyPy. List this class before a base of betterproto's
+    generator; those of `orbit-lite generate` do the same by themselves.
     """
-
-    async def _call_rpc_handler_server_stream(
-        self, handler: Callable[[Any], AsyncGenerator[Any, None]], stream: ReplyStream, request: Any
-    ) -> None:
-        async with aclosing(handler(request)) as replies:
-            async for reply in replies:
-                await stream.send_message(reply)

@@ -1,6 +1,7 @@
 """Write gen/features.py and features.binpb from features.proto: python tests/codec/generate.py.
 
-Needs the tools of `scripts/generate --requirements`. Run it after a change of features.proto and commit the result.
+The module is the output of betterproto's own plugin, as earlier releases used it, so this needs betterproto[compiler]
+and grpcio-tools. Run it after a change of features.proto and commit the result.
 """
 
 from __future__ import annotations

@@ -130,8 +130,8 @@ def test_names_in_files_without_package_have_no_scope() -> None:
 
 
 def test_the_syntax_decides_presence_and_packing() -> None:
-    assert rules_of(pb.FileDescriptorProto()) == Rules(explicit=True, packed=False)
-    assert rules_of(pb.FileDescriptorProto(syntax="proto2")) == Rules(explicit=True, packed=False)
+    assert rules_of(pb.FileDescriptorProto()) == Rules(explicit=True, packed=False, closed=True, utf8=False)
+    assert rules_of(pb.FileDescriptorProto(syntax="proto2")) == rules_of(pb.FileDescriptorProto())
     assert rules_of(pb.FileDescriptorProto(syntax="proto3")) == Rules(explicit=False, packed=True)
     assert rules_of(pb.FileDescriptorProto(syntax="editions")) == Rules(explicit=True, packed=True)
 

@@ -144,12 +144,12 @@ def test_two_pools_do_not_share_classes(descriptor_set: bytes, pool: DescriptorP
     assert other.message(f"{PACKAGE}.Tree") is not pool.message(f"{PACKAGE}.Tree")
 
 
-def test_groups_and_extensions_stay_unknown_fields() -> None:
-    cls = class_of(field("g", 1, T.TYPE_GROUP, type_name=".a.G"), field("n", 2))
-    data = b"\x0b\x08\x01\x0c\x10\x05"
+def test_a_group_is_a_sub_message() -> None:
+    cls = class_of(field("g", 1, T.TYPE_GROUP, type_name=".a.M"), field("n", 2))
+    data = b"\x0b\x10\x01\x0c\x10\x05"
     message = decode(cls, data)
-    assert [item.name for item in plan_of(cls).fields] == ["n"]
-    assert encode(message) == b"\x10\x05\x0b\x08\x01\x0c"
+    assert (message.g.n, message.n) == (1, 5)
+    assert encode(message) == data
 
 
 def test_proto2_scalars_have_presence_and_are_not_packed() -> None:

@@ -17,7 +17,7 @@ __all__ = ["generate"]
 
 
 @click.command(short_help="Generate Python modules from .proto files.")
-@click.argument("sources", metavar="FILE...", nargs=-1, required=True)
+@click.argument("sources", metavar="FILE...", nargs=-1)
 @click.option(
     "-I",
     "--proto-path",
@@ -37,9 +37,23 @@ __all__ = ["generate"]
     metavar="OUT_DIR",
     help="Folder of the generated package; created if missing.",
 )
+@click.option(
+    "--descriptor-set",
+    type=UserPath(exists=True),
+    metavar="SET_FILE",
+    help="Take FILEs, by default all, from this output of protoc -o or buf build.",
+)
 @click.option("--check", is_flag=True, help="Write nothing; exit 1 if a file would change.")
 @json_option
-def generate(*, sources: tuple[str, ...], include: tuple[Path, ...], out: Path, check: bool, as_json: bool) -> None:
+def generate(
+    *,
+    sources: tuple[str, ...],
+    include: tuple[Path, ...],
+    out: Path,
+    descriptor_set: Path | None,
+    check: bool,
+    as_json: bool,
+) -> None:
     """Generate Python modules from .proto files: dataclasses for messages, and stubs and bases for services.
 
     \b
@@ -47,12 +61,18 @@ def generate(*, sources: tuple[str, ...], include: tuple[Path, ...], out: Path, 
 
     OUT_DIR becomes a package with one module for each protobuf package, here shop_proto.shop.v1. It also contains
     descriptors.binpb, for server reflection. Pass all files of a protobuf package at once. Files that were not
-    generated are never overwritten. This command needs an extra: pip install 'orbit-lite[generate]'.
+    generated are never overwritten. Without --descriptor-set, this command needs protoc: on PATH, or by
+    pip install 'orbit-lite[generate]'.
     """
     from orbit_lite._generator import protoc
 
     try:
-        generated = protoc.generate(sources, include=include)
+        if descriptor_set is not None:
+            generated = protoc.from_descriptor_set(descriptor_set, sources)
+        elif sources:
+            generated = protoc.generate(sources, include=include)
+        else:
+            raise click.UsageError("Missing argument 'FILE...', or the option --descriptor-set.")
     except protoc.ToolsMissing as error:
         raise click.ClickException(f"{error}: python -m pip install 'orbit-lite[generate]'") from error
     warn(*generated.warnings)

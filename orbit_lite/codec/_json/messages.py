@@ -11,10 +11,11 @@ from typing import Any, TypeAlias
 import betterproto
 import betterproto.lib.google.protobuf as pb
 
-from orbit_lite.codec import CodecLimits, DecodeError, decode, encode
 from orbit_lite.codec._json import values as leaves
+from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError
-from orbit_lite.codec.plan import UNSET, FieldPlan, Label, field_states, plan_of
+from orbit_lite.codec.errors import CodecLimits, DecodeError
+from orbit_lite.codec.plan import CLASSES, UNSET, FieldPlan, Label, field_states, is_sent, json_name, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
 from orbit_lite.errors import SerializationError, quote
@@ -50,6 +51,11 @@ class JsonError(SerializationError):
         self.problem = problem
 
 
+def known_class(full_name: str) -> type[betterproto.Message]:
+    """Return a well-known type, or a generated class that this process has imported. Raises KeyError."""
+    return WELL_KNOWN.get(full_name) or CLASSES[full_name]
+
+
 def class_of_url(url: str, types: Types, path: str) -> type[Any]:
     """Return the class of the message in an Any with this type URL. Raises JsonError."""
     _, slash, name = url.rpartition("/")
@@ -62,7 +68,7 @@ def class_of_url(url: str, types: Types, path: str) -> type[Any]:
 
 
 def name_of(cls: Any) -> str:
-    """Return the full name of a message or enum class, or the Python name of a generated class."""
+    """Return the full name of a message or enum class, or its Python name if it knows no other."""
     name: str = getattr(cls, "_full_name", cls.__name__)
     return name
 
@@ -90,10 +96,15 @@ def too_deep(path: str) -> JsonError:
 
 
 class Reader:
-    """Builds messages from JSON. depth: how many levels may still follow, this one included."""
+    """Builds messages from JSON. depth: how many levels may still follow, this one included.
 
-    def __init__(self, types: Types) -> None:
+    complete: required fields must be given.
+    """
+
+    def __init__(self, types: Types = known_class, *, ignore_unknown: bool = False, complete: bool = True) -> None:
         self._types = types
+        self._ignore_unknown = ignore_unknown
+        self._complete = complete
         self._names: dict[type[Any], dict[str, FieldPlan]] = {}
         self._special: dict[type[Any], Callable[[Json, str, int], dict[str, Any]]] = {
             pb.Any: self._any,
@@ -103,6 +114,12 @@ class Reader:
             pb.Value: self._value,
             **{cls: partial(self._bare, cls) for cls in BARE},
         }
+
+    def read(self, cls: type[Any], value: Json) -> Any:
+        try:
+            return self.message(cls, value, "$", MAX_DEPTH)
+        except RecursionError as error:
+            raise JsonError("$", "nested too deeply for what is left of the stack") from error
 
     def message(self, cls: type[Any], value: Json, path: str, depth: int) -> Any:
         if depth <= 0:
@@ -124,28 +141,38 @@ class Reader:
 
     def _fields(self, cls: type[Any], state: dict[str, Any], value: dict[Any, Json], path: str, depth: int) -> None:
         given: dict[str, str] = {}  # field or oneof → the name in JSON that set it
-        known = self._names_of(cls)
+        known = self.names_of(cls)
         for name, item in value.items():
             place = f"{path}.{shown(name)}"
             field = known.get(name)
             if field is None:
+                if self._ignore_unknown:
+                    continue
                 raise JsonError(place, f"{name_of(cls)} has no such field{hint(name, known)}")
             if (other := given.setdefault(field.name, name)) != name:
                 raise JsonError(place, f"the same field is given as {shown(other)} too")
-            if item is None and not _takes_null(field):
+            if item is None and not takes_null(field):
+                continue
+            if (read := self._field(field, item, place, depth)) is UNSET:
                 continue
             if field.oneof is not None:
                 # The prefix keeps oneofs apart from fields: in Python, unlike in .proto, names may be equal.
                 if (other := given.setdefault(f"oneof {field.oneof}", name)) != name:
                     raise JsonError(place, f"{shown(other)} is given too, and only one of {field.oneof} may be")
                 state["_group_current"][field.oneof] = field.name
-            state[field.name] = self._field(field, item, place, depth)
+            state[field.name] = read
+        for field in plan_of(cls).fields if self._complete else ():
+            if field.required and not is_sent(field, state.get(field.name)):
+                raise JsonError(f"{path}.{field.json_name}", "the field is required, and is not given")
 
-    def _names_of(self, cls: type[Any]) -> dict[str, FieldPlan]:
+    def names_of(self, cls: type[Any]) -> dict[str, FieldPlan]:
         names = self._names.get(cls)
         if names is None:
             fields = plan_of(cls).fields
             names = {field.proto_name: field for field in fields} | {field.json_name: field for field in fields}
+            for field in fields:  # JSON that was saved by classes of betterproto's generator has Python's names
+                names.setdefault(plain := field.name.removesuffix("_"), field)
+                names.setdefault(json_name(plain), field)
             self._names[cls] = names
         return names
 
@@ -153,9 +180,10 @@ class Reader:
         if field.label is Label.REPEATED:
             if not isinstance(value, list):
                 raise JsonError(path, str(leaves.unexpected("a list", value)))
-            return [self._single(field, item, f"{path}[{index}]", depth) for index, item in enumerate(value)]
+            items = (self.single(field, item, f"{path}[{index}]", depth) for index, item in enumerate(value))
+            return [item for item in items if item is not UNSET]
         if field.label is not Label.MAP:
-            return self._single(field, value, path, depth)
+            return self.single(field, value, path, depth)
         if not isinstance(value, dict):
             raise JsonError(path, str(leaves.unexpected("an object (a map)", value)))
         entries: dict[Any, Any] = {}
@@ -167,17 +195,18 @@ class Reader:
                 raise JsonError(place, f"the key: {error}") from None
             if key in entries:
                 raise JsonError(place, f"the key {key} is given twice")
-            entries[key] = self._single(field, item, place, depth)
-        return entries
+            entries[key] = self.single(field, item, place, depth)
+        return {key: item for key, item in entries.items() if item is not UNSET}
 
-    def _single(self, field: FieldPlan, value: Json, path: str, depth: int) -> Any:
+    def single(self, field: FieldPlan, value: Json, path: str, depth: int) -> Any:
+        """Return one value of a field, or UNSET for an unknown one of an enum that is ignored."""
         if field.kind == "message":
             if value is None and field.cls is not pb.Value:
                 raise JsonError(path, "null cannot be in a list or map")
             return self.message(field.cls or object, value, path, depth - 1)
         try:
             if field.kind == "enum":
-                return _read_enum(field.cls, value)
+                return _read_enum(field, value, ignore_unknown=self._ignore_unknown)
             # datetime and timedelta hold microseconds; smaller fractions are cut off, as when decoding bytes.
             if field.kind == "timestamp":
                 return join_timestamp(*leaves.read_timestamp(value), 0)
@@ -223,8 +252,8 @@ class Reader:
             raise JsonError(f"{path}.@type", str(error)) from None
         cls = class_of_url(url, self._types, f"{path}.@type")
         content = {name: item for name, item in value.items() if name != "@type"}
-        if cls in self._special or (cls is pb.Empty and content):
-            if content.keys() != {"value"}:
+        if cls in self._special or (cls is pb.Empty and "value" in content):
+            if "value" not in content or (len(content) > 1 and not self._ignore_unknown):
                 raise ValueError(f'{name_of(cls)} goes into an Any as "@type" and "value", and nothing else')
             inside = self.message(cls, content["value"], f"{path}.value", depth - 1)
         else:
@@ -236,13 +265,15 @@ def _pair(parts: tuple[int, int]) -> dict[str, Any]:
     return {"seconds": parts[0], "nanos": parts[1]}
 
 
-def _takes_null(field: FieldPlan) -> bool:
+def takes_null(field: FieldPlan) -> bool:
     """Return whether null is a value of the field. For other fields null means that the field is not set."""
     return field.cls in (pb.Value, pb.NullValue) and field.label not in (Label.REPEATED, Label.MAP)
 
 
-def _read_enum(cls: Any, value: Json) -> Any:
-    """Return a member by name or number. Numbers without a name are kept, as in protobuf's open enums."""
+def _read_enum(field: FieldPlan, value: Json, *, ignore_unknown: bool) -> Any:
+    """Return a member by name or number. An open enum keeps numbers without a name."""
+    cls: Any = field.cls
+    names: dict[str, Any] = getattr(cls, "_by_json_name", cls._member_map_)
     if cls is pb.NullValue and value in (None, "NULL_VALUE"):
         return cls.try_value(0)
     if not isinstance(value, str):
@@ -250,15 +281,13 @@ def _read_enum(cls: Any, value: Json) -> Any:
             raise leaves.unexpected(f"a name or number of {name_of(cls)}", value)
         number = leaves.read_integer(value)
         SCALARS["enum"].write(number)  # checks the range
-        return cls.try_value(number)
-    names: dict[str, Any] = cls._member_map_
-    member = names.get(value)
-    if member is None and not hasattr(cls, "_full_name"):
-        # In generated classes, betterproto has removed the enum's name from the start of its members' names.
+        member = cls._value_map_.get(number) if field.closed else cls.try_value(number)
+    elif (member := names.get(value)) is None and not hasattr(cls, "_full_name"):
+        # betterproto's generator has removed the enum's name from the start of its members' names.
         member = names.get(value.removeprefix(re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", cls.__name__).upper() + "_"))
-    if member is None:
-        raise ValueError(f'{name_of(cls)} has no "{quote(value, 50)}"{hint(value, names)}')
-    return member
+    if member is None and not ignore_unknown:
+        raise ValueError(f'{name_of(cls)} has no "{quote(str(value), 50)}"{hint(value, names)}')
+    return UNSET if member is None else member
 
 
 class Writer:
@@ -304,27 +333,29 @@ class Writer:
 
     def _field(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:
         if field.label is Label.REPEATED:
-            return [self._single(field, item, f"{path}[{index}]", depth) for index, item in enumerate(value)]
+            return [self.single(field, item, f"{path}[{index}]", depth) for index, item in enumerate(value)]
         if field.label is Label.MAP:
             named = ((leaves.show_key(key), item) for key, item in value.items())
-            return {name: self._single(field, item, member(path, name), depth) for name, item in named}
-        return self._single(field, value, path, depth)
+            return {name: self.single(field, item, member(path, name), depth) for name, item in named}
+        return self.single(field, value, path, depth)
 
-    def _single(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:
+    def single(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:
         if field.kind == "message":
             return self.message(value, path, depth - 1)
         if field.kind == "enum":
             if field.cls is pb.NullValue:
                 return None
-            return int(value) if value.name is None else value.name
+            cls: Any = field.cls
+            name = cls.try_value(value).name
+            return int(value) if name is None else getattr(cls, "_proto_names", {}).get(name, name)
         try:
             if field.kind == "timestamp":
                 return leaves.timestamp_text(*split_timestamp(value))
             if field.kind == "duration":
                 return leaves.duration_text(*split_duration(value))
+            return leaves.show_scalar(field.wrapped or field.kind, value)
         except ValueError as error:
             raise JsonError(path, str(error)) from None
-        return leaves.show_scalar(field.wrapped or field.kind, value)
 
     def _bare(self, cls: type[Any], state: Mapping[str, Any], path: str, depth: int) -> Json:
         [field] = plan_of(cls).fields

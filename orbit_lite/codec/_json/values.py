@@ -66,7 +66,7 @@ def show_scalar(kind: str, value: Any) -> Any:
         return _shortest(value) if kind == "float" else value
     if kind == "bytes":
         return base64.b64encode(value).decode()
-    return value
+    return read_scalar(kind, value) if kind == "lax_string" else value
 
 
 def _shortest(value: float) -> float:
@@ -86,7 +86,7 @@ def read_scalar(kind: str, value: Any) -> Any:
     except OverflowError:
         raise _outside(kind, value) from None
     try:
-        SCALARS[kind].write(result)  # checks the range
+        SCALARS[kind.removeprefix("lax_")].write(result)  # checks the range
     except UnicodeEncodeError:
         raise ValueError("a lone surrogate is not text") from None
     except (OverflowError, ValueError, struct.error):  # PyPy's struct raises ValueError for negative numbers
@@ -155,6 +155,7 @@ def _read_bytes(value: Any) -> bytes:
 
 _READERS: dict[str, Callable[[Any], Any]] = {
     "string": _read_string,
+    "lax_string": _read_string,
     "bool": _read_bool,
     "bytes": _read_bytes,
     "float": _read_float,
@@ -173,7 +174,7 @@ def read_key(kind: str, name: Any) -> Any:
         if name not in ("true", "false"):
             raise unexpected('"true" or "false"', name)
         return name == "true"
-    if kind != "string" and not (isinstance(name, str) and _WHOLE.fullmatch(name)):
+    if not kind.endswith("string") and not (isinstance(name, str) and _WHOLE.fullmatch(name)):
         raise unexpected("an integer", name)
     return read_scalar(kind, name)
 

@@ -13,6 +13,7 @@ import betterproto
 import pytest
 
 import orbit_lite.codec
+from orbit_lite._compat.plugin_output import with_own_bases
 from orbit_lite._generator import protoc
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
@@ -59,8 +60,7 @@ Orbit = Callable[..., Any]
 @pytest.fixture
 def protos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A folder with .proto files, in a folder that is the current one."""
-    for module in ("grpc_tools", "black", "isort", "jinja2"):
-        pytest.importorskip(module, reason="the extra `generate` is not installed")
+    pytest.importorskip("grpc_tools", reason="the extra `generate` is not installed")
     monkeypatch.chdir(tmp_path)
     folder = tmp_path / "protos"
     folder.mkdir()
@@ -193,6 +193,7 @@ def test_a_missing_file_is_named(orbit: Orbit, protos: Path) -> None:
 
 def test_without_the_extra_the_error_says_how_to_install_it(orbit: Orbit, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protoc, "find_spec", lambda name: None)
+    monkeypatch.setenv("PATH", "")
     told = orbit("generate", "-o", "out", "shop.proto")
     assert told.status == 1
     assert "grpc_tools, " in told.err
@@ -201,7 +202,7 @@ def test_without_the_extra_the_error_says_how_to_install_it(orbit: Orbit, monkey
 
 def test_a_module_that_only_has_stubs_gets_their_base_too() -> None:
     source = "import betterproto\nimport grpclib\n\n\nclass ShopStub(betterproto.ServiceStub):\n    pass\n"
-    assert protoc.with_own_bases(source) == (
+    assert with_own_bases(source) == (
         "import betterproto\nimport grpclib\nimport orbit_lite.codec\n\n\n"
         "class ShopStub(orbit_lite.codec.ServiceStub):\n    pass\n"
     )
@@ -209,4 +210,4 @@ def test_a_module_that_only_has_stubs_gets_their_base_too() -> None:
 
 def test_a_module_without_messages_stays_as_it_is() -> None:
     source = "import betterproto\n\n\nclass Colour(betterproto.Enum):\n    RED = 0\n"
-    assert protoc.with_own_bases(source) == source
+    assert with_own_bases(source) == source

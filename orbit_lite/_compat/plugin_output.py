@@ -1,0 +1,31 @@
+"""How earlier releases adapted the output of betterproto's plugin."""
+
+import re
+
+_BASE = re.compile(r"^(class \w+)\(betterproto\.(Message|ServiceStub)\):$", re.MULTILINE)
+#: The loop in generated stubs that forwards replies. Closing its generator would leave the inner one, which holds the
+#: call open, to the garbage collector.
+_REPLIES = re.compile(
+    r"^        async for response in (self\._(?:unary|stream)_stream\(\n(?: {12}.+\n)+ {8}\)):\n {12}yield response$",
+    re.MULTILINE,
+)
+_REPLIES_CLOSED = r"""        responses = \1
+        async with aclosing(responses):
+            async for response in responses:
+                yield response"""
+
+
+def with_own_bases(source: str) -> str:
+    """Return the module with messages and stubs that use orbit-lite's bases, which are much faster than betterproto's.
+
+    Closing a stub's stream also ends its call.
+    """
+    source, count = _BASE.subn(r"\1(orbit_lite.codec.\2):", source)
+    if not count:
+        return source
+    source, count = _REPLIES.subn(_REPLIES_CLOSED, source)
+    if count:
+        source = re.sub("^from ", "from contextlib import aclosing\nfrom ", source, count=1, flags=re.MULTILINE)
+    # Insert it after the last plain import, where isort would put it.
+    *_, last = re.finditer(r"^import .+\n", source, re.MULTILINE)
+    return f"{source[: last.end()]}import orbit_lite.codec\n{source[last.end() :]}"

@@ -1,0 +1,49 @@
+"""Turn descriptors into the files of a Python package, with one module for each protobuf package."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import betterproto.lib.google.protobuf as pb
+
+from orbit_lite._generator.messages import enum_class, message_class
+from orbit_lite._generator.schema import Schema
+from orbit_lite._generator.scope import Scope
+from orbit_lite._generator.services import service_classes
+from orbit_lite.errors import quote
+
+#: File beside the modules: a FileDescriptorSet with all files and their imports, for `reflection_services`.
+DESCRIPTORS = "descriptors.binpb"
+
+#: Is in every module that we write, and that betterproto's plugin wrote.
+MARK = "# This file has been @generated"
+
+_WRITERS: dict[type, Callable[[Scope, str, Any], str]] = {
+    pb.EnumDescriptorProto: enum_class,
+    pb.DescriptorProto: message_class,
+    pb.ServiceDescriptorProto: service_classes,
+}
+
+
+def files_of(descriptors: Sequence[bytes], sources: Sequence[str] = ()) -> dict[Path, bytes]:
+    """Return the files by their path in the output folder. The arguments and errors are those of `Schema`."""
+    schema = Schema(descriptors, sources)
+    files = {Path(DESCRIPTORS): schema.descriptor_set}
+    for package in schema.packages.values():
+        for folder in Path(*package.path).parents:
+            files.setdefault(folder / "__init__.py", b"")
+        files[Path(*package.path, "__init__.py")] = _module(Scope(schema, package)).encode()
+    return files
+
+
+def _module(scope: Scope) -> str:
+    classes = [_WRITERS[type(item)](scope, name, item) for name, item in scope.package.declarations.items()]
+    imports = sorted(f"{statement} as {alias}" for statement, alias in scope.imports.items())
+    head = [f"{MARK} by orbit-lite. DO NOT EDIT!", "# sources:"]
+    head += [f"#   {quote(name, 1000)}" for name in scope.package.files]
+    head += ["", *(line for line in imports if line.startswith("import "))]
+    # Packages may import each other, so each defines its own classes first.
+    foot = [f"{line}  # noqa: E402" for line in imports if line.startswith("from ")]
+    return "\n\n\n".join(["\n".join(head), *classes, "\n".join(foot)]).rstrip() + "\n"

@@ -1,0 +1,91 @@
+"""The Python names of what a .proto file declares: those of betterproto's generator, wherever they were right."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping
+
+import betterproto
+from betterproto.casing import pascal_case, safe_snake_case, sanitize_name, snake_case
+from betterproto.compile.importing import get_type_reference
+from betterproto.compile.naming import pythonize_enum_member_name
+
+from orbit_lite.codec import Message
+
+#: `load` and `dump` are common names of fields, and no other method needs the two that they hide.
+OF_MESSAGES = frozenset(dir(Message)) - {"load", "dump"}
+OF_STUBS = frozenset({"channel", "timeout", "deadline", "metadata"})
+#: With `is_integer` of later Pythons, so that the output does not depend on the interpreter.
+_OF_ENUMS = frozenset(dir(betterproto.Enum)) | {"is_integer", "mro", "_value_map_", "_member_map_"}
+_OF_OUR_ENUMS = frozenset({"_full_name", "_proto_names", "_by_json_name"})
+
+
+def distinct(wanted: Mapping[str, str], reserved: Iterable[str] = ()) -> dict[str, str]:
+    """Return a Python name for each name of a .proto file. wanted: the one that it gets unless that is taken.
+
+    A name that needs no change goes first. A loser keeps its own spelling, or gets a suffix.
+    """
+    taken, names = set(reserved), {}
+    order = sorted(wanted, key=lambda name: (wanted[name] != name, name.count("."), name))
+    for name in order:
+        if wanted[name] not in taken:
+            names[name] = wanted[name]
+            taken.add(wanted[name])
+    for name in order:
+        if name not in names:
+            own, stem = sanitize_name(name.replace(".", "_")), wanted[name].rstrip("_")
+            # Classes, fields and imports do not hide each other as long as each keeps its first character.
+            first = [own] if own[0] == wanted[name][0] != "_" else []
+            choices = itertools.chain(first, [f"{stem}_"], (f"{stem}_{count}" for count in itertools.count(2)))
+            names[name] = next(choice for choice in choices if choice not in taken)
+            taken.add(names[name])
+    return names
+
+
+def of_class(name: str) -> str:
+    """Return the wanted name of a class: `OrderItem` for `Order.Item`."""
+    wanted = pascal_case(name)
+    return sanitize_name(wanted if wanted[:1].isalpha() else f"X{wanted}")
+
+
+def of_attributes(names: Iterable[str], reserved: Iterable[str] = ()) -> dict[str, str]:
+    """Return the names of fields or methods."""
+    return distinct({name: safe_snake_case(name) for name in names}, reserved)
+
+
+def of_members(enum: str, values: Mapping[str, int]) -> dict[str, str]:
+    """Return the names of an enum's members, without the prefix that repeats the enum's name."""
+    prefixes, first = [f"{snake_case(enum).upper()}_"], next(iter(values))
+    # A longer prefix, such as JOB_STATE_ in State. The NO_ACCESS_ of a single value is part of its meaning.
+    head, found, rest = first.partition(prefixes[0])
+    is_shared = len(values) > 1 and all(name.startswith(head + found) for name in values)
+    if found and (is_shared or rest in ("UNSPECIFIED", "UNKNOWN")):
+        prefixes.append(head + found)
+    wanted = {}
+    for name, number in values.items():
+        short = next((name.removeprefix(prefix).strip("_") for prefix in prefixes if name.startswith(prefix)), "")
+        is_free = short and values.get(sanitize_name(short), number) == number
+        wanted[name] = sanitize_name(short if is_free else re.sub("^_+", "_", name))
+    return distinct(wanted, _OF_ENUMS | _OF_OUR_ENUMS)
+
+
+def former_members(enum: str, values: Mapping[str, int]) -> dict[str, int]:
+    """Return the names that betterproto's generator gave to exactly one value."""
+    former = [(pythonize_enum_member_name(name, enum), number) for name, number in values.items()]
+    uses = Counter(name for name, _ in former)
+    return {name: number for name, number in former if uses[name] == 1}
+
+
+def of_request(package: str, type_name: str, *, streams: bool) -> str:
+    """Return the name of a method's first argument, which betterproto derives from how it imports the type."""
+    reference = get_type_reference(
+        package=package,
+        imports=set(),
+        source_type=f".{type_name}",
+        typing_compiler=None,  # type: ignore[arg-type]  # only needed to unwrap
+        unwrap=False,
+    )
+    name = safe_snake_case(reference) + "_iterator" * streams
+    return f"{name}_" if name in ("self", "timeout", "deadline", "metadata") else name

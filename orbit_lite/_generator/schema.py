@@ -1,0 +1,147 @@
+"""What a set of descriptors declares, by package, and where each class will be."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import betterproto
+import betterproto.lib.google.protobuf as pb
+from betterproto.casing import sanitize_name
+
+from orbit_lite._generator import names
+from orbit_lite.codec import Message, decode, encode
+from orbit_lite.codec.declarations import declared, get, is_map_entry
+from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError, DescriptorPool, FileSet
+from orbit_lite.errors import quote
+
+#: Types whose classes come with betterproto. Its others of google.protobuf lack presence and names, so we write them.
+PROVIDED = frozenset({*WELL_KNOWN, "google.protobuf.NullValue"})
+EDITION_PROTO2, EDITION_2023 = 998, 1000
+
+#: The lists in a descriptor, with their field numbers, of which the path of a comment consists.
+_CHILDREN: dict[type, dict[str, int]] = {
+    pb.FileDescriptorProto: {"message_type": 4, "enum_type": 5, "service": 6},
+    pb.DescriptorProto: {"field": 2, "nested_type": 3, "enum_type": 4},
+    pb.EnumDescriptorProto: {"value": 2},
+    pb.ServiceDescriptorProto: {"method": 2},
+}
+
+
+@dataclass(eq=False, repr=False)
+class _Location(Message):
+    path: list[int] = betterproto.int32_field(1)
+    leading_comments: bytes = betterproto.bytes_field(3)  # in the file's own encoding
+
+
+@dataclass(eq=False, repr=False)
+class _SourceCodeInfo(Message):
+    location: list[_Location] = betterproto.message_field(1)
+
+
+@dataclass(eq=False, repr=False)
+class _File(Message):
+    """A FileDescriptorProto whose other fields stay as they are."""
+
+    source_code_info: _SourceCodeInfo | None = betterproto.message_field(9, optional=True)
+
+
+@dataclass
+class Package:
+    """A protobuf package, which becomes one module.
+
+    declarations: descriptors by full name. classes: Python names by full name; a service's end in .Stub and .Base.
+    children: the names of its subpackages, which become attributes of the module.
+    """
+
+    name: str
+    path: tuple[str, ...]
+    files: list[str] = field(default_factory=list)
+    declarations: dict[str, Any] = field(default_factory=dict)
+    classes: dict[str, str] = field(default_factory=dict)
+    children: set[str] = field(default_factory=set)
+
+
+class Schema:
+    """The packages of some serialized FileDescriptorProtos. Raises DecodeError and DescriptorError.
+
+    sources: the files to take, with all that they import; none for all files.
+    """
+
+    def __init__(self, files: Sequence[bytes], sources: Sequence[str]) -> None:
+        self.pool = DescriptorPool()
+        self.packages: dict[str, Package] = {}
+        self.comments: dict[str, str] = {}
+        self._files = dict(map(self._read, files))
+        if unknown := [name for name in sources if name not in self._files]:
+            raise DescriptorError(f"the descriptor set has no file {quote(unknown[0])!r}")
+        wanted = list(sources or self._files)
+        for name in wanted:
+            wanted += [other for other in self._files[name].dependency if other in self._files and other not in wanted]
+        self.descriptor_set = encode(FileSet([file.serialized for file in self.pool.files if file.name in wanted]))
+        # Many files import descriptor.proto, but only to declare options.
+        needed = [name for name in wanted if self._files[name].package != "google.protobuf"]
+        for name in needed:
+            needed += [other for other in set(self._files_used_by(name)) if other not in needed]
+        for name in sorted(set(needed)):
+            self._add(name, self._files[name])
+        for package in self.packages.values():
+            self._name_classes(package)
+
+    def _read(self, serialized: bytes) -> tuple[str, pb.FileDescriptorProto]:
+        commented = decode(_File, serialized)
+        locations = (commented.source_code_info or _SourceCodeInfo()).location
+        commented.source_code_info = None
+        file = decode(pb.FileDescriptorProto, self.pool.add(encode(commented)).serialized)
+        comments = {tuple(one.path): one.leading_comments for one in locations if one.leading_comments}
+        for path, name in _paths(file, (), file.package):
+            self.comments[name] = comments.get(path, b"").decode(errors="replace")
+        return file.name, file
+
+    def _files_used_by(self, file: str) -> Iterator[str]:
+        for name, item in declared(self._files[file]):
+            used = []
+            if isinstance(item, pb.DescriptorProto):
+                used = [get(one, "type_name", "") for one in item.field]
+            elif isinstance(item, pb.MethodDescriptorProto):
+                used = [item.input_type, item.output_type]
+            for type_name in sorted({self.pool.resolve(name, one) for one in used if one} - PROVIDED):
+                if (symbol := self.pool.find(type_name)) is None:
+                    advice = "make the descriptor set with --include_imports"
+                    raise DescriptorError(f"{name} needs {quote(type_name)}, which no file declares; {advice}")
+                yield symbol.file.name
+
+    def _add(self, name: str, file: pb.FileDescriptorProto) -> None:
+        if file.syntax not in ("", "proto2", "proto3") and file.edition != EDITION_2023:
+            raise DescriptorError(f"{quote(name)}: only proto2, proto3 and edition 2023 can be generated")
+        path = tuple(sanitize_name(part) for part in file.package.split(".") if part)
+        package = self.packages.setdefault(file.package, Package(file.package, path))
+        package.files.append(name)
+        for full_name, item in declared(file):
+            is_entry = isinstance(item, pb.DescriptorProto) and is_map_entry(item)
+            if not is_entry and not isinstance(item, pb.MethodDescriptorProto):
+                package.declarations[full_name] = item
+
+    def _name_classes(self, package: Package) -> None:
+        scope, depth = f"{package.name}." if package.name else "", len(package.path)
+        for other in self.packages.values():
+            if other is not package and other.path[:depth] == package.path:
+                if other.path == package.path:
+                    raise DescriptorError(f"the packages {package.name} and {other.name} would be the same module")
+                package.children.add(other.path[depth])
+        wanted: dict[str, str] = {}
+        for full_name, item in package.declarations.items():
+            name = full_name.removeprefix(scope)
+            parts = (f"{name}.Stub", f"{name}.Base") if isinstance(item, pb.ServiceDescriptorProto) else (name,)
+            wanted |= {part: names.of_class(part) for part in parts}
+        package.classes = {scope + name: cls for name, cls in names.distinct(wanted, package.children).items()}
+
+
+def _paths(descriptor: Any, path: tuple[int, ...], scope: str) -> Iterator[tuple[tuple[int, ...], str]]:
+    """Yield the path and the full name of all that is declared within a descriptor."""
+    for attribute, number in _CHILDREN.get(type(descriptor), {}).items():
+        for index, child in enumerate(get(descriptor, attribute, ())):
+            place = (*path, number, index), f"{scope}.{get(child, 'name', '')}".removeprefix(".")
+            yield place
+            yield from _paths(child, *place)

@@ -1,0 +1,84 @@
+"""Write the stub and the base class of a service, in the shape of betterproto's, which is grpclib's."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import betterproto.lib.google.protobuf as pb
+
+from orbit_lite._generator import names
+from orbit_lite._generator.scope import Scope, block, listed
+from orbit_lite.codec.declarations import option
+from orbit_lite.codec.descriptors import MethodDescriptor
+
+
+def service_classes(scope: Scope, full_name: str, service: pb.ServiceDescriptorProto) -> str:
+    """Return the source of both classes."""
+    methods = scope.schema.pool.service(full_name).methods
+    stub, base = (scope.package.classes[f"{full_name}.{role}"] for role in ("Stub", "Base"))
+    in_stub = names.of_attributes((method.name for method in methods), names.OF_STUBS)
+    in_base = names.of_attributes(method.name for method in methods)
+    calls, handlers, routes = scope.docstring(full_name), scope.docstring(full_name), []
+    const = scope.module("grpclib.const")
+    for method, descriptor in zip(methods, service.method, strict=True):
+        start = scope.docstring(f"{full_name}.{method.name}")[:1]
+        handlers += _handlers(scope, method, in_base[method.name], start)
+        if option(descriptor, "deprecated", False):
+            start.append(f"{scope.runtime}.deprecated('{stub.removesuffix('Stub')}.{in_stub[method.name]}')")
+        calls += [_call(scope, method, in_stub, start), ""]
+        route = [f"self.__rpc_{in_base[method.name]}", f"{const}.Cardinality.{_cardinality(method).upper()}"]
+        types = scope.type(method.input_type), scope.type(method.output_type)
+        routes.append(listed(f"{method.path!r}: {const}.Handler(", [*route, *types]))
+    mapping, key = (scope.builtin(name, in_base.values()) for name in ("dict", "str"))
+    head = f"def __mapping__(self) -> '{mapping}[{key}, {const}.Handler]'"
+    handlers.append(block(head, [listed("return {", routes, "}")]))
+    stub_class = block(f"class {stub}({scope.runtime}.ServiceStub)", calls)
+    return f"{stub_class}\n\n\n" + block(f"class {base}({scope.runtime}.ServiceBase)", handlers)
+
+
+def _cardinality(method: MethodDescriptor) -> str:
+    return "_".join("stream" if streams else "unary" for streams in (method.client_streaming, method.server_streaming))
+
+
+def _hint(scope: Scope, type_name: str, streams: bool, *containers: str) -> str:
+    cls = scope.type(type_name)
+    return repr(" | ".join(f"{scope.module('typing')}.{one}[{cls}]" for one in containers) if streams else cls)
+
+
+def _call(scope: Scope, method: MethodDescriptor, attributes: dict[str, str], start: list[str]) -> str:
+    """Return the stub's method. start: its first lines."""
+    request = names.of_request(scope.package.name, method.input_type, streams=method.client_streaming)
+    taken = _hint(scope, method.input_type, method.client_streaming, "AsyncIterable", "Iterable")
+    returned = _hint(scope, method.output_type, method.server_streaming, "AsyncIterator")
+    options = {
+        "timeout": f"'{scope.builtin('float', attributes.values())} | None'",
+        "deadline": f"{scope.module('typing')}.Any",  # grpclib's or ours
+        "metadata": f"'{scope.runtime}.MetadataLike | None'",
+    }
+    parameters = ["self", f"{request}: {taken}", "*", *(f"{name}: {hint} = None" for name, hint in options.items())]
+    types = [method.input_type] * method.client_streaming + [method.output_type]
+    arguments = [repr(method.path), request, *map(scope.type, types), *(f"{name}={name}" for name in options)]
+    if method.server_streaming:  # whoever closes this generator must close the inner one, which holds the call
+        loop = block("async for _reply in _replies", ["yield _reply"])
+        closing = block(f"async with {scope.module('contextlib')}.aclosing(_replies)", [loop])
+        body = [listed(f"_replies = self._{_cardinality(method)}(", arguments), closing]
+    else:
+        body = [listed(f"return await self._{_cardinality(method)}(", arguments)]
+    return block(listed(f"async def {attributes[method.name]}(", parameters, f") -> {returned}"), start + body)
+
+
+def _handlers(scope: Scope, method: MethodDescriptor, name: str, start: list[str]) -> Iterator[str]:
+    """Yield the method that users override, and the handler around it, whose form `rpc.method` recognises."""
+    request = names.of_request(scope.package.name, method.input_type, streams=method.client_streaming)
+    taken = _hint(scope, method.input_type, method.client_streaming, "AsyncIterator")
+    returned = _hint(scope, method.output_type, method.server_streaming, "AsyncIterator")
+    grpclib = scope.module("grpclib")
+    body = [*start, f"raise {grpclib}.GRPCError({grpclib}.Status.UNIMPLEMENTED)"]
+    handler = ["request = stream.__aiter__()" if method.client_streaming else "request = await stream.recv_message()"]
+    if method.server_streaming:
+        body.append(f"yield {scope.type(method.output_type)}()  # type: ignore[unreachable, unused-ignore]")
+        handler.append(f"await self._call_rpc_handler_server_stream(self.{name}, stream, request)")
+    else:
+        handler += [f"response = await self.{name}(request)", "await stream.send_message(response)"]
+    yield block(listed(f"async def {name}(", ["self", f"{request}: {taken}"], f") -> {returned}"), body) + "\n"
+    yield block(f"async def __rpc_{name}(self, stream: {scope.module('typing')}.Any) -> None", handler) + "\n"
