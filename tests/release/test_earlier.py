@@ -3,6 +3,7 @@
 import asyncio
 import importlib
 import json
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -190,5 +191,8 @@ def test_messages_of_a_release_mean_the_same(commit):
     for example in examples:
         package, _, name = example["message"].rpartition(".")
         cls = getattr(importlib.import_module(f"orbit_proto.{package}"), name)
-        assert to_json(decode(cls, bytes.fromhex(example["bytes"]))) == example["says"], name
+        says = json.dumps(to_json(decode(cls, bytes.fromhex(example["bytes"]))))
+        if commit in ("c440b405", "dac528ec"):  # their JSON lacks the prefixes of enum values
+            says = re.sub('"(ATTEMPT)_', '"', says)
+        assert json.loads(says) == example["says"], name
         assert encode(from_json(cls, example["says"])).hex() == example["bytes"], name
