@@ -260,6 +260,17 @@ def wheel(session: nox.Session) -> None:
 
 
 @nox.session
+def frozen(session: nox.Session) -> None:
+    """Freeze a program that uses each part with PyInstaller, and run it."""
+    session.install(".[testing]", *groups("test"), "pyinstaller")
+    with tempfile.TemporaryDirectory() as folder:
+        with session.chdir(folder):
+            session.run("pyinstaller", "--onefile", "--log-level=WARN", ROOT / "tests" / "runtime" / "host_parts.py")
+        program = {"ORBIT_FROZEN": str(Path(folder, "dist", "host_parts"))}
+        session.run("pytest", "tests/runtime/test_host.py", "-k", "pyinstaller", env=program)
+
+
+@nox.session
 def released(session: nox.Session) -> None:
     """Check that the programs of every release still work, and that every new public name has a page."""
     session.install(".[testing,generate]", *groups("test", "peers"))

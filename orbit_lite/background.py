@@ -17,6 +17,8 @@ from contextvars import Context
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+from orbit_lite.errors import ConfigurationError
+
 __all__ = ["Tasks", "in_forked_child", "report_failure", "share_gil", "spawn", "start_thread"]
 
 _T = TypeVar("_T")
@@ -66,11 +68,18 @@ def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
     return task
 
 
+class _NoThread(ConfigurationError, RuntimeError):
+    """The system refuses a thread."""
+
+
 def start_thread(work: Callable[[], object], name: str) -> threading.Thread:
-    """Start a background thread that does not keep the process alive. Raises RuntimeError if the system refuses."""
+    """Start a background thread that does not keep the process alive. Raises ConfigurationError if none can start."""
     is_daemon = getattr(_thread, "daemon_threads_allowed", lambda: True)()  # not in a subinterpreter
     thread = threading.Thread(target=Context().run, args=(work,), name=name, daemon=is_daemon)
-    thread.start()
+    try:
+        thread.start()
+    except RuntimeError as error:
+        raise _NoThread(f"{name} needs a thread, which this process cannot start: {error}") from error
     return thread
 
 

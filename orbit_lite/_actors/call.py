@@ -13,11 +13,11 @@ import enum
 import itertools
 import math
 import secrets
+from binascii import crc32
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from hashlib import sha256
 from typing import Any, Final
-from zlib import crc32
 
 from orbit_lite._actors.threads import Job, current_job
 from orbit_lite._runtime.wakeup import Wakeup

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Final
 
 from orbit_lite._runtime.greenlets import run_loop
-from orbit_lite.errors import ConnectError, IoError, OrbitError
+from orbit_lite.background import Tasks, start_thread
+from orbit_lite.errors import ConfigurationError, ConnectError, IoError, OrbitError
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.security.cluster_file import ClusterFile
@@ -42,17 +43,20 @@ class FileRenewal:
         self._draw = random.random()
         self._due = time.monotonic() + _INTERVAL  # most programs end before that
         self._thread: threading.Thread | None = None
+        self._tasks = Tasks()
 
     def look_if_due(self) -> None:
         """Start a `look` unless the last one is recent. It has a thread, since the caller's loop may end first."""
         if time.monotonic() >= self._due and (self._thread is None or not self._thread.is_alive()):
             self._due = time.monotonic() + _INTERVAL
-            self._thread = threading.Thread(target=self._run, name="orbit-lite cluster file", daemon=True)
-            self._thread.start()
+            try:
+                self._thread = start_thread(lambda: run_loop(self._run()), "orbit-lite cluster file")
+            except ConfigurationError:  # this host has no threads
+                self._tasks.spawn(self._run(), "renew the cluster file")
 
-    def _run(self) -> None:
+    async def _run(self) -> None:
         try:
-            run_loop(self.look(time.time()))
+            await self.look(time.time())
         except OrbitError as error:
             _log.warning("%s: the certificate could not be renewed: %s", self._path, error)
 

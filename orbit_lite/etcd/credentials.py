@@ -6,10 +6,10 @@ import asyncio
 import base64
 import json
 import logging
-import ssl
 import time
 from math import inf
 
+from orbit_lite._runtime.host import ssl
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError
 from orbit_lite.etcd.etcd_config import EtcdConfig, read_password
 from orbit_lite.etcd.methods import AUTHENTICATE

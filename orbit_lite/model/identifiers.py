@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import enum
 import uuid
+from binascii import crc32
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import lru_cache, total_ordering
 from typing import Any, ClassVar
-from zlib import crc32
 
 from orbit_lite.errors import ParseError, quote
 

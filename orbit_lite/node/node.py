@@ -38,6 +38,7 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._admin.status.service import NodeAdminService
 from orbit_lite._admin.visibility import Visibility
 from orbit_lite._compat import old_calls
+from orbit_lite._runtime.host import need_threads
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.background import create_task
@@ -133,6 +134,7 @@ class OrbitNode(LocalNode, ActorAccess):
         """
         config = _complete(config or NodeConfig(), overrides, has_machines=bool(machines))
         node_id = config.node_id or NodeId("".join(secrets.choice(_KEY_ALPHABET) for _ in range(_KEY_LENGTH)))
+        need_threads("a node", 4 if config.raft else 1)  # for the watchdog; for the log, the records and other files
         self._one_start = OneStart(config)
         self.started_at = time.monotonic()
         self.certificates = Certificates(config, node_id)

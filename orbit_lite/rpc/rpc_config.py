@@ -27,6 +27,7 @@ from orbit_lite.config import (
 )
 from orbit_lite.errors import ConfigurationError, Status
 from orbit_lite.http2.http2_config import Http2Config
+from orbit_lite.rpc.wire.compression import HAS_GZIP
 
 __all__ = ["BreakerConfig", "PoolConfig", "RetryConfig", "ServerConfig", "TransportConfig"]
 
@@ -282,3 +283,7 @@ class ServerConfig(Config):
     http2: Http2Config = section(Http2Config, without=("max_concurrent_streams", "preface_timeout", "request_budget"))
     """Detailed limits of HTTP/2 connections. The settings above set its max_concurrent_streams, preface_timeout and
     request_budget."""
+
+    def _check_together(self) -> None:
+        if self.compression and not HAS_GZIP:
+            raise ConfigurationError("compression='gzip': needs the module zlib, which this Python lacks")

@@ -5,11 +5,12 @@ Clients and servers ask it at each handshake, so certificates can change while c
 
 from __future__ import annotations
 
-import ssl
 import threading
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
+
+from orbit_lite._runtime.host import HAS_SSL, ssl
 
 __all__ = [
     "Caller",
@@ -145,7 +146,10 @@ def restrict_to_http2(context: ssl.SSLContext) -> None:
     context.set_alpn_protocols(["h2"])
 
 
-TlsLike = ssl.SSLContext | TlsCredentials
+if TYPE_CHECKING or HAS_SSL:
+    TlsLike = ssl.SSLContext | TlsCredentials
+else:
+    TlsLike = TlsCredentials
 
 
 def tls_credentials(given: TlsLike | None) -> TlsCredentials:

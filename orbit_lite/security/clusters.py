@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import socket
-import ssl
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -13,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._runtime.host import ssl
 from orbit_lite._text import ip_of
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Role

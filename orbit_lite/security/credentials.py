@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import ssl
 import stat
 import sys
 import time
@@ -22,6 +21,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, cast
 
+from orbit_lite._runtime.host import ssl
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc.tls import Sessions, restrict_to_http2
@@ -258,7 +258,9 @@ class ClusterCredentials:
 
 
 #: The same few peers keep reconnecting.
-_seconds = lru_cache(1_000)(ssl.cert_time_to_seconds)
+@lru_cache(1_000)
+def _seconds(text: str) -> float:
+    return ssl.cert_time_to_seconds(text)
 
 
 def expiry(certificate: Mapping[str, Any]) -> float:

@@ -7,10 +7,10 @@ matches the token's digest, it reconnects, verifies the node against that CA, an
 from __future__ import annotations
 
 import logging
-import ssl
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from orbit_lite._runtime.host import ssl
 from orbit_lite.errors import AuthenticationError, ConnectError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import Channel, TransportConfig, current_call

@@ -51,6 +51,7 @@ nav:
           - Workflows: guides/workflows.md
           - Web applications: guides/web-frameworks.md
           - Synchronous code: guides/synchronous-code.md
+          - Restricted hosts: guides/hosts.md
           - Idempotency keys: guides/idempotency-keys.md
           - Test your actors: guides/testing.md
           - Databases and other clusters: guides/two-phase-commit.md

@@ -12,6 +12,8 @@ import socket
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
+from orbit_lite._runtime.host import need_ssl
+
 if TYPE_CHECKING:
     from uvicorn.server import ServerState
 
@@ -37,6 +39,7 @@ class AdminPort:
 
     async def start(self, listener: socket.socket) -> None:
         """Start serving. The socket closes with the port."""
+        need_ssl("the admin port")  # uvicorn imports it
         # Importing uvicorn takes a tenth of a second, which only nodes with this port spend.
         from uvicorn.config import Config  # noqa: PLC0415
         from uvicorn.server import ServerState  # noqa: PLC0415

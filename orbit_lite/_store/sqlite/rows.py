@@ -10,10 +10,10 @@ Each write deletes garbage of twice its own size, so the file does not grow whil
 from __future__ import annotations
 
 import sqlite3
+from binascii import crc32
 from collections.abc import Collection, Generator, Iterator, Mapping
 from contextlib import closing
 from typing import Any, Final
-from zlib import crc32
 
 from orbit_lite._store.index_entries import entries_of
 from orbit_lite._store.layers import OVERHEAD, Position, Recent, StoredSpace

@@ -16,12 +16,12 @@ import base64
 import json
 import sqlite3
 import weakref
+from binascii import crc32
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import fields
 from pathlib import Path
 from typing import Any, Final
-from zlib import crc32
 
 from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite._store.rules import Answer, Head, Recent, Record, Result, StoredCall

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import zlib
+import binascii
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -31,7 +31,7 @@ _LARGEST_VALUE_BYTES = 65_536
 
 def partition_of(actor: str) -> int:
     """Return the partition of an actor, given as `actor_to_text` writes it."""
-    return zlib.crc32(actor.encode()) % PARTITIONS
+    return binascii.crc32(actor.encode()) % PARTITIONS
 
 
 def member_key(node_id: NodeId) -> str:

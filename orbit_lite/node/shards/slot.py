@@ -123,6 +123,8 @@ def carrier_of(kind: str) -> Callable[[str, Sequence[int]], Carrier]:
     """
     if os.name != "posix":
         raise ConfigurationError("shards need Unix sockets, which this system lacks: run one node for each core")
+    if kind != "thread" and getattr(sys, "frozen", False):  # sys.executable is the user's program
+        raise ConfigurationError("shards need a Python to start, which a frozen program lacks: run several nodes")
     if kind == "process":
         return _Process
     if kind == "interpreter":

@@ -32,6 +32,7 @@ from collections.abc import (
 from types import MethodType, TracebackType
 from typing import Any, Concatenate, Generic, TypeVar, cast, overload
 
+from orbit_lite.background import start_thread
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConfigurationError, Executed
 from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_coroutines, refuse_fork, result_of
@@ -220,7 +221,12 @@ class BlockingChannel:
         if inbox is not None:
             feed = functools.partial(_feed_beside, cast(Iterable[object], request), inbox, outbox, future)
             name = f"{threading.current_thread().name} requests"
-            threading.Thread(target=contextvars.copy_context().run, args=(feed,), name=name, daemon=True).start()
+            try:
+                start_thread(functools.partial(contextvars.copy_context().run, feed), name)
+            except ConfigurationError as error:
+                future.cancel()
+                error.executed = Executed.MAYBE
+                raise
         return Replies(outbox, future, watched)
 
     def request(self, *args: object, **options: object) -> ClientCall[Any, Any]:

@@ -11,13 +11,14 @@ import asyncio
 import logging
 import os
 import re
-import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TypeAlias, TypeVar, cast
 from weakref import WeakSet
 
+from orbit_lite._runtime.host import HAS_SSL, need_ssl, resolve_if_threadless, ssl
 from orbit_lite._runtime.loop_hooks import before_close
 from orbit_lite.background import in_forked_child
 from orbit_lite.errors import AuthenticationError, ConnectError
@@ -52,6 +53,8 @@ class Dialer:
     """Opens and closes the connections to one endpoint."""
 
     def __init__(self, endpoint: Endpoint, config: TransportConfig, credentials: Credentials) -> None:
+        if endpoint.tls:
+            need_ssl()
         self.endpoint = endpoint
         #: The open connections, each with the function that cancels its `before_close`.
         self.connections: dict[Connection, Callable[[], object]] = {}
@@ -127,6 +130,12 @@ class Dialer:
                 _, protocol = await loop.create_unix_connection(make, endpoint.path)
             except NotImplementedError:  # Windows
                 raise OSError("this system has no Unix sockets: use HOST:PORT") from None
+        elif addresses := resolve_if_threadless(endpoint.host):
+            for address in addresses[:-1]:
+                with suppress(OSError):  # TimeoutError is one
+                    async with asyncio.timeout(self._config.connect_timeout / len(addresses)):
+                        return (await loop.create_connection(make, address, endpoint.port))[1]
+            _, protocol = await loop.create_connection(make, addresses[-1], endpoint.port)
         elif endpoint.has_host_name and isinstance(loop, asyncio.BaseEventLoop):
             host, port = endpoint.host, endpoint.port
             _, protocol = await loop.create_connection(make, host, port, happy_eyeballs_delay=ATTEMPT_DELAY)
@@ -201,7 +210,7 @@ in_forked_child(_leave_to_parent)
 
 def _reason(error: Exception) -> str:
     """Return why the dial failed, in the system's words where asyncio only says which call failed."""
-    if isinstance(error, ssl.SSLCertVerificationError):
+    if HAS_SSL and isinstance(error, ssl.SSLCertVerificationError):
         return f"the server's certificate is not trusted here: {error.verify_message}"
     text = str(error) or type(error).__name__
     numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\] Connect", text))  # one for each address

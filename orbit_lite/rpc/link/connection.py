@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import ssl
 from collections.abc import Callable
 from typing import cast
 
@@ -283,7 +282,7 @@ class Connection(asyncio.BufferedProtocol):
         if self.ended is not None:
             return
         tls = transport.get_extra_info("ssl_object")
-        if isinstance(tls, ssl.SSLObject) and tls.selected_alpn_protocol() != "h2":
+        if tls is not None and tls.selected_alpn_protocol() != "h2":
             self._end("the peer did not agree to h2 in the TLS handshake (ALPN)", abort=True)
             return
         tune(transport.get_extra_info("socket"), self.settings)

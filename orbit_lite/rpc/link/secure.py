@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import ssl
 from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, cast
 
+from orbit_lite._runtime.host import ssl
 from orbit_lite.errors import AuthenticationError, InternalError
 from orbit_lite.rpc.link.sockets import read_buffer
 from orbit_lite.rpc.tls import Caller, TlsCredentials

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from orbit_lite._runtime.host import resolve_if_threadless
 from orbit_lite.errors import IoError
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
@@ -81,7 +82,8 @@ class Listeners:
             elif sock is not None:
                 listener = await loop.create_server(make, sock=sock, **options)
             else:
-                listener = await loop.create_server(make, host, port, reuse_port=reuse_port, **options)
+                hosts = resolve_if_threadless(host) or host
+                listener = await loop.create_server(make, hosts, port, reuse_port=reuse_port, **options)
         except OSError as error:
             where = path or f"{host or '*'}:{port}"
             raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error

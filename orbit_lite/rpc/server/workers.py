@@ -25,6 +25,7 @@ from multiprocessing.process import BaseProcess
 from types import FrameType
 from typing import Any
 
+from orbit_lite._runtime.host import need_threads
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, IoError
 
@@ -96,6 +97,8 @@ def run_workers(
     with suppress(RuntimeError):
         asyncio.get_running_loop()
         raise ConfigurationError("run_workers in a coroutine would stop its event loop")
+    need_threads("a worker")
+    multiprocessing.freeze_support()  # or each worker that a frozen program spawns would start workers
     if start_method is None:
         start_method = "fork" if sys.platform == "linux" else "spawn"  # forking is unsafe on macOS, missing on Windows
     can_share = hasattr(socket, "SO_REUSEPORT")

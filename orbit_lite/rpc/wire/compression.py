@@ -5,17 +5,23 @@ A small message can unpack to a huge one, so `decompress` unpacks in steps and c
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Iterator
 
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted
+
+try:
+    import zlib
+except ImportError:  # a Python may be built without it
+    HAS_GZIP = False
+else:
+    HAS_GZIP = True
 
 __all__ = ["ACCEPTED", "GZIP", "IDENTITY", "accepts", "compress", "decompress"]
 
 IDENTITY = "identity"
 GZIP = "gzip"
 #: Encodings that this side accepts, as the value of grpc-accept-encoding.
-ACCEPTED = f"{IDENTITY},{GZIP}"
+ACCEPTED = f"{IDENTITY},{GZIP}" if HAS_GZIP else IDENTITY
 
 #: Smaller messages, in bytes, are not compressed.
 WORTH_IT = 256

@@ -19,6 +19,7 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import NamedTuple, TypeAlias
 
+from orbit_lite._runtime.host import resolve_if_threadless
 from orbit_lite._text import trim
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, ParseError, quote
@@ -150,8 +151,9 @@ def _dns_name(text: str) -> str:
 
 async def look_up(named: Endpoint, zone: str | None = None) -> list[Address]:
     """Return an endpoint for each address of a name. Raises OSError."""
-    found = await asyncio.get_running_loop().getaddrinfo(named.host, named.port, type=socket.SOCK_STREAM)
-    hosts = (str(address[0]) for *_, address in found)
+    if not (hosts := resolve_if_threadless(named.host)):
+        found = await asyncio.get_running_loop().getaddrinfo(named.host, named.port, type=socket.SOCK_STREAM)
+        hosts = [str(address[0]) for *_, address in found]
     return [
         Address(named if host == named.host else replace(named, host=host, name=named.host), zone) for host in hosts
     ]

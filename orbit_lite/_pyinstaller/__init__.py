@@ -1,0 +1,8 @@
+"""The hook that PyInstaller finds through an entry point."""
+
+__all__: list[str] = []
+
+
+def hook_dirs() -> list[str]:
+    """Return the folders that have hooks."""
+    return list(__path__)

@@ -1,0 +1,61 @@
+"""What a restricted host may lack: the module `ssl`, and threads."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from typing import Any, NoReturn, cast
+
+from orbit_lite._text import ip_of
+from orbit_lite.background import start_thread
+from orbit_lite.errors import ConfigurationError
+
+__all__ = ["HAS_SSL", "need_ssl", "need_threads", "resolve_if_threadless", "ssl"]
+
+
+class _NoSsl:
+    def __getattr__(self, name: str) -> NoReturn:
+        if not name.startswith("_"):
+            need_ssl()
+        raise AttributeError(name)
+
+
+try:
+    import ssl
+except ImportError:
+    ssl = cast(Any, _NoSsl())
+HAS_SSL = not isinstance(cast(object, ssl), _NoSsl)
+
+
+def need_ssl(what: str = "TLS") -> None:
+    """Raise ConfigurationError if there is no `ssl`, as each use of it would later."""
+    if not HAS_SSL:
+        raise ConfigurationError(f"{what} needs the module ssl, which this Python lacks")
+
+
+def need_threads(what: str, count: int = 1) -> None:
+    """Raise ConfigurationError unless so many threads can start now.
+
+    Ask before using asyncio's executor: once that exists, `asyncio.run` needs a thread to end.
+    """
+    done, threads = threading.Event(), list[threading.Thread]()
+    try:
+        threads.extend(start_thread(done.wait, what) for _ in range(count))
+    finally:
+        done.set()
+        for thread in threads:
+            thread.join()
+
+
+def resolve_if_threadless(host: str | None) -> list[str]:
+    """Return the addresses of a host if asyncio could not look them up, or else nothing. None: all interfaces.
+
+    Raises OSError. The lookup blocks.
+    """
+    try:
+        if ip_of(host or "") is None:
+            need_threads("a lookup")
+    except ConfigurationError:
+        found = socket.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        return list(dict.fromkeys(str(address[0]) for *_, address in found))
+    return []
