@@ -30,6 +30,7 @@ from benchmarks.cluster.failover import CASES, failover
 from benchmarks.cluster.raft import raft
 from benchmarks.network.balancing import balancing
 from benchmarks.network.codec import codec
+from benchmarks.network.first_reply import first_reply
 from benchmarks.network.foreign import foreign
 from benchmarks.network.layers import layers
 from benchmarks.network.memory import memory
@@ -56,6 +57,7 @@ SCENARIOS = {
     "scaling": scaling,
     "codec": codec,
     "startup": startup,
+    "first-reply": first_reply,
     "layers": layers,
     "raft": raft,
     "etcd": etcd,

@@ -48,6 +48,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("mib", "MiB", 0),
     ),
     "startup": (("ms", "ms", 0),),
+    "first-reply": (("cpu_ms", "CPU ms", 0), ("modules", "modules", 0)),
     "layers": (
         ("tiny_client", "tiny, client", 2),
         ("tiny_server", "tiny, server", 2),
