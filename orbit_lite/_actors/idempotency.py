@@ -10,6 +10,8 @@ import json
 import re
 from hashlib import sha256
 
+from orbit_lite._values.changes.stamps import BLANK
+
 _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
 
 
@@ -32,6 +34,12 @@ def key_mark(call_id: str) -> str | None:
     """Return the id of the mark of a call's key; None if the call has no key."""
     match = _KEYED.fullmatch(call_id) if call_id.startswith("=") else None
     return None if match is None else match[1]
+
+
+def read_mark(text: str | None) -> tuple[str, str]:
+    """Return the method and the answer's stamp from a mark, `"method"stamp`. Earlier releases have saved neither."""
+    method, _, stamp = text[1:].partition('"') if text and text[0] == '"' else ("", "", "")
+    return method, stamp or BLANK
 
 
 def is_from_key(call_id: str) -> bool:

@@ -89,6 +89,7 @@ def proxy_to(
         actor_type = actor_type_of(cls)
         if actor_type is None:
             raise ConfigurationError(f"{cls.__name__} is not an actor: decorate it with @actor(NAME)")
+        actor_type._share_upgrades()
         members: dict[str, Any] = {
             name: _sender(method.typed(), actor_type.errors) for name, method in actor_type.methods.items()
         }

@@ -380,7 +380,7 @@ class ActorContext(ActorAccess):
         else:
             target = actor_type.canonical(target, method)
             called = actor_type.method(method)
-            arguments = arguments_for(called if actor_type is hosted else called.typed(), args)
+            arguments = arguments_for(called if actor_type is hosted else called.typed(), args, is_saved=True)
         rule = rule_of(every)
         due = first_time(recorder.records.now(), seconds_of(after, "after"), at, rule)
         if isinstance(to, Proxy) and to._idempotency_key:

@@ -9,10 +9,11 @@ from __future__ import annotations
 import difflib
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from types import FunctionType
-from typing import Any, TypedDict, TypeVar, Unpack, cast
+from typing import Any, TypedDict, TypeVar, Unpack, cast, get_origin
 
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.collections.discovery import check_collections, construct, declare_collections, empty_state
@@ -20,6 +21,8 @@ from orbit_lite._actors.queries.indexes import Indexes, check_marks
 from orbit_lite._actors.state import StateType, Upgrade, state_type
 from orbit_lite._actors.workflows.declaring import is_workflow, workflow_calls
 from orbit_lite._compat import old_calls
+from orbit_lite._values.changes.upgrades import owners_of
+from orbit_lite._values.fields import hint_of, is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite._values.methods import Method, refusal
 from orbit_lite.config import Duration
@@ -87,6 +90,7 @@ class ActorType:
         except TypeError as error:
             hint = f"say what its instances need: register({self.cls.__name__}, name=value)"
             raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
+        self._share_upgrades(is_hosted=True)
         methods = {name: method.typed(is_lenient=True) for name, method in self.methods.items()}
         make = partial(self.cls, **given) if given else self.cls
         if has_collections:
@@ -97,6 +101,17 @@ class ActorType:
         added = {method.name: method for method in workflow_calls(self.name, methods)}
         calls = frozenset([*added, *(name for name, method in methods.items() if is_workflow(method.function))])
         return replace(self, methods=methods | added, state=state, make=make, _workflow_calls=calls, _given=given)
+
+    def _share_upgrades(self, *, is_hosted: bool = False) -> None:
+        """Let its upgrades apply wherever their classes are saved. Of two versions of a type, the hosted one counts."""
+        with suppress(Exception):  # an annotation may name a class that follows; registering reports what is wrong
+            found = [(self.name, hint_of(self.cls, "state"), self.upgrades)]
+            found += [
+                (f"{self.name}:{one.space}", one._arguments[1], one.upgrades) for one in declare_collections(self.cls)
+            ]
+            for owner, hint, upgrades in found:
+                if is_record(cls := get_origin(hint) or hint) and (is_hosted or owner not in owners_of(cls)):
+                    owners_of(cls)[owner] = tuple(upgrades)
 
     def _state_type(self, given: Mapping[str, Any]) -> StateType | None:
         state = state_type(self.cls, self.upgrades, given)
@@ -199,7 +214,9 @@ def actor(
         raise ConfigurationError(f"actor type {name!r}: keep_events={keep_events!r} must be a number from 1")
 
     def decorate(cls: _Class) -> _Class:
-        found = replace(_inspect(name, cls, key, read), _events=form_of(events), _keep_events=keep_events)
+        found = replace(
+            _inspect(name, cls, key, read), _events=form_of(events, cls.__module__), _keep_events=keep_events
+        )
         collections = declare_collections(cls)
         has_rows = collections or _has_workflows(found)
         if reentrant and (has_rows or any("state" in inspect.get_annotations(base) for base in cls.__mro__)):
@@ -208,6 +225,7 @@ def actor(
             )
         found = replace(found, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant, movable=movable)
         setattr(cls, _MARK, found)
+        found._share_upgrades()
         return cls
 
     return decorate

@@ -23,8 +23,9 @@ from dataclasses import dataclass, replace
 from types import CodeType
 from typing import Any, get_origin
 
-from orbit_lite._values.base import STATE, Run, placed, refused
+from orbit_lite._values.base import STATE, Gap, Run, placed, refused
 from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.changes.unknown import inherit
 from orbit_lite._values.defaults import is_constant, makes_constant
 from orbit_lite._values.fields import annotations_of, fields_of, hint_of, hooks_of, is_record
 from orbit_lite._values.messages import MessageCodec, codec_of
@@ -34,7 +35,6 @@ from orbit_lite._values.plain import Misfit, name_of, shown
 from orbit_lite._values.purity import is_pure
 from orbit_lite._values.record import UPGRADES, Upgrade, pack, unpack, upgraded
 from orbit_lite._values.snapshot import Snapshot, snapshot_of
-from orbit_lite._values.unknown import inherit
 from orbit_lite.errors import ClusterError, ConfigurationError, SerializationError, quote
 from orbit_lite.fast import FAST
 from orbit_lite.model.json import parse_strictly, write_json
@@ -93,6 +93,7 @@ class StateCodec:
         "_has_snapshots",
         "_has_unknown_notes",
         "_is_active",
+        "_is_checking",
         "_is_read",
         "_previous",
         "_run",
@@ -109,6 +110,7 @@ class StateCodec:
         self._has_unknown_notes = self._is_active = False
         self._snapshot: Snapshot | None = None  # of the state whose bytes are `_written`
         self._written = b""
+        self._is_checking = True  # a change may violate no constraint
         self._is_read = False  # the snapshot has been of use
 
     @property
@@ -116,12 +118,17 @@ class StateCodec:
         """Whether it keeps fields that the classes do not know."""
         return bool(self._run.unknown)
 
+    @property
+    def gaps(self) -> Sequence[Gap]:
+        """How the objects of the last `read` differ from their classes."""
+        return self._run.gaps
+
     def begin(self, record: bytes | None, initial: object) -> tuple[Any, bytes | None]:
         """Return the actor's first state, and its bytes; None instead of them: it must be saved before anyone sees it.
 
         record: the saved state, if any. initial: the value that the actor's `__init__` has given to `state`, if any.
         """
-        states = self._type
+        states, self._is_checking = self._type, False  # what was saved must open, and a default need not be valid
         if record is not None:
             state = self.read(record)
             is_generated = self._run.has_generated
@@ -135,10 +142,11 @@ class StateCodec:
             state = states.new()
             written = self.write(state, states.default)
             is_lasting = written == states.default
-        self._is_active = True
+        self._is_active = self._is_checking = True
+        self._run.gaps.clear()
         return state, written if is_lasting else None
 
-    def read(self, record: bytes | None) -> Any:
+    def read(self, record: bytes | None, *, with_doubts: bool = False) -> Any:
         """Return the state that these bytes stand for; None stands for a new one.
 
         Raises SerializationError, or ClusterError if a newer class wrote them. After `begin` it is a rollback, which
@@ -147,6 +155,8 @@ class StateCodec:
         states, form = self._type, self._type.form
         run = self._run = Run(STATE)
         run.is_forced = self._is_active
+        if with_doubts:
+            run.stamp = ""
         self._previous, self._has_unknown_notes, self._snapshot = None, False, None
         if record is None:
             return states.new()
@@ -167,7 +177,11 @@ class StateCodec:
 
     def _load(self, form: Conversion, fields: dict[str, Any]) -> Any:
         run = self._run
+        run.state = fields
+        if self._type.upgrades:
+            run.upgraded = fields if self._type.upgraded is None else fields.get("value")
         state = form.load(fields, run)
+        run.state = run.upgraded = None
         if run.unknown:
             self._has_unknown_notes = run.has_notes and any(detach(kept) for _, kept in run.unknown.values())
             self._previous = form.dump(state, run)
@@ -244,6 +258,7 @@ class StateCodec:
     def _checked(self, form: Conversion, state: Any, written: bytes, last: bytes | None) -> bytes:
         """Read the bytes back, and return them, or others if the state's constructors must not change its fields."""
         other = StateCodec(self._type)
+        other._run.is_checking, other._run.violations = self._is_checking, self._run.violations
         try:
             back = other._dump(form, other._load(form, unpack(written, other._run)[0]))
             if back != written and self._run.is_verbatim:

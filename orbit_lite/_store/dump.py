@@ -68,6 +68,9 @@ class Snapshot(Protocol):
 
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]: ...
 
+    def answers(self) -> Iterator[tuple[str, str, str]]:
+        """Yield the actor, id and text of what is kept for idempotency keys. A key's mark comes before its answer."""
+
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]: ...
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any
+from functools import cached_property
+from typing import Any, NamedTuple
 
 from orbit_lite._values.plain import Misfit, name_of, shown
 from orbit_lite.errors import SerializationError, quote
@@ -29,6 +32,14 @@ class Use(Enum):
 ARGUMENT, RESULT, STATE = Use
 
 
+class Gap(NamedTuple):
+    """How an object differs from its class. unknown: fields that only it has. missing: those that take defaults."""
+
+    cls: str
+    unknown: tuple[str, ...]
+    missing: tuple[str, ...]
+
+
 class Run:
     """The conversion of one value.
 
@@ -37,9 +48,17 @@ class Run:
     unknown: by the `id` of an object of a state, that object and the fields that its class does not know. seen: those
     of them that were written.
     has_notes: the JSON may have notes. has_generated: reading has used a default that differs from run to run.
+
+    stamp: that of a saved value (`changes.stamps`); None if it only travels. gaps: of the objects that were read.
+    doubts: what may have been misread. state, upgraded: the JSON of a state, and that which has had its own upgrades.
+    is_checking: reading refuses what violates a constraint, unless it is among the `violations`; else it adds to them.
+    is_read_back: the value is read only to see whether it comes back.
     """
 
-    __slots__ = ("depth", "has_generated", "has_notes", "is_forced", "is_verbatim", "seen", "unknown", "use")
+    stamp: str | None = None
+    state: object = None
+    upgraded: object = None
+    is_checking = is_read_back = False
 
     def __init__(self, use: Use, is_verbatim: bool = False) -> None:
         self.use = use
@@ -48,6 +67,27 @@ class Run:
         self.seen: set[int] = set()
         self.has_notes = self.has_generated = self.is_forced = False
         self.depth = 0
+        self.gaps: list[Gap] = []
+
+    @cached_property
+    def doubts(self) -> list[str]:
+        return []
+
+    @cached_property
+    def violations(self) -> set[tuple[str, str]]:
+        return set()
+
+    @cached_property
+    def trials(self) -> dict[tuple[Load, int], Trial]:
+        return {}
+
+    def loss(self) -> str:
+        """Return how an object has lost a field while another took its default, as after a rename; empty: none has."""
+        for cls, unknown, missing in self.gaps:
+            if unknown and missing:
+                lost, advice = quote(", ".join(unknown), 80), "add an upgrade, or keep the old field in the class"
+                return f"would lose `{lost}`, while `{', '.join(missing)}` of {cls} takes its default: {advice}"
+        return ""
 
     def descend(self) -> None:
         """Count a level of nesting; follow with `depth -= 1`. Raises Misfit."""
@@ -58,6 +98,50 @@ class Run:
             with suppress(ValueError):  # the stack has fewer frames
                 sys._getframe(sys.getrecursionlimit() - _SPARE_FRAMES)
                 raise RecursionError
+
+
+Load = Callable[[Any, Run], Any]
+
+
+class Trial(NamedTuple):
+    """One way to read a JSON value, in a run of its own."""
+
+    value: Any
+    run: Run
+    made: Any = None
+    error: Exception | None = None
+
+    @classmethod
+    def of(cls, load: Load, value: Any, run: Run) -> Trial:
+        """Read the value, but only once: trials within trials would take exponential time."""
+        if (key := (load, id(value))) not in run.trials:
+            own = copy(run)
+            own.unknown, own.gaps, own.doubts, own.violations = {}, [], [], run.violations
+            try:
+                run.trials[key] = cls(value, own, load(value, own))
+            except Exception as error:  # noqa: BLE001  # `accept` raises it
+                run.trials[key] = cls(value, own, error=placed(error, ""))
+        return run.trials[key]
+
+    @property
+    def strays(self) -> float:
+        """How many fields its classes do not know; infinite if it has failed."""
+        return math.inf if self.error else sum(len(gap.unknown) for gap in self.run.gaps)
+
+    @property
+    def distance(self) -> float:
+        """The same, plus the fields that took defaults."""
+        return self.strays + sum(len(gap.missing) for gap in self.run.gaps)
+
+    def accept(self, run: Run) -> Any:
+        """Return or raise as if that run had read the value."""
+        if self.error:
+            raise copy(self.error) from self.error.__cause__  # callers add their places to it
+        run.unknown |= self.run.unknown
+        run.gaps += self.run.gaps
+        run.doubts += self.run.doubts
+        run.has_generated |= self.run.has_generated
+        return self.made
 
 
 @dataclass(frozen=True, slots=True)

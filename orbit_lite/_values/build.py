@@ -4,25 +4,32 @@ from __future__ import annotations
 
 from collections import Counter, abc, deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from enum import Enum
+from functools import cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, LiteralString, NewType, TypeVar, Union, get_args, get_origin
 
-from orbit_lite._values.base import Converter, Run
+from orbit_lite._values.base import Converter, Load, Run
+from orbit_lite._values.changes.members import narrowing
+from orbit_lite._values.changes.stamps import BLANK, word_for
+from orbit_lite._values.changes.upgrades import Owners, owners_of, upgrading
 from orbit_lite._values.classes import of_class, of_message, of_named_tuple, of_typed_dict
 from orbit_lite._values.containers import ANY, ARRAYS, MAPS, of_array, of_map
 from orbit_lite._values.fields import Field, fields_of, hint_of, is_model, is_record, substituted
+from orbit_lite._values.hints import of_constrained, prepared
 from orbit_lite._values.messages import codec_of
 from orbit_lite._values.models import of_field, of_model, of_special, refers_to
-from orbit_lite._values.plain import ANYTHING, name_of, plain_of
+from orbit_lite._values.plain import ANYTHING, Misfit, Named, constraints_of, name_of, plain_of
 from orbit_lite._values.scalars import SCALARS, of_enum, of_literal, of_scalar
 from orbit_lite._values.texts import TEXTS, of_text
-from orbit_lite._values.unions import of_union
+from orbit_lite._values.unions import of_union, tag_of
 from orbit_lite.errors import ConfigurationError
 
 _Default = Callable[[], Any] | None
+#: Words of a stamp for the types of fields, outermost first.
+_MOST_WORDS = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,28 +37,76 @@ class Conversion:
     """How the values of an annotation are written and read.
 
     has_hooks: reading runs the user's code, such as a validator. Only then may a value that was written not come back.
+    stamp: returns what to save beside a value. owners: the upgrades of each class in it. is_exact: `plain_of` knows all
+    that a value must satisfy.
     """
 
     dump: Callable[[Any, Run], Any]
     load: Callable[[Any, Run], Any]
     has_hooks: bool
+    stamp: Callable[[], str] = str
+    owners: tuple[Owners, ...] = ()
+    is_exact: bool = True
 
 
 def conversion_of(annotation: Any) -> Conversion:
     """Return the conversion. Raises ConfigurationError for an annotation whose values JSON cannot carry."""
-    builder = Builder()
+    builder, annotation = Builder(), prepared(annotation)
     try:
         converter = builder.build(annotation)
     except RecursionError as error:
         raise ConfigurationError(f"{name_of(annotation)} contains itself with ever new type arguments") from error
-    return Conversion(converter.dump, converter.load, builder.has_hooks)
+    owners, load_unchanged = tuple(builder.owners), converter.load
+    words = [word for word in sorted(builder.words, key=builder.words.__getitem__) if word not in builder.tagged]
+
+    def stamp() -> str:
+        counts = [f"{word_for(owner)}{len(upgrades)}" for table in owners for owner, upgrades in table.items()]
+        return "-".join(counts + words[:_MOST_WORDS]) or BLANK
+
+    @cache
+    def adapting() -> Load:
+        return Builder(is_adapting=True).build(annotation).load
+
+    def may_adapt(run: Run) -> bool:
+        may_have_tag = builder.has_maps or any(len(gap.unknown) == 1 for gap in run.gaps)
+        return may_have_tag or any(any(table.values()) for table in owners)
+
+    def load(value: Any, run: Run) -> Any:
+        """Most values were written by today's classes. Only the others pay for the converters that adapt them."""
+        try:
+            if run.stamp is None or run.stamp == BLANK or f"{stamp()}-".startswith(f"{run.stamp}-"):
+                made = load_unchanged(value, run)
+                if not (run.gaps and may_adapt(run)):
+                    return made
+        except Exception:  # noqa: BLE001, S110  # it is raised again below, unless a change of the class explains it
+            pass
+        run.unknown, run.gaps = {}, []
+        try:
+            return adapting()(value, run)
+        except Misfit as error:
+            if not isinstance(error.__cause__, RecursionError):
+                raise
+            return load_unchanged(value, run)  # it needs less of the stack
+        finally:
+            run.trials.clear()
+
+    return Conversion(converter.dump, load, builder.has_hooks, stamp, owners, builder.is_exact)
 
 
 class Builder:
-    """Makes the converters of an annotation's parts. has_hooks: reading runs code of the user's."""
+    """Makes the converters of an annotation's parts. is_adapting: they also read what earlier classes wrote.
 
-    def __init__(self) -> None:
-        self.has_hooks = False
+    has_hooks, owners, is_exact: see Conversion. field: the one that is being built. words: for a stamp, with
+    their depth. tagged: those of them whose values carry a tag.
+    """
+
+    def __init__(self, *, is_adapting: bool = False) -> None:
+        self.is_adapting, self.is_exact = is_adapting, True
+        self.has_hooks = self.has_maps = self._is_pydantic = False
+        self.owners: list[Owners] = []
+        self.field, self._depth = "", 0
+        self.words: dict[str, int] = {}
+        self.tagged: set[str] = set()
         #: Classes and aliases with their converter; the list is empty while it is being built.
         self._named: list[tuple[Any, list[Converter]]] = []
 
@@ -59,19 +114,62 @@ class Builder:
         """Return the converter. default: makes the default of the field. Raises ConfigurationError."""
         annotation = _unwrapped(annotation)
         origin = get_origin(annotation) or annotation
+        if found := constraints_of(annotation):
+            self.has_hooks, self.is_exact, inner = True, False, get_args(annotation)[0]
+            remarks = tuple(remark for one in found for remark in one.remarks)
+            return of_constrained(self.field, inner, remarks, self.build(inner, default))
         if plain_of(annotation) is ANYTHING:
             return ANY
+        if origin in (Union, UnionType):
+            if any(_is_alias(get_origin(arg) or arg) for arg in get_args(annotation)):  # it may lead back here
+                return self._once(annotation, None, lambda: self._union(annotation, default))
+            return self._union(annotation, default)
+        converter = self._single(annotation, origin, default)
+        if _is_alias(origin) or (tag := tag_of(annotation)) is None:
+            return converter
+        self.words.setdefault(word_for(self.field, tag), self._depth)
+        return replace(converter, load=narrowing(tag, converter.load)) if self.is_adapting else converter
+
+    @contextmanager
+    def inside(self, field: str, *, is_pydantic: bool = False) -> Iterator[None]:
+        """Build for this field. is_pydantic: pydantic converts the recursive aliases in it."""
+        before = self.field, self._depth, self._is_pydantic
+        self.field, self._depth, self._is_pydantic = field, self._depth + 1, self._is_pydantic or is_pydantic
+        try:
+            yield
+        finally:
+            self.field, self._depth, self._is_pydantic = before
+
+    def member(self, owner: Any, name: str, otherwise: Any = Any, field: Field | None = None) -> Converter:
+        """Return the converter of a class's attribute. otherwise: its type if it has no annotation."""
+        hint = self._prepared(hint_of(owner, name, otherwise, include_extras=True), owner)
+        with self.inside(name):
+            return self.build(hint) if field is None else self.build(_with_default(hint, field), field.factory)
+
+    def _prepared(self, hint: Any, owner: Any) -> Any:
+        return prepared(hint, None if self._is_pydantic else owner.__module__)
+
+    def _value_of(self, alias: Any) -> Any:
+        self.is_exact = False
+        return (
+            alias.value() if isinstance(alias, Named) else self._prepared(_value_of(alias), get_origin(alias) or alias)
+        )
+
+    def _single(self, annotation: Any, origin: Any, default: _Default) -> Converter:
         if origin is Literal:
             return of_literal(annotation)
-        if origin in (Union, UnionType):
-            return of_union(annotation, list(dict.fromkeys(members_of(annotation))), self.build, default)
         if origin in ARRAYS:
             return self._array(annotation, origin, default)
         if origin in MAPS:
             return self._map(annotation, MAPS[origin], get_args(annotation), default)
-        return self._once(annotation, origin)
+        if _is_alias(origin):
+            return self._once(annotation, None, lambda: self.build(self._value_of(annotation)))
+        return self._once(annotation, origin, lambda: self._class(annotation, origin))
 
-    def _once(self, annotation: Any, origin: Any) -> Converter:
+    def _union(self, annotation: Any, default: _Default) -> Converter:
+        return of_union(annotation, list(dict.fromkeys(_members(annotation, self._value_of))), self, default)
+
+    def _once(self, annotation: Any, origin: Any, make: Callable[[], Converter]) -> Converter:
         """Return the converter of a class or alias, which may contain itself."""
         for known, found in reversed(self._named):
             if known == annotation or refers_to(annotation, known):
@@ -80,10 +178,12 @@ class Builder:
         built: list[Converter] = []
         self._named.append((annotation, built))
         try:
-            built.append(self.build(_value_of(annotation)) if _is_alias(origin) else self._class(annotation, origin))
+            built.append(make())
         except ConfigurationError:
             del self._named[count:]
             raise
+        if origin is None:  # its words and its default are those of this field
+            del self._named[count]
         return built[0]
 
     def _class(self, annotation: Any, cls: Any) -> Converter:
@@ -93,10 +193,15 @@ class Builder:
             return of_message(cls, codec)
         if issubclass(cls, Enum):
             return of_enum(cls)
-        if is_model(cls):
-            return of_model(cls, self)
         if is_record(cls):
-            return of_class(annotation, cls, list(self._fields(annotation, cls)), self)
+            self.owners.append(owners_of(cls))
+            own = (
+                of_model(cls, self)
+                if is_model(cls)
+                else of_class(annotation, cls, [*self._fields(annotation, cls)], self)
+            )
+            is_upgraded = self.is_adapting and not getattr(cls, "__pydantic_root_model__", False)
+            return replace(own, load=upgrading(cls, own.load)) if is_upgraded else own
         if issubclass(cls, tuple) and hasattr(cls, "_fields"):
             return of_named_tuple(annotation, cls, self)
         if issubclass(cls, dict) and hasattr(cls, "__required_keys__"):
@@ -117,13 +222,11 @@ class Builder:
         types = {attribute.name: attribute.type for attribute in getattr(cls, "__attrs_attrs__", ())}
         for field in fields_of(cls):
             hint = hint_of(annotation, field.name, types.get(field.name) or Any)
-            if get_origin(hint) is Literal and type(field.default) in SCALARS:
-                hint = Literal[(*get_args(hint), field.default)]  # as in `status: Literal["a", "b"] = None`
             try:
                 if hasattr(cls, "__pydantic_fields__"):
-                    yield field, of_field(cls, field, hint, self)
+                    yield field, of_field(cls, field, _with_default(hint, field), self)
                 else:
-                    yield field, self.build(hint, field.factory)
+                    yield field, self.member(annotation, field.name, hint, field)
             except ConfigurationError as error:
                 if field.keyword is not None or field.name not in types:  # else attrs makes it anew, such as a lock
                     raise ConfigurationError(f"{cls.__name__}.{field.name}: {error.message}") from error
@@ -138,11 +241,19 @@ class Builder:
 
     def _map(self, annotation: Any, usual: type, args: tuple[Any, ...], default: _Default) -> Converter:
         key, value = (*args, Any, Any)[:2]
-        keys = self.build(key)
+        is_text = self.is_adapting and str in members_of(key)  # then the key "1" is no other member without its tag
+        keys = (Builder() if is_text else self).build(key)
         if keys.cls is not None and keys.cls.__hash__ is None:
             raise ConfigurationError(f"keys in JSON are text, and no text stands for {name_of(key)}")
         values = self.build(int | float if issubclass(usual, Counter) else value)
+        self.has_maps |= is_record(values.cls)
         return of_map(annotation, usual, keys, values, like=_sample(default))
+
+
+def _with_default(hint: Any, field: Field) -> Any:
+    """Let a literal include the field's default, as in `status: Literal["a", "b"] = None`."""
+    is_literal = get_origin(hint) is Literal and type(field.default) in SCALARS
+    return Literal[(*get_args(hint), field.default)] if is_literal else hint
 
 
 def _sample(default: _Default) -> Any:
@@ -160,10 +271,10 @@ def _unwrapped(annotation: Any) -> Any:
         return str
     if annotation is Final:
         return Any
-    if get_origin(annotation) in (Annotated, Final):
+    if get_origin(annotation) in (Annotated, Final) and not constraints_of(annotation):
         return _unwrapped(get_args(annotation)[0])
     if isinstance(annotation, NewType):
-        return _unwrapped(annotation.__supertype__)
+        return _unwrapped(prepared(annotation.__supertype__))
     if isinstance(annotation, TypeVar):
         choices = annotation.__constraints__
         return _unwrapped(annotation.__bound__ or (Union[choices] if choices else Any))  # noqa: UP007
@@ -171,8 +282,8 @@ def _unwrapped(annotation: Any) -> Any:
 
 
 def _is_alias(origin: Any) -> bool:
-    """Return whether a `type` statement has made it."""
-    return type(origin).__name__ == "TypeAliasType"
+    """Return whether a `type` statement has made it, or it is a name in quotes."""
+    return isinstance(origin, Named) or type(origin).__name__ == "TypeAliasType"
 
 
 def _value_of(alias: Any) -> Any:
@@ -182,12 +293,20 @@ def _value_of(alias: Any) -> Any:
 
 def members_of(annotation: Any) -> Iterator[Any]:
     """Yield the members of a union, or else the annotation itself, without aliases and what only type checkers need."""
+    for member in _members(annotation, lambda alias: alias.value() if isinstance(alias, Named) else _value_of(alias)):
+        yield get_args(member)[0] if constraints_of(member) else member
+
+
+def _members(annotation: Any, value_of: Callable[[Any], Any]) -> Iterator[Any]:
     annotation = _unwrapped(annotation)
-    if _is_alias(get_origin(annotation) or annotation):
-        yield from members_of(_value_of(annotation))
+    if found := constraints_of(annotation):
+        for member in _members(get_args(annotation)[0], value_of):
+            yield member if member is NoneType else Annotated[(member, *found)]
+    elif _is_alias(get_origin(annotation) or annotation):
+        yield from _members(value_of(annotation), value_of)
     elif get_origin(annotation) in (Union, UnionType):
         for arg in get_args(annotation):
-            yield from members_of(arg)
+            yield from _members(arg, value_of)
     else:
         yield annotation
 

@@ -9,13 +9,13 @@ from functools import partial
 from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Annotated, Any, NotRequired, Required, get_args, get_origin
 
-from orbit_lite._values.base import STATE, Converter, Run, misfit, placed
+from orbit_lite._values.base import STATE, Converter, Gap, Run, misfit, placed
+from orbit_lite._values.changes.unknown import UNKNOWN, keep, with_unknown
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import has_constant_default, may_generate
 from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
 from orbit_lite._values.messages import MessageCodec
 from orbit_lite._values.plain import Misfit
-from orbit_lite._values.unknown import UNKNOWN, keep, with_unknown
 from orbit_lite.errors import OrbitError, quote
 
 if TYPE_CHECKING:
@@ -61,12 +61,14 @@ def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]
             raise placed(error, f".{name}")  # noqa: B904  # `placed` keeps the cause
         run.has_generated |= is_changing or not generated <= given.keys()
         made = cls(**given) if is_simple else construct(given, run)
+        if not len(value) == len(given) == len(known):
+            run.gaps.append(Gap(cls.__name__, (*sorted(value.keys() - known),), (*sorted(known - value.keys()),)))
         if len(value) > len(given):
             unknown = {name: item for name, item in value.items() if name not in known}
             keep(made, unknown, run)
             if has_room:
                 made.__dict__[UNKNOWN] = unknown
-            elif run.use is not STATE and is_dataclass(cls):
+            elif run.use is not STATE and run.stamp is None and is_dataclass(cls):
                 names = quote(", ".join(unknown), 80)
                 raise Misfit(f"has fields that {cls.__name__} does not know, and cannot keep: {names}")
         return made
@@ -124,7 +126,7 @@ def set_fields(made: object, fields: Sequence[Field], given: Mapping[str, Any], 
 def of_named_tuple(annotation: Any, cls: Any, builder: Builder) -> Converter:
     """Return the converter of a named tuple, which is a JSON array."""
     fields = fields_of(cls)
-    parts = [(field, builder.build(hint_of(annotation, field.name))) for field in fields]
+    parts = [(field, builder.member(annotation, field.name)) for field in fields]
     generated = generated_fields(fields)
 
     def dump(value: Any, run: Run) -> Any:
@@ -163,7 +165,7 @@ def of_named_tuple(annotation: Any, cls: Any, builder: Builder) -> Converter:
 
 def of_typed_dict(annotation: Any, cls: Any, builder: Builder) -> Converter:
     """Return the converter of a TypedDict. Keys that it does not name stay in the dict, and hold JSON values."""
-    parts = {name: builder.build(hint_of(annotation, name)) for name in annotations_of(cls)}
+    parts = {name: builder.member(annotation, name) for name in annotations_of(cls)}
     required = [name for name in parts if _is_required(cls, name)]
 
     def convert(value: Any, run: Run, *, is_dump: bool) -> Any:
@@ -179,6 +181,8 @@ def of_typed_dict(annotation: Any, cls: Any, builder: Builder) -> Converter:
                 done[name] = converter.dump(item, run) if is_dump else converter.load(item, run)
         except Exception as error:  # noqa: BLE001  # it is raised again, with its place
             raise placed(error, f".{quote(name, 40)}")  # noqa: B904  # `placed` keeps the cause
+        if not is_dump and cls.__name__ in value and cls.__name__ not in parts:  # the tag of a union
+            run.gaps.append(Gap(cls.__name__, (cls.__name__,), ()))
         return done
 
     return Converter(partial(convert, is_dump=True), partial(convert, is_dump=False), dict)
@@ -217,6 +221,7 @@ def of_message(cls: type, codec: MessageCodec) -> Converter:
         unknown = {name: item for name, item in value.items() if not is_known(name)}
         made = codec.from_json(cls, {name: item for name, item in value.items() if name not in unknown})
         keep(made, unknown, run)
+        run.gaps.append(Gap(cls.__name__, (*unknown,), ()))
         return made
 
     return Converter(dump, load, cls)

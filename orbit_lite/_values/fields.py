@@ -156,9 +156,13 @@ def substituted(hint: Any, arguments: dict[Any, Any]) -> Any:
     """Return the annotation with these values for its type variables."""
     if isinstance(hint, TypeVar) or hint is Self:
         return arguments.get(hint, hint)
-    args = get_args(hint)
-    changed = tuple(substituted(arg, arguments) for arg in args)
-    if all(new is old for new, old in zip(changed, args, strict=True)):
+    return with_arguments(hint, [substituted(arg, arguments) for arg in get_args(hint)])
+
+
+def with_arguments(hint: Any, args: list[Any]) -> Any:
+    """Return the annotation with these in its brackets."""
+    changed = tuple(args)
+    if all(new is old for new, old in zip(changed, get_args(hint), strict=True)):
         return hint
     if hasattr(hint, "__metadata__"):  # Annotated
         return Annotated[(changed[0], *hint.__metadata__)]

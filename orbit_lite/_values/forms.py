@@ -6,13 +6,16 @@ Plain JSON values are only checked (`plain`). All others are converted (`build`)
 from __future__ import annotations
 
 from dataclasses import dataclass
-from functools import cache
+from functools import lru_cache
 from typing import Any
 
 from orbit_lite._values.base import ARGUMENT, RESULT, Run, placed, refused
 from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.changes.stamps import BLANK, INPUT
+from orbit_lite._values.hints import prepared
 from orbit_lite._values.notes import difference, note_of, noted
 from orbit_lite._values.plain import ANYTHING, Misfit, Plain, plain_of
+from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json
 
 __all__ = ["Form", "form_of"]
@@ -40,7 +43,9 @@ class Form:
             written: Json = conversion.dump(value, run := Run(use))
             if conversion.has_hooks:
                 copy = conversion.dump(value, Run(use))  # a constructor may change what it is given
-                back = conversion.load(copy, Run(use, is_verbatim=not is_argument))
+                reading = Run(use, is_verbatim=not is_argument)
+                reading.is_checking = reading.is_read_back = True
+                back = conversion.load(copy, reading)
                 if places := difference(written, conversion.dump(back, Run(use))):
                     raise placed(Misfit("would be changed by its class when it is read"), places[0])
         except Exception as error:  # a value of another class may raise anything
@@ -49,21 +54,53 @@ class Form:
             written = noted(written, {"inside": True}, run)  # so `render_arguments` looks for them
         return written
 
-    def load(self, value: Json, name: str, *, is_argument: bool = False) -> Any:
-        """Convert JSON to a value. Raises SerializationError, which begins with `name`."""
+    def load(self, value: Json, name: str, *, is_argument: bool = False, stamp: str | None = None) -> Any:
+        """Convert JSON to a value. Raises SerializationError, which begins with `name`.
+
+        stamp: that of a saved value, which is then refused if today's class would misread it.
+        """
         try:
             if self.plain is not None:
                 return self.plain.check(value)
-            return self.conversion.load(value, Run(ARGUMENT) if is_argument else Run(RESULT, is_verbatim=True))
+            run = Run(ARGUMENT) if is_argument else Run(RESULT, is_verbatim=True)
+            run.stamp, run.is_checking = None if stamp == INPUT else stamp, is_argument or stamp == INPUT
+            made = self.conversion.load(value, run)
+            if run.stamp is not None and (problem := run.loss() or "; ".join(run.doubts[:1])):
+                raise Misfit(problem)
         except Exception as error:  # the constructors of users' classes may raise anything
             raise refused(name, error) from error
+        return made
+
+    def stamp(self) -> str:
+        """Return what to save beside a value that `dump` has written."""
+        return "" if self.plain is not None else self.conversion.stamp()
+
+    def stamp_input(self, value: Json, stamp: str = "", *, is_argument: bool = False) -> str:
+        """Return what to save beside JSON from a caller, who may have another class or none. stamp: the caller's."""
+        try:
+            self.load(value, "", is_argument=is_argument, stamp=stamp or BLANK)
+            if not (is_argument or self.conversion.is_exact):
+                self.load(value, "", stamp=INPUT)
+        except SerializationError:
+            return INPUT
+        return stamp or self.stamp()
 
 
-@cache
-def form_of(annotation: Any) -> Form | None:
-    """Return how values of the annotation travel; None: every JSON value fits.
+def form_of(annotation: Any, module: str = "__main__") -> Form | None:
+    """Return how values of the annotation travel; None: every JSON value fits. module: where it was written.
 
     Raises ConfigurationError for an annotation whose values JSON cannot carry.
     """
-    plain = plain_of(annotation)
-    return None if plain is ANYTHING else Form(plain, conversion_of(annotation))
+    try:
+        return _cached_form(annotation, module)
+    except TypeError:  # a remark has no hash
+        return _cached_form(prepared(annotation, module), module)
+
+
+@lru_cache(4096)
+def _cached_form(annotation: Any, module: str) -> Form | None:
+    annotation = prepared(annotation, module)
+    plain, conversion = plain_of(annotation), conversion_of(annotation)
+    if not conversion.is_exact:
+        return Form(None, conversion)
+    return None if plain is ANYTHING else Form(plain, conversion)

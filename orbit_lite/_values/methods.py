@@ -5,13 +5,15 @@ from __future__ import annotations
 import dis
 import inspect
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import repeat
 from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any, TypeVar, get_args, get_type_hints
 
 from orbit_lite import _compat
 from orbit_lite._values.forms import Form, form_of
+from orbit_lite._values.notes import note_of
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError, Status, quote
 from orbit_lite.model import Json
 
@@ -114,8 +116,10 @@ class Method:
             annotation = {name: inspect.get_annotations(self.function).get(name, Any)}
             one = SimpleNamespace(__annotations__=annotation, __type_params__=getattr(function, "__type_params__", ()))
             # Json is a recursive alias: its name must resolve in every module.
-            hint = get_type_hints(one, {"Json": Any}, function.__globals__)[name]
-            return form_of((*get_args(hint), Any)[0] if name == "return" and self.gives_many else hint)
+            hint = get_type_hints(one, {"Json": Any}, function.__globals__, include_extras=True)[name]
+            return form_of(
+                (*get_args(hint), Any)[0] if name == "return" and self.gives_many else hint, function.__module__
+            )
         except (NameError, AttributeError, TypeError, SyntaxError) as error:
             problem = f"{error}; its annotations must exist at run time, at the top level of the module"
         except ConfigurationError as error:
@@ -131,8 +135,8 @@ class Method:
         reason = "returns a stream: use `stream`" if self.gives_many else "returns one value: use `invoke`"
         return refusal(self.name, self.owner, reason, Status.INVALID_ARGUMENT)
 
-    def take(self, args: Sequence[Json]) -> tuple[Any, ...]:
-        """Return the arguments as the method takes them.
+    def take(self, args: Sequence[Json], stamps: Iterable[str] | None = None) -> tuple[Any, ...]:
+        """Return the arguments as the method takes them. stamps: if they were saved; a note in one of them comes first.
 
         Raises InvocationFailed (INVALID_ARGUMENT, not executed) if the count is wrong or an argument does not fit.
         """
@@ -143,16 +147,24 @@ class Method:
             reason = f"takes {takes} argument{'' if takes == '1' else 's'} ({self.parameters}), got {len(args)}"
             raise refusal(self.name, self.owner, reason, Status.INVALID_ARGUMENT)
         forms = self.forms(len(args))
-        pairs = zip(args, forms, strict=True)
+        taken, saved = [], repeat(None) if stamps is None else iter(stamps)
         try:
-            taken = tuple(
-                [arg if form is None else form.load(arg, name, is_argument=True) for arg, (name, form) in pairs]
-            )
+            for arg, (name, form) in zip(args, forms, strict=True):
+                stamp = note_of(arg).get("stamp", next(saved, ""))
+                taken.append(arg if form is None else form.load(arg, name, is_argument=True, stamp=stamp))
         except SerializationError as error:
             raise refusal(self.name, self.owner, error.message, Status.INVALID_ARGUMENT) from error
         if len(self.fitting) < _REMEMBERED and all(form is None or form.is_known_by_type for _, form in forms):
             self.fitting.add(tuple(map(type, args)))
-        return taken
+        return tuple(taken)
+
+    def stamps(self, args: Sequence[Json]) -> list[str]:
+        """Return what to save beside arguments that the method takes; empty if they are plain."""
+        pairs = zip(args, self.forms(len(args)), strict=True)
+        stamps = [
+            "" if form is None or form.plain else form.stamp_input(arg, is_argument=True) for arg, (_, form) in pairs
+        ]
+        return stamps if any(stamps) else []
 
     def forms(self, count: int) -> Sequence[tuple[str, Form | None]]:
         """Return names and forms of this many arguments."""
@@ -167,10 +179,10 @@ class Method:
         except SerializationError as error:
             raise InvocationFailed.of(self.name, self.owner, f"returned no JSON: {error.message}") from None
 
-    def read_result(self, value: Json) -> Any:
-        """Convert JSON to the method's result. Raises SerializationError."""
+    def read_result(self, value: Json, stamp: str | None = None) -> Any:
+        """Convert JSON to the method's result. stamp: if it was saved. Raises SerializationError."""
         try:
-            return value if self.result is None else self.result.load(value, "the result")
+            return value if self.result is None else self.result.load(value, "the result", stamp=stamp)
         except SerializationError as error:
             error.executed = Executed.YES
             raise

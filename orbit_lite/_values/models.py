@@ -15,14 +15,14 @@ from datetime import date, datetime
 from enum import Enum
 from typing import TYPE_CHECKING, Any, get_args
 
-from orbit_lite._values.base import ARGUMENT, RESULT, STATE, Converter, Run, misfit, placed
+from orbit_lite._values.base import ARGUMENT, RESULT, STATE, Converter, Gap, Run, misfit, placed
+from orbit_lite._values.changes.unknown import keep, with_unknown
 from orbit_lite._values.classes import generated_fields, refusal, set_fields
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import may_generate
 from orbit_lite._values.fields import Field, fields_of, hint_of
 from orbit_lite._values.notes import note_of, noted
 from orbit_lite._values.plain import Misfit, name_of
-from orbit_lite._values.unknown import keep, with_unknown
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.json import write_json
 
@@ -157,13 +157,14 @@ class _Model:
             try:
                 item = given[field.name] = self._parts[field.name].load(item, run)
             except Exception as error:  # noqa: BLE001  # it is raised again, with its place
-                if run.use is not ARGUMENT:
+                if run.use is not ARGUMENT or (run.stamp is not None and isinstance(item, dict)):
                     raise placed(error, f".{field.name}")  # noqa: B904  # `placed` keeps the cause
             # pydantic does not validate defaults, so they may be values that it would refuse.
             if not ((run.use is RESULT or field.name in unset) and self._is_default(field.name, item)):
                 taken[field.keyword] = item
         private = {name: rest.pop(name) for name in self._private if name in rest and run.use is STATE}
-        if run.use is ARGUMENT or self._cls.model_config.get("extra") == "allow":
+        unknown, is_open = (*rest,), self._cls.model_config.get("extra") == "allow"
+        if run.use is ARGUMENT or is_open:
             taken, rest = {**ANY.load(rest, run), **taken}, {}
         try:
             made = self._validated(taken, given if run.use is RESULT else unset)
@@ -177,6 +178,12 @@ class _Model:
                 made.__pydantic_private__[name] = self._private[name].load(item, run)
             except Exception as error:  # noqa: BLE001  # it is raised again, with its place
                 raise placed(error, f".{name}")  # noqa: B904  # `placed` keeps the cause
+        if unknown or len(given) < len(self._parts):
+            missing = (*sorted(self._parts.keys() - given.keys() - made.model_fields_set),)
+            is_taken = not (made.model_fields_set & self._parts.keys()) <= given.keys()  # by an alias or a validator
+            if unknown != (self._cls.__name__,) and (is_taken or (is_open and (run.use is ARGUMENT or not missing))):
+                unknown = ()
+            run.gaps.append(Gap(self._cls.__name__, unknown, missing))
         made.model_fields_set.difference_update(unset)
         run.has_generated |= self._is_changing or not self._generated <= value.keys()
         if rest:
@@ -214,7 +221,8 @@ def of_field(cls: Any, field: Field, annotation: Any, builder: Builder) -> Conve
     if config.get("use_enum_values") and _names_enum(annotation):
         return _by_pydantic(annotation, {"use_enum_values": True})
     try:
-        return builder.build(annotation, field.factory)
+        with builder.inside(field.name, is_pydantic=True):
+            return builder.build(annotation, field.factory)
     except ConfigurationError as error:
         try:
             return _by_pydantic(annotation, None)

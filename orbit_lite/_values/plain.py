@@ -5,13 +5,14 @@ Most methods take and return nothing else. They need no conversion (`forms`).
 
 from __future__ import annotations
 
+import sys
 from collections import abc
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from types import NoneType, UnionType
-from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args, get_origin
+from types import NoneType, SimpleNamespace, UnionType
+from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args, get_origin, get_type_hints
 
-from orbit_lite.errors import quote
+from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import Json
 from orbit_lite.model.json import kind_of
 
@@ -70,33 +71,69 @@ class Plain:
         return value
 
 
+@dataclass(frozen=True, eq=False)
+class Constraints:
+    """The remarks of an `Annotated` that restrict its values."""
+
+    remarks: tuple[Any, ...]
+
+
+@dataclass(frozen=True)
+class Named:
+    """A name in quotes, by which an alias contains itself. prepare: `hints.prepared`."""
+
+    name: str
+    module: str
+    prepare: Callable[[Any, str], Any]
+
+    def value(self) -> Any:
+        """Return what it stands for. Raises ConfigurationError."""
+        holder, names = SimpleNamespace(__annotations__={"": self.name}), sys.modules.get(self.module)
+        try:
+            hint = get_type_hints(holder, getattr(names, "__dict__", {}), {}, include_extras=True)[""]
+        except NameError as error:
+            raise ConfigurationError(f"{error}; define it at the top level of {self.module}") from error
+        return self.prepare(getattr(hint, "__value__", hint) if get_origin(hint) is None else hint, self.module)
+
+    def __str__(self) -> str:
+        return self.name
+
+
 #: Any JSON value. It is never checked.
 ANYTHING = Plain("a JSON value", frozenset({NoneType, bool, int, float, str, list, dict}))
 
 
-def plain_of(annotation: object) -> Plain | None:
-    """Return the values of a plain annotation, or None for any other."""
+def plain_of(annotation: object, within: tuple[Named, ...] = ()) -> Plain | None:
+    """Return the values of a plain annotation, or None for any other. within: the aliases that enclose it."""
+    if isinstance(annotation, Named):  # only its converter can check the values
+        is_plain = annotation in within or plain_of(annotation.value(), (*within, annotation))
+        return Plain(annotation.name, frozenset()) if is_plain else None
     if annotation is Any or annotation is object or _is_json(annotation):
         return ANYTHING
     origin, args = get_origin(annotation), get_args(annotation)
     if origin is Annotated:
-        return plain_of(args[0])
+        return plain_of(args[0], within)
     if isinstance(annotation, NewType):
         return plain_of(annotation.__supertype__)
     if origin in (Union, UnionType):
-        return _union(annotation, args)
+        return _union(annotation, args, within)
     name = name_of(annotation)
     if annotation in _SCALARS:
         return Plain(name, _SCALARS[annotation])
     kind = _CONTAINERS.get(annotation if origin is None else origin)
     if kind is None:
         return None
-    if kind is dict and args and args[0] is not str:
+    if kind is dict and args and (args[0].__origin__ if constraints_of(args[0]) else args[0]) is not str:
         return None
-    inside = plain_of(args[-1]) if args else ANYTHING
+    inside = plain_of(args[-1], within) if args else ANYTHING
     if inside is None:
         return None
     return Plain(name, frozenset({kind}), {} if inside is ANYTHING else {kind: inside})
+
+
+def constraints_of(annotation: object) -> list[Constraints]:
+    """Return the constraints of a prepared annotation itself."""
+    return [remark for remark in getattr(annotation, "__metadata__", ()) if isinstance(remark, Constraints)]
 
 
 def _is_json(annotation: object) -> bool:
@@ -104,11 +141,11 @@ def _is_json(annotation: object) -> bool:
     return isinstance(annotation, ForwardRef) and annotation.__forward_arg__ in ("Json", Json)
 
 
-def _union(annotation: object, args: tuple[object, ...]) -> Plain | None:
+def _union(annotation: object, args: tuple[object, ...], within: tuple[Named, ...]) -> Plain | None:
     kinds: set[type] = set()
     items: dict[type, Plain] = {}
     for arg in args:
-        part = plain_of(arg)
+        part = plain_of(arg, within)
         if part is None or (part.kinds & kinds & {list, dict}):  # `forms` tells two kinds of lists apart
             return None
         kinds |= part.kinds
@@ -127,6 +164,8 @@ def name_of(annotation: object) -> str:
     args = get_args(annotation)
     if get_origin(annotation) in (Union, UnionType):
         return " | ".join(map(name_of, args))
+    if found := constraints_of(annotation):
+        return f"Annotated[{', '.join([name_of(args[0]), *map(repr, found[-1].remarks)])}]"
     if get_origin(annotation) is Literal:
         return f"Literal[{', '.join(map(repr, args))}]"
     if args:

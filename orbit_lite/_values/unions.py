@@ -5,15 +5,20 @@ A member is written as `{"Order": …}`, unless it is plain JSON or a literal, o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 from types import NoneType
-from typing import Any, Literal, get_args, get_origin
+from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
 
 from orbit_lite._values.base import Converter, Run, misfit
-from orbit_lite._values.plain import Misfit, name_of, plain_of
+from orbit_lite._values.changes.members import widening
+from orbit_lite._values.changes.stamps import word_for
+from orbit_lite._values.plain import Misfit, constraints_of, name_of, plain_of
 from orbit_lite.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from orbit_lite._values.build import Builder
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,12 +29,12 @@ class _Member:
     tag: str | None
 
 
-def of_union(annotation: Any, args: Sequence[Any], build: Callable[..., Converter], default: Any) -> Converter:
+def of_union(annotation: Any, args: Sequence[Any], builder: Builder, default: Any) -> Converter:
     """Return the converter. args: the members, none of which is an alias or a union. default: see `Builder.build`."""
     others = [arg for arg in args if arg is not NoneType]
     if len(others) == 1:
-        return _of_optional(build(others[0], default))
-    members = [_Member(build(arg), _tag(arg)) for arg in args]
+        return _of_optional(builder.build(others[0], default))
+    members = [_Member(builder.build(arg), tag_of(arg)) for arg in args]
     tagged = {member.tag: member.converter for member in members if member.tag is not None}
     bare = [member.converter for member in members if member.tag is None]
     kinds = [kind for plain in map(plain_of, args) if plain is not None for kind in plain.kinds & {list, dict}]
@@ -70,10 +75,16 @@ def of_union(annotation: Any, args: Sequence[Any], build: Callable[..., Converte
         raise misfit(annotation, value)
 
     is_text = not tagged and all(converter.is_text for converter in bare)
+    builder.tagged.update(word_for(builder.field, tag) for tag in tagged)
+    if builder.is_adapting and tagged:
+        return Converter(dump, widening(builder.field, {tag: one.load for tag, one in tagged.items()}, load))
     return Converter(dump, load, as_is=as_is, is_text=is_text)
 
 
-def _tag(member: Any) -> str | None:
+def tag_of(member: Any) -> str | None:
+    """Return the name of a type as a member of a union; None: it needs none."""
+    if constraints_of(member):
+        member = get_args(member)[0]
     if get_origin(member) is Literal:
         enums = [type(arg).__name__ for arg in get_args(member) if isinstance(arg, Enum)]
         return enums[0] if enums else None

@@ -43,6 +43,7 @@ from orbit_lite._actors.transactions.locks import Locks
 from orbit_lite._actors.turns.turn import DurableTurn
 from orbit_lite._actors.turns.writers import Turn, Turns
 from orbit_lite._values.arguments import parse_arguments, parsed_size, render_json
+from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite.errors import (
     ClusterError,
     CommitRefused,
@@ -56,6 +57,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, Change, Held, NodeId, Records, Tentative, TransactionContext
+from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry.tracing import step
 
 __all__ = ["Cell", "Surroundings"]
@@ -341,7 +343,7 @@ class Cell:
                 self.around.in_flight.grow(call, size - call.size)
             arguments = tuple(parse_arguments(arguments))
         if tuple(map(type, arguments)) not in method.fitting:
-            arguments = method.take(arguments)
+            arguments = method.take(arguments, UNSTAMPED if call.id and delivery_of(call.id) else None)
         return method.function(self.instance, *arguments)
 
     def _result(self, call: ActorCall, result: object, give: Callable[[object, str], _Result]) -> _Result:

@@ -75,7 +75,7 @@ class DurableDict(Collection, Generic[_K, _V]):
 
     def _put(self, items: Iterable[tuple[_K, _V]], *, is_new: bool = False) -> None:
         access = self._access()
-        values = {access.declared.encode(key): value for key, value in items}
+        values = {access.declared.encode_new(key): value for key, value in items}
         with access.writing():
             header = b"" if is_new else access.admit()
             if values:

@@ -11,7 +11,10 @@ from typing import Any, cast
 from cronsim import CronSim, CronSimError
 
 from orbit_lite._values.arguments import json_copy, parse_arguments, render_arguments, render_json
+from orbit_lite._values.base import ARGUMENT, Run
+from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.methods import Method
+from orbit_lite._values.notes import note_of, noted
 from orbit_lite.config import DURATION, Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, ParseError, SerializationError, quote
 from orbit_lite.model import Json, LaterCall
@@ -26,10 +29,10 @@ _LATEST = 253_402_300_799_999
 _PLAIN = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?(ms|s|m|h|d)?")
 
 
-def arguments_for(method: Method, args: Sequence[object]) -> str:
+def arguments_for(method: Method, args: Sequence[object], *, is_saved: bool = False) -> str:
     """Return the text of a scheduled call's arguments, given as their types or in their JSON form.
 
-    Raises OrbitError if the method would refuse them.
+    is_saved: stamp those whose classes can have upgrades. Raises OrbitError if the method would refuse them.
     """
     if method.gives_many:
         raise method.refuse_form()
@@ -44,6 +47,10 @@ def arguments_for(method: Method, args: Sequence[object]) -> str:
                 values.append(json_copy(arg, name))
             except SerializationError:
                 raise error from None
+        if is_saved and form is not None and form.conversion.owners and isinstance(value := values[-1], dict | list):
+            stamp = form.stamp_input(value, is_argument=True)
+            if stamp == INPUT or any(form.conversion.owners):
+                values[-1] = noted(value, {**note_of(value), "stamp": stamp}, Run(ARGUMENT))
     text = render_arguments(values)
     method.take(parse_arguments(text))
     return text

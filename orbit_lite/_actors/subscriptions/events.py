@@ -1,7 +1,8 @@
 """An actor's events as rows, and the cursors that name them.
 
 A cursor is "17-a1b2c3d4e5f6": the number of an event and a random tag. Numbers repeat after a deletion or a restore,
-and tags do not. Each row also has the cursor of the event before it, so a reader notices every gap.
+and tags do not. Each row also has the cursor of the event before it, so a reader notices every gap. The tag
+ends with the event's stamp, if it has one, which so reaches subscribers through the nodes of every release.
 
     key       the event's number, from 1
     row       `1 PREVIOUS CURSOR JSON`
@@ -15,6 +16,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
+from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite.errors import ClusterError, InvocationFailed, ParseError, quote
 from orbit_lite.model._limits import LARGEST_EVENT
 from orbit_lite.model._rows import SpaceChange
@@ -27,7 +29,8 @@ EVENTS: Final = "published events"
 START: Final = "0"
 NOW: Final = "now"
 
-_CURSOR = re.compile(r"0|[1-9][0-9]{0,17}-[0-9a-zA-Z_-]{1,32}")
+_LONGEST_TAG = 32
+_CURSOR = re.compile(rf"0|[1-9][0-9]{{0,17}}-[0-9a-zA-Z_-]{{1,{_LONGEST_TAG}}}")
 #: Old events are dropped in batches of this share of the retention.
 _BATCHES = 16
 #: Begins each stored event, and the header of their space.
@@ -77,6 +80,16 @@ def _fields(data: bytes, count: int) -> list[str]:
     if version != str(_VERSION):
         raise ClusterError("a newer release has saved the actor's events: update the node", retryable=True)
     return fields
+
+
+def tag_with(random: str, stamp: str) -> str:
+    """Return the tag of a cursor, with as many words of the stamp as fit."""
+    return random if stamp in ("", BLANK) else f"{random}-{stamp}-"[: _LONGEST_TAG + 1].rpartition("-")[0]
+
+
+def stamp_in(cursor: str) -> str:
+    """Return the stamp of the event with this cursor."""
+    return "".join(cursor.split("-", 2)[2:]) or BLANK
 
 
 def key_after(number: int) -> bytes:

@@ -17,6 +17,7 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
 
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import raise_original
+from orbit_lite._actors.subscriptions.events import stamp_in
 from orbit_lite._actors.subscriptions.feed import Batch, Outlet
 from orbit_lite._values.arguments import parse_result
 from orbit_lite._values.forms import Form
@@ -199,8 +200,10 @@ class Subscription(Generic[_Item]):
         value: Any = parse_result(update.text)
         if update.kind is not Kind.DRAFT:
             self.cursor = update.cursor
-            if self._form is not None:
-                value = self._form.load(value, "the result" if self._topic.method else f"the event {update.cursor}")
+            if self._form is not None and self._topic.method:
+                value = self._form.load(value, "the result")
+            elif self._form is not None:
+                value = self._form.load(value, f"the event {update.cursor}", stamp=stamp_in(update.cursor))
         return cast("_Item", value if self._topic.method else (update.cursor or None, value))
 
     def _take_begin(self, reader: _Reader) -> bool:

@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar, cast, get_args, get_origin, get_type_
 
 from orbit_lite._actors.turns.scope import Joined, Scope, current_scope
 from orbit_lite._values.arguments import parse_result, render_json
+from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError, StateUnavailable, TransactionAborted, TransactionInDoubt
@@ -235,8 +236,8 @@ def result_form(function: Callable[..., object]) -> Form | None:
 def _form_in(module: str, annotation: Any) -> Form | None:
     """Return the form of an annotation, which may be text that names things of this module."""
     names = {"Json": Any, **getattr(sys.modules.get(module), "__dict__", {})}
-    hint = get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names)["return"]
-    return form_of(get_args(hint)[-1] if get_origin(hint) in (Awaitable, Coroutine) else hint)
+    hint = get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names, include_extras=True)["return"]
+    return form_of(get_args(hint)[-1] if get_origin(hint) in (Awaitable, Coroutine) else hint, module)
 
 
 def _write(result: object, form: Form | None) -> str:
@@ -248,4 +249,4 @@ def _write(result: object, form: Form | None) -> str:
 
 def _read(text: str, form: Form | None) -> Any:
     value = parse_result(text)
-    return value if form is None else form.load(value, _RESULT)
+    return value if form is None else form.load(value, _RESULT, stamp=BLANK)

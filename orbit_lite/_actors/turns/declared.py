@@ -13,16 +13,18 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import Any, get_args, get_origin
+from typing import Annotated, Any, get_args, get_origin
 
 from orbit_lite._actors.state import BadState, StateType
 from orbit_lite._store.keys import Keys, keys_of
 from orbit_lite._values.base import refused
 from orbit_lite._values.build import Conversion, conversion_of
 from orbit_lite._values.fields import fields_of, hint_of, is_record
+from orbit_lite._values.forms import Form, form_of
+from orbit_lite._values.hints import prepared
 from orbit_lite._values.plain import Misfit, name_of
 from orbit_lite._values.record import Upgrade, upgraded
-from orbit_lite.errors import ConfigurationError, quote
+from orbit_lite.errors import ConfigurationError, SerializationError, quote
 from orbit_lite.model._limits import LONGEST_ROW_KEY
 
 #: Bytes of a sample key. Of a longer one, the header has only the first byte.
@@ -79,8 +81,30 @@ class Declared:
 
     @cached_property
     def _arguments(self) -> tuple[Any, Any]:
-        hint = hint_of(self.owner, self.name, self.hint)
-        if not isinstance(get_origin(hint) or hint, type):  # Final
+        return self._key_and_value(hint_of(self.owner, self.name, self.hint))
+
+    @cached_property
+    def _constrained(self) -> tuple[Any, Any]:
+        hint = hint_of(self.owner, self.name, self.hint, include_extras=True)
+        key, value = self._key_and_value(hint)
+        return prepared(key), prepared(value, self.owner.__module__)
+
+    @cached_property
+    def _key_form(self) -> Form | None:
+        return None if self._constrained[0] == self._arguments[0] else form_of(self._constrained[0])
+
+    def encode_new(self, key: object) -> bytes:
+        """Like `encode`, for a key that is set: it must satisfy the constraints of its annotation."""
+        if self._key_form is not None:
+            try:
+                self._key_form.dump(key, f"a key of `{self.name}`")
+            except SerializationError as error:
+                raise BadState(error.message) from error
+        return self.encode(key)
+
+    @staticmethod
+    def _key_and_value(hint: Any) -> tuple[Any, Any]:
+        while get_origin(hint) is Annotated or not isinstance(get_origin(hint) or hint, type):  # Final
             hint = get_args(hint)[0]
         arguments = get_args(hint)
         key, value = (str, *arguments)[-2:] if arguments else (str, Any)
@@ -95,7 +119,7 @@ class Declared:
     def values(self) -> StateType:
         """How values are written and read. Raises ConfigurationError."""
         annotation = self._arguments[1]
-        inner, cls = conversion_of(annotation), get_origin(annotation) or annotation
+        inner, cls = conversion_of(self._constrained[1]), get_origin(annotation) or annotation
         form = Conversion(
             lambda value, run: {"value": inner.dump(value, run)},
             lambda fields, run: inner.load(fields["value"], run),

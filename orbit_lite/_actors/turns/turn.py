@@ -17,7 +17,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.idempotency import is_from_key, key_mark
+from orbit_lite._actors.idempotency import is_from_key, key_mark, read_mark
 from orbit_lite._actors.state import StateType
 from orbit_lite._actors.turns.repeats import Repeats, is_chosen
 from orbit_lite._actors.turns.state_attribute import StateAttribute
@@ -33,6 +33,7 @@ from orbit_lite.errors import (
     IndexNotReady,
     InvocationFailed,
     OrbitError,
+    SerializationError,
     UniqueViolation,
 )
 from orbit_lite.model import Change, ChangeSet, Life, Records
@@ -124,10 +125,15 @@ class DurableTurn:
     ) -> object:
         """Like `run`, but if an earlier attempt has taken effect, return its answer instead."""
         with closing(work):
-            if (answer := await self._recall(call, method)) is None:
+            answer, mark = await self._recall(call, method)
+            if answer is None:
                 return await (self._keep_answer if is_inner else self.run)(call, method, work)
         if (failure := failure_in(answer)) is None:
-            return method.read_result(parse_result(answer))
+            try:
+                return method.read_result(parse_result(answer), read_mark(mark)[1])
+            except SerializationError as unread:
+                call.refused = unread  # the answer stays, and the caller learns that the call has run
+                raise
         if failure.violation:
             index, actor, holder = failure.violation
             raise UniqueViolation(failure.message, index=index, actor=actor, holder=holder)
@@ -136,10 +142,10 @@ class DurableTurn:
         error.raised = failure.raised
         raise error
 
-    async def _recall(self, call: ActorCall, method: Method) -> str | None:
-        """Return the answer of an attempt that took effect; None: none did. Raises IdempotencyKeyReused."""
+    async def _recall(self, call: ActorCall, method: Method) -> tuple[str | None, str | None]:
+        """Return the answer of an attempt that took effect, if any, and its mark. Raises IdempotencyKeyReused."""
         if (key := key_mark(call.id)) is not None and call.is_reading:
-            return None
+            return None, None
         records, actor, repeats = self.turns.records, self._activation.actor, self._repeats
         try:
             if call.attempt or repeats.may_be_unsaved(call.id):
@@ -147,7 +153,7 @@ class DurableTurn:
             if not method.is_read_only and (note := repeats.missing_note(call.id)):
                 repeats.learn(note, await records.answer(actor, note))
                 if self._is_new(call, method):
-                    return None
+                    return None, None
             answer = await records.answer(actor, call.id) or self._activation.answer(call.id)
             mark = _mark_of(call.id) if key or answer else None
             used_for = None if mark is None else await records.answer(actor, mark)
@@ -157,7 +163,7 @@ class DurableTurn:
                     f"its {'idempotency key' if key else 'id'} was used before, for another method or other arguments"
                 )
                 raise IdempotencyKeyReused.of(call.method, actor.addressable_type, reason)
-            return answer
+            return answer, used_for
         except OrbitError as error:
             call.refused = error  # the method has not failed: it has not run
             raise
@@ -350,7 +356,8 @@ class DurableTurn:
             return self._activation.change()
         answers, notes = {call.id: answer}, self._repeats.add(call.id)
         if not notes and (mark := _mark_of(call.id)):  # each attempt asks the records, so no activation need inherit it
-            notes = {mark: f'"{call.method}"'}
+            form = getattr(self.turns.host.actor_type.methods.get(call.method), "result", None)
+            notes = {mark: f'"{call.method}"{"" if form is None else form.stamp()}'}
         elif call.attempt:
             return self._activation.change(notes, answers)
         return self._activation.change(answers | notes)

@@ -26,7 +26,7 @@ from weakref import ref
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.state import BadState
-from orbit_lite._actors.subscriptions.events import EVENTS, Head
+from orbit_lite._actors.subscriptions.events import EVENTS, Head, tag_with
 from orbit_lite._actors.subscriptions.feed import Feed
 from orbit_lite._actors.turns.activation import Activation
 from orbit_lite._actors.turns.declared import Misuse
@@ -462,7 +462,8 @@ class Turns:
         if rows.buffer.bytes_in_flight > LARGEST_IN_FLIGHT:
             raise OverloadedError("too many events wait to be saved: publish in a method, which waits for that")
         with rows.buffer.lock:
-            rows.write(EVENTS, Head.of(rows.buffer.header(EVENTS)).append(text, secrets.token_hex(6), keep))
+            tag = tag_with(secrets.token_hex(6), "" if form is None else form.stamp())
+            rows.write(EVENTS, Head.of(rows.buffer.header(EVENTS)).append(text, tag, keep))
 
     def draft(self, value: object) -> None:
         """Send a draft to the present subscribers, from any thread. Raises OrbitError if it is no JSON or too large."""

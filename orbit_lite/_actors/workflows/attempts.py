@@ -184,6 +184,7 @@ class StepAttempt:
         self._owner.reserve(self._request)
         row = self._owner.row_for(self._request, "completed" if error is None else "failed")
         row.attempts, row.result = self._number, result
+        row.stamp = "" if self._request.form is None else self._request.form.stamp()
         if error is not None:
             row.problem, row.error = error
             row.calls, row.is_applied = self._calls, is_applied

@@ -29,7 +29,7 @@ from orbit_lite._actors.workflows.receipts import receipt_name
 from orbit_lite._actors.workflows.replay import Replay, Request
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
-from orbit_lite._values.arguments import render_json
+from orbit_lite._values.arguments import parse_arguments, render_json
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import Json
 from orbit_lite.model._actor_text import actor_to_text
@@ -380,7 +380,7 @@ class Execution:
         if found is not None and (expired is None or found[0] is None or found[2].at <= expired.due):
             request, key, signal = found
             rows.take_signal(key)
-            self._save_outcome(request, signal.value)
+            self._save_outcome(request, signal.value, signal)
         elif expired is not None:
             self._save_outcome(expired, "")
 
@@ -400,16 +400,18 @@ class Execution:
                 break
         return first
 
-    def _save_outcome(self, request: Request | None, value: str) -> None:
+    def _save_outcome(self, request: Request | None, value: str, signal: Signal | None = None) -> None:
         if request is None:
             self._next += 1
             row = StepRow("cancel", "cancel", 1, self._next - 1, at=self.activation.now())
         else:
             row = self.row_for(request)
             row.result = value
+            if request.kind == "wait" and signal is not None:
+                row.stamp = signal.stamp_for(request.form)
             if request.kind == "child":
                 view = json.loads(value)
-                row.result = view["result"]
+                row.result, row.stamp = view["result"], view.get("stamp", "")
                 if view["status"] != "completed":
                     row.status = "failed"
                     row.problem, row.error = texts_of(failure_of(view, request.work.target.errors))
@@ -494,6 +496,7 @@ class Execution:
             self._save_requests()
             self._next += 1  # the keys of steps must differ, also after a round without any
             run.arguments, run.first, run.began = arguments, self._next, self.activation.now()
+            run.stamps = self._replay.method.stamps(parse_arguments(arguments))
             rows.save(run)
             return await rows.purge(run)
 
@@ -519,6 +522,7 @@ class Execution:
             try:
                 text = cell.actor_type.methods[run.method].write_result(replay.main.result(), render_json)
                 run.status, run.result, run.problem = "completed", check_size(text, "the result"), ""
+                run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
                 return
             except OrbitError as unsaved:
                 error = InvocationFailed(getattr(unsaved, "reason", unsaved.message))

@@ -17,6 +17,7 @@ from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite._actors.workflows.runs import ENDED
 from orbit_lite._values.arguments import json_copy, parse_result
+from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import Executed, InvocationFailed, ParseError, TimeoutError, WorkflowCancelled, quote
@@ -125,7 +126,7 @@ class Target:
         """Return the result of a run that has ended, or raise its exception."""
         if view["status"] != "completed":
             raise failure_of(view, self.errors)
-        return self.method.read_result(parse_result(view["result"]))
+        return self.method.read_result(parse_result(view["result"]), view.get("stamp") or BLANK)
 
     async def end_of(self, id: str) -> dict[str, Any]:
         """Wait until a run has ended, and return `RunRow.view`."""

@@ -21,6 +21,7 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.loop import WorkflowLoop
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite._values.arguments import parse_arguments, parse_result
+from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.forms import Form
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError, quote
@@ -90,7 +91,7 @@ class Replay:
     def __init__(
         self, method: Method, instance: object, run: RunRow, history: Sequence[StepRow], context: Context
     ) -> None:
-        arguments = method.take(parse_arguments(run.arguments))
+        arguments = method.take(parse_arguments(run.arguments), run.stamps)
         self.method = method
         self.now = run.began
         self.pending: dict[Request, None] = {}
@@ -217,9 +218,9 @@ class Replay:
         try:
             value = parse_result(row.result) if row.result else None
             if row.result and request.form is not None:
-                value = request.form.load(value, request.result_name)
+                value = request.form.load(value, request.result_name, stamp=row.stamp)
         except OrbitError as error:
-            if request.kind == "wait":  # the sender is to blame
+            if row.stamp == INPUT:  # the sender is to blame
                 request.future.set_exception(error)
             else:
                 self.misfit = error.message

@@ -29,6 +29,7 @@ from orbit_lite._actors.workflows.loop import running_workflow
 from orbit_lite._actors.workflows.replay import Replay, Request, StartOver
 from orbit_lite._actors.workflows.runs import Signal
 from orbit_lite._values.arguments import json_copy, render_json
+from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -155,7 +156,9 @@ def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any,
 def signal(name: str, value: object, run: str) -> Signal:
     """Return what `ActorContext.signal` sends. Raises OrbitError."""
     form = None if isinstance(value, list | tuple | dict | None) else form_of(cast(Any, type(value)))
-    return Signal(check_name(name, "signal"), text_of(value, form, f"the value of the signal {quote(name)!r}"), run=run)
+    name = check_name(name, "signal")
+    text = text_of(value, form, f"the value of the signal {quote(name)!r}")
+    return Signal(name, text, run=run, stamp=INPUT if form is None or form.plain else form.stamp())
 
 
 def start_over(args: Sequence[object]) -> NoReturn:
@@ -202,7 +205,7 @@ def step(
                 f"step {name!r}: a child run takes only positional arguments; for a limit, use asyncio.timeout"
             )
         target = target_of(function)
-        work = Child(target, check_size(arguments_for(target.method, args), "the arguments of a run"))
+        work = Child(target, check_size(arguments_for(target.method, args, is_saved=True), "the arguments of a run"))
         kind, form = "child", target.method.result
     else:
         place = _place_of(context, function)

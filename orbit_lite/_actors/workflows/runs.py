@@ -34,6 +34,8 @@ from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import RUNS, Turns, open_runs
 from orbit_lite._store.answers import without_holder
 from orbit_lite._store.keys import after
+from orbit_lite._values.changes.stamps import INPUT
+from orbit_lite._values.forms import Form
 from orbit_lite.errors import ClusterError, InvocationFailed
 from orbit_lite.model import Identity
 from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
@@ -124,13 +126,11 @@ class RunRow(_Row):
         key: the `keyed_id` of the call that has started it, if any.
         losses: how often in a row it was lost with its node, while `lost_at` was the number of its next step.
         launcher: the URI of the identity that has launched it, or its first ancestor; empty: unknown.
+        stamps, stamp: those of its arguments and of its result; see `Form.stamp`.
     """
 
     _texts = ("arguments", "result")
-    _added = (
-        "key",
-        "launcher",
-    )
+    _added = ("key", "stamps", "stamp", "launcher")
 
     id: str
     method: str
@@ -152,6 +152,8 @@ class RunRow(_Row):
     lost_at: int = 0
     key: str = ""
     launcher: str = ""
+    stamps: list[str] = field(default_factory=list)
+    stamp: str = ""
 
     def is_launched_by(self, name: str) -> bool:
         """Return whether a caller of this name is known to have launched the run."""
@@ -159,7 +161,7 @@ class RunRow(_Row):
 
     def view(self) -> dict[str, Any]:
         """Return what callers learn of the run."""
-        view = {name: getattr(self, name) for name in ("id", "status", "result", "problem", "raised")}
+        view = {name: getattr(self, name) for name in ("id", "status", "result", "problem", "raised", "stamp")}
         return view | {"problem": without_holder(self.problem)}
 
 
@@ -179,10 +181,11 @@ class StepRow(_Row):
         is_applied: it has failed after an effect that another attempt would repeat.
         spent: its attempts before the run was last retried.
         problem, error: the last exception, for people and as `write_exception` has it.
+        stamp: that of its result; see `Form.stamp`.
     """
 
     _texts = ("result",)
-    _added = ("calls", "is_applied", "spent")
+    _added = ("calls", "is_applied", "spent", "stamp")
 
     kind: str
     name: str
@@ -200,6 +203,7 @@ class StepRow(_Row):
     calls: list[list[str]] = field(default_factory=list)
     is_applied: bool = False
     spent: int = 0
+    stamp: str = ""
 
     @property
     def is_outcome(self) -> bool:
@@ -212,12 +216,23 @@ class Signal(_Row):
     """run: the only one that it is for. reached: the last run that has its copy, while it is in the inbox."""
 
     _texts = ("value",)
+    _added = ("stamp",)
 
     name: str
     value: str
     at: int = 0
     run: str = ""
     reached: str = ""
+    stamp: str = ""
+
+    def stamp_for(self, form: Form | None) -> str:
+        """Return the stamp of its value for a wait. With INPUT, the sender is to blame if the value does not fit."""
+        if form is None:
+            return self.stamp
+        value = json.loads(self.value)
+        if self.stamp != INPUT and form.plain is None and isinstance(value, dict | list):
+            return self.stamp
+        return form.stamp_input(value, "" if self.stamp == INPUT else self.stamp)
 
 
 def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:

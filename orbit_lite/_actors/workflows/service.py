@@ -37,6 +37,7 @@ from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow,
 from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import json_copy, parse_arguments, parse_result, render_arguments
+from orbit_lite._values.changes.stamps import BLANK, INPUT, UNSTAMPED
 from orbit_lite._values.methods import refusal
 from orbit_lite.background import Tasks
 from orbit_lite.errors import (
@@ -162,6 +163,8 @@ class Workflows:
         origin = call.identify() if delivery is None else str(delivery)
         id = _digest(origin, name) if origin and not key_mark(call.id) else None
         arguments = text if isinstance(text, str) else text.decode(errors="replace")
+        if delivery is not None:  # its class may have changed since it was scheduled
+            target.method.take(parse_arguments(arguments), UNSTAMPED)
 
         async def run() -> Json:
             key = start_id(call.id, name, None, arguments) if key_mark(call.id) else ""
@@ -437,6 +440,7 @@ class Runs:
         text = render_arguments(values) if "\n" in arguments else arguments
         run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [], launcher=launcher)
         run.key = key
+        run.stamps = [BLANK if parent and stamp == INPUT else stamp for stamp in called.stamps(values)]
         self.guard(run.id, now)
         self.rows.add(run)
         self._begin(run.id, is_new=True)

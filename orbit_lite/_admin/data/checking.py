@@ -6,6 +6,8 @@ Open runs are replayed: the workflow's own code runs against its saved steps, an
 from __future__ import annotations
 
 import inspect
+import json
+import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
@@ -13,18 +15,24 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
 from orbit_lite._actors.collections.discovery import declare_collections
+from orbit_lite._actors.idempotency import key_mark, read_mark
 from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, ActorType
 from orbit_lite._actors.state import StateCodec
+from orbit_lite._actors.subscriptions.events import EVENTS, Event, stamp_in
 from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution import catch_up, has_only_new_steps
 from orbit_lite._actors.workflows.loop import workflow_context
 from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.runs import ENDED, RUNS, STEPS, RunRow, StepRow
+from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._admin.data.import_checks import check_collection
 from orbit_lite._admin.data.saved import is_collection
-from orbit_lite._values.arguments import parse_arguments
+from orbit_lite._store.answers import failure_in
+from orbit_lite._values.arguments import parse_arguments, parse_result
+from orbit_lite._values.changes.stamps import BLANK, INPUT, UNSTAMPED, word_for
+from orbit_lite._values.fields import is_record
+from orbit_lite._values.forms import Form, form_of
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Change, LaterCall, NodeId
 from orbit_lite.model._rows import SpaceChange
@@ -61,9 +69,11 @@ class Check:
             if needed or hosted.activates:
                 self._incomplete.add(hosted.name)
         self._actor: AddressableReference | None = None
-        self._told: set[str] = set()  # the actor's spaces that have a finding
+        self._told: set[tuple[str, bool]] = set()  # each subject gets one problem and one warning at most
         self._runs: dict[bytes, RunRow] = {}  # the actor's open ones, by uid
         self._steps: dict[bytes, list[StepRow]] = {}
+        self._signals: list[Signal] = []  # that no run has taken yet
+        self._marks: dict[tuple[AddressableReference, str | None], str] = {}  # of keys whose answer follows
 
     async def add(self, part: Change) -> None:
         """Check a part of an actor; see ScanSavedResponse. Call `end` after the last one."""
@@ -83,12 +93,21 @@ class Check:
         if (hosted := self.registry.get(actor.addressable_type)) is not None and hosted.state is not None:
             for name, space in part.spaces.items():
                 self._add_space(hosted, name, space)
+            for call_id, text in part.answers.items():
+                if (mark := key_mark(call_id)) is None:
+                    self._marks[actor, call_id] = text
+                else:
+                    name, stamp = read_mark(self._marks.pop((actor, mark), None))
+                    self._check_result(f"kept answer of `{quote(name)}`", hosted, name, text, stamp)
 
     async def end(self) -> None:
         """Check the open runs of the last actor."""
         for uid, run in self._runs.items():
             self.counts["runs"] += 1
             await self._check_run(run, self._steps.get(uid, []))
+        for signal in self._signals if self._runs else ():
+            self._check_signal(signal)
+        self._signals.clear()
         self._told.clear()
         self._runs.clear()
         self._steps.clear()
@@ -97,7 +116,9 @@ class Check:
         return not self._types or actor.addressable_type in self._types
 
     def _note(self, subject: str, problem: str, *, is_warning: bool = False) -> None:
-        self._tell(Finding(cast(AddressableReference, self._actor), subject, problem, is_warning))
+        if (subject, is_warning) not in self._told:
+            self._told.add((subject, is_warning))
+            self._tell(Finding(cast(AddressableReference, self._actor), subject, problem, is_warning))
 
     def _try(self, subject: str, check: Callable[[], object]) -> bool:
         try:
@@ -123,31 +144,73 @@ class Check:
             raise InvocationFailed.because(f"{hosted.cls.__name__} saves no state any more")
         if hosted.canonical(actor, "") != actor:
             raise InvocationFailed.because(f"its key is {actor.key.kind.name.lower()}, so no call would reach it")
-        state = (codec := StateCodec(indexes.states)).read(record)
+        state = (codec := StateCodec(indexes.states)).read(record, with_doubts=True)
         for field in indexes.fields:
             field.key_in(state)
-        if codec.has_unknown:
-            self._note(
-                "state", "it has fields that the class lacks; if they were renamed, add an upgrade", is_warning=True
-            )
+        collections = {name for one in self._collections[hosted.name].values() for name in (one.name, one.space)}
+        unknown = [name for gap in codec.gaps[-1:] if gap.cls == type(state).__name__ for name in gap.unknown]
+        if moved := [name for name in unknown if name in collections and json.loads(record).get(name)]:
+            advice = "keep the field, and move its items in `on_activate`"
+            self._note("state", f"the collection `{moved[0]}` would lack the items of the field of that name: {advice}")
+        else:
+            self._note_gaps("state", "it", codec)
+
+    def _note_gaps(self, subject: str, name: str, codec: StateCodec) -> None:
+        if loss := codec._run.loss():
+            self._note(subject, f"{name} {loss}")
+        elif doubts := codec._run.doubts:
+            self._note(subject, f"{name} {doubts[0]}", is_warning=True)
+        elif unknown := quote(", ".join(sorted({field for gap in codec.gaps for field in gap.unknown})), 200):
+            problem = f"{name} has fields that the class lacks ({unknown}); if they were renamed, add an upgrade"
+            self._note(subject, problem, is_warning=True)
+        elif violations := codec._run.violations:
+            self._note(subject, f"{name} violates a constraint: {quote(' '.join(min(violations)))}", is_warning=True)
+
+    def _check_result(self, subject: str, hosted: ActorType, name: str, text: str, stamp: str) -> None:
+        if text and failure_in(text) is None and (method := hosted.methods.get(name)) is not None:
+            self._check_value(subject, "the result", method.result, text, stamp)
+
+    def _check_value(self, subject: str, name: str, form: Form | None, text: str, stamp: str) -> None:
+        if form is not None:
+            self._try(subject, lambda: form.load(parse_result(text), name, stamp=stamp))
+
+    def _check_signal(self, signal: Signal) -> None:
+        """The code has not reached the `wait` that names its type, so try the class of the name that it was sent as."""
+        if signal.stamp == INPUT or signal.name.startswith("\0") or not signal.value.startswith(("{", "[{")):
+            return
+        hosted, subject = self._hosted(cast(AddressableReference, self._actor)), f"signal {quote(signal.name)!r}"
+        for cls in _classes_near(hosted):
+            if word_for("", cls.__name__) in signal.stamp.split("-"):
+                form = form_of(cls if signal.value[0] == "{" else list[cls])  # type: ignore[valid-type]
+                self._check_value(subject, "its value", form, signal.value, signal.stamp)
+                return
+        self._note(subject, "cannot be checked: its class is not known until a run waits for it", is_warning=True)
 
     def _add_space(self, hosted: ActorType, name: str, space: SpaceChange) -> None:
         rows = cast("Mapping[bytes, bytes]", space.rows)
         if name == RUNS:
-            runs = map(RunRow.read, rows.values())
+            runs = [*map(RunRow.read, rows.values())]
+            for ended in runs:
+                self._check_result(f"run {quote(ended.id)!r}", hosted, ended.method, ended.result, ended.stamp or BLANK)
             self._runs |= {bytes.fromhex(run.uid): run for run in runs if run.status not in ENDED}
         elif name == STEPS:  # it follows RUNS
             for key, data in rows.items():
                 if (run := self._runs.get(key[:8])) is not None and (step := StepRow.read(data)).number >= run.first:
                     self._steps.setdefault(key[:8], []).append(step)
-        elif is_collection(name) and name not in self._told:
+        elif name in (INBOX, SIGNALS):
+            self._signals += [Signal.read(data) for key, data in rows.items() if name == INBOX or key[:8] in self._runs]
+        elif name == EVENTS:
+            for _, cursor, text in map(Event.of, rows.values()):
+                self._check_value("events", f"the event {cursor}", hosted._events, text, stamp_in(cursor))
+        elif is_collection(name):
             self.counts["rows"] += len(rows)
             if (declared := self._collections[hosted.name].get(name)) is None:
                 hint = f"if it was renamed, write `saved_as={quote(name)!r}`"
                 self._note(f"collection {quote(name)}", f"the class lacks it; {hint}", is_warning=True)
             elif self._try(f"collection {quote(name)}", partial(check_collection, declared, space)):
-                return
-            self._told.add(name)
+                for key, data in rows.items():
+                    (codec := StateCodec(declared.values)).read(data, with_doubts=True)
+                    self._note_gaps(f"collection {quote(name)}", declared.row_name(key), codec)
 
     def _check_call(self, call: LaterCall) -> None:
         hosted, name, arguments = self._hosted(call.target), call.method, call.arguments
@@ -162,7 +225,7 @@ class Check:
         method = hosted.method(name)
         if method.gives_many:
             raise method.refuse_form()
-        method.take(parse_arguments(arguments))
+        method.take(parse_arguments(arguments), UNSTAMPED)
 
     # ------------------------------------------------------------ runs
 
@@ -199,6 +262,13 @@ class Check:
                 self._note(subject, replay.misfit)
         finally:
             replay.close()
+
+
+def _classes_near(hosted: ActorType) -> list[type]:
+    """Return the classes that an actor's methods take, and those of its module."""
+    found = [hint for method in hosted.methods.values() for hint in inspect.get_annotations(method.function).values()]
+    found += getattr(sys.modules.get(hosted.cls.__module__), "__dict__", {}).values()
+    return [*filter(is_record, found)]
 
 
 def _needed_by(cls: type) -> list[str]:

@@ -182,7 +182,7 @@ async def repair(
 
 async def check_saved(node: Remote, check: Check, progress: Callable[[str], None]) -> None:
     """Give all saved data to a check: actors of any type may have calls to the types that it checks."""
-    async with aclosing(_saved(node, (), progress)) as parts:
+    async with aclosing(_saved(node, (), progress, answers=True)) as parts:
         async for part in parts:
             await check.add(part)
     await check.end()
@@ -201,11 +201,13 @@ async def largest_actors(
     return [(actor, sizes) for _, _, actor, sizes in sorted(top, reverse=True)], total
 
 
-async def _saved(node: Remote, types: Sequence[str], progress: Callable[[str], None]) -> AsyncGenerator[Change]:
+async def _saved(
+    node: Remote, types: Sequence[str], progress: Callable[[str], None], *, answers: bool = False
+) -> AsyncGenerator[Change]:
     """Yield the saved data of these types, or of all."""
-    read = 0
+    read, request = 0, lite.ScanSavedRequest(list(types), answers)
     async with _connect(node) as channel:
-        async for page in lite.RepairStub(channel).scan_saved(lite.ScanSavedRequest(list(types)), timeout=_LONGEST):
+        async for page in lite.RepairStub(channel).scan_saved(request, timeout=_LONGEST):
             for part in map(change_from_proto, page.parts):
                 read += part.state is not None
                 yield part

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from typing import Final, TypeVar
 
+from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._admin.data.lines import end_line, line_of, start_line
 from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._store.dump import Part, Snapshot, parts_of
@@ -65,6 +66,23 @@ def exported_parts(
 ) -> AsyncGenerator[list[Part], None]:
     """Like `exported_chunks`, but yield batches of parts."""
     return _in_thread(journal, lambda: _batches(store._snapshot(), types, actors))
+
+
+def kept_answers(journal: Journal, store: Store) -> AsyncGenerator[lite.ScanSavedResponse, None]:
+    """Yield what is kept for idempotency keys. Close it at the end. Raises OrbitError."""
+
+    def batches(opening: AbstractContextManager[Snapshot]) -> Generator[lite.ScanSavedResponse, None, None]:
+        batch, size = [], 0
+        with opening as snapshot:
+            for actor, call, text in snapshot.answers():
+                if key_mark(call) or call[1:].isalnum():  # no call that one with a key has caused
+                    batch.append(lite.RecordChange(actor, answers=[call, text]))
+                if (size := size + _PER_PART + len(text)) >= _CHUNK:
+                    yield lite.ScanSavedResponse(batch)
+                    batch, size = [], 0
+        yield lite.ScanSavedResponse(batch)
+
+    return _in_thread(journal, lambda: batches(store._snapshot()))
 
 
 async def _in_thread(journal: Journal, begin: Callable[[], Generator[_T, None, None]]) -> AsyncGenerator[_T, None]:

@@ -12,6 +12,7 @@ from orbit_lite._actors.registry import check_names
 from orbit_lite._actors.state import BadState, StateCodec, StateType, show_state
 from orbit_lite._admin.data.audit import operator_of_call
 from orbit_lite._admin.data.editor import Edit, Editor
+from orbit_lite._admin.data.exporting import kept_answers
 from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._admin.data.renaming import Rename
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
@@ -49,6 +50,10 @@ class RepairService(lite.RepairBase):
         async with aclosing(self._scan(scan_saved_request.types)) as batches:
             async for parts in batches:
                 yield lite.ScanSavedResponse([change_to_proto(part, actor_to_text(part.actor)) for part in parts])
+        if scan_saved_request.answers:
+            async with aclosing(kept_answers(self._editor.journal, self._editor.store)) as responses:
+                async for response in responses:
+                    yield response
 
     async def set_state(self, set_state_request: lite.SetStateRequest) -> lite.SetStateResponse:
         self._check_caller("change saved data")

@@ -9,7 +9,7 @@ from typing import Any, Final
 from orbit_lite._store.dump import Choice, Snapshot, StoredActor
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.postgres.connection import Connection
-from orbit_lite._store.postgres.keys import key_of, past
+from orbit_lite._store.postgres.keys import PLAIN, key_of, past
 from orbit_lite._store.postgres.schema import SAVED, identify
 from orbit_lite._store.rows import unpack_spaces
 from orbit_lite.errors import ConfigurationError
@@ -24,6 +24,7 @@ SELECT * FROM (
 """
 _ACTORS: Final = "SELECT id, name, version, state, spaces FROM {} WHERE id >= :start AND id < :end AND version > 0"
 _ROWS: Final = "SELECT id, value FROM $schema.actor_rows WHERE id >= :start AND id < :end"
+_ANSWERS: Final = "SELECT id, result FROM $schema.answers WHERE id >= :start AND id < :end AND result IS NOT NULL"
 _CALLS: Final = (
     "SELECT actor_id, id, actor, body FROM $schema.calls"
     " WHERE actor_id >= :start AND actor_id < :end AND (actor_id > :start OR id > :number)"
@@ -58,6 +59,12 @@ class _PostgresSnapshot:
         while rows := self._run(query, start=start, end=end, number=number):
             yield from ((actor.decode(), lite.RecordedCall.FromString(body)) for _, _, actor, body, _ in rows)
             start, number = rows[-1][:2]
+
+    def answers(self) -> Iterator[tuple[str, str, str]]:
+        for key, result, _ in self._by_id(_ANSWERS, "result", b"=", b">"):
+            if len(key) <= PLAIN:  # a longer one has lost the end of its actor's name
+                call, _, actor = key.decode().rpartition(" ")[0].partition(" ")
+                yield actor, call, result.decode()
 
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]:
         for row_id, value, _ in self._by_id(_ROWS, "value", space.id + space.floor, past(space.id)):

@@ -59,6 +59,12 @@ class _SqliteSnapshot:
         for actor, call in self._execute(query, values):
             yield actor, lite.RecordedCall.FromString(call)
 
+    def answers(self) -> Iterator[tuple[str, str, str]]:
+        return self._execute(
+            "SELECT actor, call, result FROM results WHERE call LIKE '=%' AND actor != '' AND result != ''"
+            " ORDER BY span, call"
+        )
+
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]:
         return self._tables.scan_rows(space.id, space.floor, None, is_reversed=False)
 

@@ -392,3 +392,18 @@ async def test_check_names_what_new_code_would_not_load(orbit, store, monkeypatc
         assert "no class has the type Helper" in (await check(Purse)).out
         assert (await check(Purse, options=["--type", "Purse"])).status == 0
         assert await node.actor(Purse, "ann").look() == [3, "ann", 2, 2]
+
+
+@actor("Purse")
+class Typed(Methods):
+    async def fill(self, count: int) -> Address: ...
+
+
+async def test_check_names_a_kept_answer_that_a_retry_could_not_read(orbit, store, monkeypatch):
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setitem(sys.modules, "new_code", module := ModuleType("new_code"))
+    module.Typed = Typed
+    async with OrbitNode(port=0, actors=[Purse], **store) as node:
+        await node.actor(Purse, "ann lee", idempotency_key="once").fill(1)
+        told = await asker(orbit, node)("check", "--actors", "new_code")
+    assert "Purse:ann lee, kept answer of `fill`: the result must be Address" in told.out

@@ -1,0 +1,5 @@
+"""How a value is read after its class has changed. One rule holds wherever it was saved.
+
+A field that the class has gained takes its default, and one that it has lost is kept (`unknown`). A type may become a
+union, and the reverse (`members`). All else takes an upgrade (`upgrades`). What the JSON does not tell, a stamp may.
+"""

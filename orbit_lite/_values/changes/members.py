@@ -1,0 +1,51 @@
+"""Reads a value whose type has become a member of a union, and so lacks its tag; or has left one, and still has it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from orbit_lite._values.base import ARGUMENT, STATE, Load, Run, Trial
+from orbit_lite._values.changes.stamps import word_for
+from orbit_lite._values.plain import Misfit, shown
+from orbit_lite.errors import quote
+
+
+def narrowing(tag: str, load: Load) -> Load:
+    """Return a function that also loads `{tag: value}`, and refuses the other members of that union."""
+
+    def load_narrowed(value: Any, run: Run) -> Any:
+        if not isinstance(value, dict) or len(value) != 1 or value is run.state:
+            return load(value, run)
+        [(name, inner)], trial = value.items(), Trial.of(load, value, run)
+        if name == tag and (trial.strays or (trial.distance and inner == {} and run.use is not ARGUMENT)):
+            return load(inner, run)
+        is_tag = name.lstrip("_")[:1].isupper() and (isinstance(inner, dict) or run.use is STATE)
+        if is_tag and any(gap.cls == tag and gap.unknown == (name,) for gap in trial.run.gaps[-1:]):
+            raise Misfit(f"must be {tag}, not {quote(name, 40)}")
+        return trial.accept(run)
+
+    return load_narrowed
+
+
+def widening(field: str, tagged: Mapping[str, Load], load: Load) -> Load:
+    """Return a function that also loads a member without its tag, if the stamp names it or no other fits."""
+
+    def load_widened(value: Any, run: Run) -> Any:
+        if value is None or (isinstance(value, dict) and len(value) == 1 and value.keys() <= tagged.keys()):
+            return load(value, run)
+        for tag, load_member in tagged.items():
+            if word_for(field, tag) in (run.stamp or "").split("-"):
+                return load_member(value, run)
+        fitting = [tag for tag, load_member in tagged.items() if not Trial.of(load_member, value, run).strays]
+        if not fitting:
+            return load(value, run)
+        if (plain := Trial.of(load, value, run)).error is None:
+            if run.use is STATE:
+                run.doubts.append(f"has {shown(value)}, which stays plain JSON even if it was saved as {fitting[0]}")
+            return plain.accept(run)
+        if len(fitting) > 1:
+            raise Misfit(f'may be {" or ".join(fitting)}, and does not say which, as {{"{fitting[0]}": …}} would')
+        return Trial.of(tagged[fitting[0]], value, run).accept(run)
+
+    return load_widened

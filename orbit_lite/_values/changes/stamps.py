@@ -1,0 +1,33 @@
+"""A stamp is saved beside a value, and says what its JSON does not: which classes wrote it, after how many upgrades.
+
+It is words joined by "-". A word is a digest of four characters: of the actor type or collection that declares a
+class's upgrades, followed by their number; or of a field and its type. A word that is missing means "not known", so a
+stamp may be cut. States and items have none, since they count their own upgrades.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from functools import lru_cache
+from hashlib import sha256
+from itertools import repeat
+from typing import Final
+
+#: Nothing is known. The empty stamp says the same, and also refuses a value that may or may not have had an upgrade.
+BLANK: Final = "_"
+#: A caller's JSON that never matched the class, so no change of the class is to blame.
+INPUT: Final = "_input"
+#: For the arguments of a scheduled call. Those that need a stamp have it as a note.
+UNSTAMPED: Final = repeat(BLANK)
+
+
+@lru_cache(4096)
+def word_for(*names: str) -> str:
+    """Return the digest of these names."""
+    return b64encode(sha256(" ".join(names).encode()).digest()[:3], b"ab").decode()
+
+
+def count_in(stamp: str | None, owner: str) -> int | None:
+    """Return how many upgrades an actor type or collection had; None: the stamp does not say."""
+    counts = [word[4:] for word in (stamp or "").split("-") if word[:4] == word_for(owner)]
+    return int(counts[0]) if counts and counts[0].isdecimal() else None

@@ -1,0 +1,112 @@
+"""Applies the upgrades of a class to its values outside the state or collection that declares them.
+
+A stamp says which ones a value has had. Without one the fields decide, since a name never gets another meaning: a value
+gets the fewest upgrades with which it fits best, and none that would overwrite a field without reading it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from orbit_lite._values.base import ARGUMENT, Load, Run, Trial
+from orbit_lite._values.changes.stamps import count_in
+from orbit_lite._values.fields import fields_of
+from orbit_lite._values.plain import Misfit
+from orbit_lite._values.record import Upgrade, upgraded
+
+#: The upgrades of one class, by the name of the actor type or collection that declares them.
+Owners = dict[str, tuple[Upgrade, ...]]
+
+_OWNERS: WeakKeyDictionary[type, Owners] = WeakKeyDictionary()
+
+
+def owners_of(cls: type) -> Owners:
+    """Return the table of a class. Actors enter themselves, perhaps after its converter was built."""
+    return _OWNERS.setdefault(cls, {})
+
+
+def upgrading(cls: type, load: Load) -> Load:
+    """Return a function that loads an object after the upgrades that it lacks."""
+    owners, names = owners_of(cls), {field.name for field in fields_of(cls)}
+
+    def load_upgraded(value: Any, run: Run) -> Any:
+        if not owners or not isinstance(value, dict) or value is run.upgraded:
+            return load(value, run)
+        if not (lacking := _lacking(cls, owners, run.stamp)):
+            is_input = run.use is ARGUMENT and run.stamp is None
+            return load(value, run) if is_input and value.keys() <= names else load_by_fields(value, run)
+        value, stamp = deepcopy(value), run.stamp
+        for upgrade in lacking:
+            value = upgraded(value, upgrade, names)
+        run.stamp = ""  # the upgrades may have changed the objects inside, too
+        try:
+            return load(value, run)
+        finally:
+            run.stamp = stamp
+
+    def load_by_fields(value: dict[str, Any], run: Run) -> Any:
+        lists = [upgrades for upgrades in owners.values() if upgrades]
+        versions = [(value, [upgrade for upgrades in lists for upgrade in upgrades])]
+        if not (value.keys() <= names and run.use is ARGUMENT and not Trial.of(load, value, run).strays):
+            versions += [version for upgrades in lists for version in _versions(value, upgrades, names)]
+        fewest = min(len(fields.keys() - names) for fields, _ in versions)
+        versions = [version for version in versions if len(version[0].keys() - names) == fewest]
+        fields, skipped = min(versions, key=lambda version: Trial.of(load, version[0], run).distance)
+        run.has_generated |= fields is not value
+        for upgrade in skipped if run.stamp == "" else ():
+            with suppress(Misfit):
+                if _without_changes(value, _applied(value, upgrade, names)) != value:
+                    name = getattr(upgrade, "__name__", "")
+                    run.doubts.append(f"has a {cls.__name__} that may or may not have had the upgrade {name}")
+        return Trial.of(load, fields, run).accept(run)
+
+    return load_upgraded
+
+
+def _lacking(cls: type, owners: Owners, stamp: str | None) -> Sequence[Upgrade]:
+    """Return the upgrades that a value lacks according to its stamp. Raises Misfit if a newer class wrote it."""
+    found = []
+    for owner, upgrades in owners.items():
+        if (done := count_in(stamp, owner)) is not None and done > len(upgrades):
+            raise Misfit(
+                f"has had {done} upgrades of {cls.__name__}, and this program knows {len(upgrades)}: update it"
+            )
+        if upgrades:
+            found.append(() if done is None else upgrades[done:])
+    return found[0] if found and found.count(found[0]) == len(found) else ()
+
+
+def _versions(value: Any, upgrades: Sequence[Upgrade], names: Collection[str]) -> Iterator[tuple[Any, list[Upgrade]]]:
+    """Yield what the last upgrade makes of a value, then the last two, and so on; each with those that it skips."""
+    for done in reversed(range(len(upgrades))):
+        with suppress(Misfit):
+            fields = value
+            for upgrade in upgrades[done:]:
+                fields = _applied(fields, upgrade, names)
+            if fields != value:
+                yield fields, list(upgrades[:done])
+
+
+def _applied(fields: Any, upgrade: Upgrade, names: Collection[str]) -> Any:
+    """Return an upgraded copy. Raises Misfit if the upgrade fails, or if it ignores the values that it replaces."""
+    result, blindly = upgraded(deepcopy(fields), upgrade, names), None
+    if (rest := _without_changes(fields, result)) != fields:
+        with suppress(Misfit):
+            blindly = upgraded(deepcopy(rest), upgrade, names)
+    if blindly == result:
+        raise Misfit("has had this upgrade")
+    return result
+
+
+def _without_changes(old: Any, new: Any) -> Any:
+    """Return a JSON value without the members that have another value in the new one; `...` if it differs itself."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        members = {name: _without_changes(item, new.get(name, item)) for name, item in old.items()}
+        return {name: item for name, item in members.items() if item is not ...}
+    if isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
+        return ... if ... in (items := [*map(_without_changes, old, new)]) else items
+    return old if old == new else ...

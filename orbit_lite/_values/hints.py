@@ -1,0 +1,93 @@
+"""What an annotation says besides types: constraints, such as `Annotated[int, Gt(0)]`, and names in recursive aliases.
+
+Constraints are those of annotated-types and of pydantic. The user has imported these, or there would be none.
+"""
+
+from __future__ import annotations
+
+import operator
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from typing import Annotated, Any, ForwardRef, Literal, get_args, get_origin
+
+from orbit_lite._values.base import ARGUMENT, Converter, Run
+from orbit_lite._values.fields import with_arguments
+from orbit_lite._values.plain import Constraints, Misfit, Named, shown
+
+#: The classes of annotated-types, with the attribute that holds the bound, and the test of a value against that.
+_TESTS: dict[str, tuple[str, Callable[[Any, Any], object]]] = {
+    **{name.title(): (name, getattr(operator, name)) for name in ("gt", "ge", "lt", "le")},
+    "MultipleOf": ("multiple_of", lambda value, unit: not value % unit),
+    "MinLen": ("min_length", lambda value, least: len(value) >= least),
+    "MaxLen": ("max_length", lambda value, most: len(value) <= most),
+    "Predicate": ("func", lambda value, test: test(value)),
+    "Timezone": ("tz", lambda value, zone: value.tzinfo if zone is ... else str(value.tzinfo) == str(zone)),
+}
+#: pydantic's remarks that say how it writes a value, and not which values there are.
+_FORMATS = ("Tag", "Discriminator", "Serializer", "JsonSchema", "Json", "EncodedBytes", "EncodedStr")
+
+
+def prepared(hint: Any, module: str | None = None) -> Any:
+    """Return the annotation with `Constraints` as its only remarks. module: where to look up names in quotes."""
+    origin, args = get_origin(hint), get_args(hint)
+    if getattr(hint, "__module__", "") == "pydantic.types" and origin is None:
+        if (name := getattr(hint, "__name__", "")) == "JsonValue" and module:
+            return Any
+        return Annotated[hint, Constraints(())] if name.endswith(("Date", "Datetime")) else hint  # such as PastDate
+    if module and type(hint).__name__ == "TypeAliasType" and isinstance(hint.__value__, str):
+        return prepared(hint.__value__, hint.__module__)
+    if isinstance(hint, str | ForwardRef):
+        name = hint if isinstance(hint, str) else hint.__forward_arg__
+        return Named(name, module, prepared) if module and name != "Json" else hint
+    if getattr(origin, "_name", "") in ("Required", "NotRequired", "ReadOnly"):
+        return prepared(args[0], module)
+    if origin is not Annotated:
+        return hint if origin is Literal else with_arguments(hint, [prepared(arg, module) for arg in args])
+    inner, remarks = prepared(args[0], module), tuple(_constraints(args[1:]))
+    return Annotated[inner, Constraints(remarks)] if remarks else inner
+
+
+def _constraints(remarks: Iterable[Any]) -> Iterator[Any]:
+    for remark in remarks:
+        library, name = type(remark).__module__.partition(".")[0], type(remark).__name__
+        if isinstance(remark, Constraints):
+            yield from remark.remarks
+        elif hasattr(remark, "__is_annotated_types_grouped_metadata__"):
+            yield from _constraints(remark)
+        elif (library, name) == ("pydantic", "FieldInfo"):
+            yield from _constraints(remark.metadata)
+        elif name in _TESTS if library == "annotated_types" else library == "pydantic" and not name.endswith(_FORMATS):
+            yield remark
+
+
+def of_constrained(field: str, annotation: Any, remarks: tuple[Any, ...], inner: Converter) -> Converter:
+    """Return a converter that checks values as it reads them; see `Run.is_checking`."""
+    adapter = None
+    if not remarks or any(type(remark).__name__ not in _TESTS for remark in remarks):
+        whole = Annotated[(annotation, *remarks, None)]  # type: ignore[valid-type]  # in a list, a model takes `config`
+        adapter = sys.modules["pydantic"].TypeAdapter(list[whole], config={"arbitrary_types_allowed": True})
+
+    def check(value: Any) -> Any:
+        if adapter is not None:
+            return adapter.validate_python([value])[0]
+        for remark in remarks if value is not None else ():
+            bound, test = _TESTS[type(remark).__name__]
+            if not test(value, getattr(remark, bound)):
+                raise Misfit(f"{shown(value)} does not satisfy {remark}")
+        return value
+
+    def load(written: Any, run: Run) -> Any:
+        value = inner.load(written, run)
+        try:
+            checked = check(value)
+        except (TypeError, ValueError) as error:
+            if (violation := (field, repr(written))) not in run.violations and run.is_checking:
+                raise Misfit(
+                    f"is refused: {error.errors()[0]['msg'] if hasattr(error, 'errors') else error}"
+                ) from error
+            run.violations.add(violation)
+            return value
+        return checked if run.use is ARGUMENT and not run.is_read_back else value
+
+    return replace(inner, load=load, as_is=frozenset())

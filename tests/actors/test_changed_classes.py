@@ -1,0 +1,255 @@
+"""One rule holds for every saved value when its class changes, and `actors check` foretells the outcome."""
+
+import asyncio
+from dataclasses import dataclass, field, make_dataclass
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from orbit_lite import DurableList, OrbitError, actor, workflow
+from orbit_lite._actors.scheduled import schedule
+from orbit_lite._admin.data.checking import Check
+from orbit_lite._admin.data.exporting import kept_answers
+from orbit_lite._admin.data.saved import scan
+from orbit_lite._values.forms import Form
+from orbit_lite.converters.records import change_from_proto
+from orbit_lite.testing import MemoryNode
+from orbit_lite.testing.clock import run
+
+REFUSED = "refused"
+RUNS = ("argument", "step", "taken", "untaken", "child")
+#: Each place, with its subject in the findings of a check.
+PLACES = {
+    "state": "state",
+    "item": "collection items",
+    "event": "events",
+    "later": "scheduled call 'later'",
+    "answer": "kept answer of `answer`",
+    "result": "run 'result'",
+    **{name: f"run '{name}'" for name in RUNS},
+    "untaken": "signal 'untaken'",
+}
+
+
+def sale(*names, name="Sale", **options):
+    return make_dataclass(name, [(one, int, 0) for one in names], **options)
+
+
+def release(cls, hint, upgrades, value, seen):
+    """Return an actor that saves the value in every place, and one that declares the upgrades of its class."""
+
+    @actor("Owner", upgrades=upgrades)
+    class Owner:
+        state: cls
+
+    @actor("Shop", events=hint)
+    class Shop:
+        state: make_dataclass("Holder", [("value", hint | None, None)])
+        items: DurableList[hint]
+
+        async def save(self, place: str, _: cls = None) -> None:
+            if place == "state":
+                self.state.value = value
+            elif place == "item":
+                self.items.append(value)
+            elif place == "event":
+                self.context.publish(value)
+            elif place == "later":
+                self.context.later("later", value, after=60, name="later")
+            else:
+                self.context.signal(place, value)
+
+        async def read(self, place: str) -> None:
+            seen[place] = self.state.value if place == "state" else await self.items.get(0)
+
+        async def later(self, given: hint) -> None:
+            seen["later"] = given
+
+        async def answer(self) -> hint:
+            return value
+
+        @workflow
+        async def result(self) -> hint:
+            return value
+
+        @workflow
+        async def flow(self, place: str, given: hint | None) -> None:
+            if place in ("step", "child"):
+                given = await self.context.step("make", self.answer if place == "step" else self.result)
+            elif place == "taken":
+                given = await self.context.wait(place, type=hint)
+            await self.context.sleep(60)
+            seen[place] = await self.context.wait(place, type=hint) if place == "untaken" else given
+
+    return Shop, Owner
+
+
+async def findings_of(node, classes):
+    found = []
+    check, storage = (
+        Check(classes, (), found.append),
+        SimpleNamespace(journal=node.records, store=node._wiring.storage.store),
+    )
+    async for parts in scan(storage):
+        for part in parts:
+            await check.add(part)
+    async for page in kept_answers(storage.journal, storage.store):
+        for part in page.parts:
+            await check.add(change_from_proto(part))
+    await check.end()
+    return found
+
+
+@dataclass
+class Change:
+    """A value of the old class, and what it means in the new one. before, after: other members of a union."""
+
+    old: Any
+    new: Any
+    upgrades: tuple = ()
+    had: tuple = ()
+    before: Any = None
+    after: Any = None
+    is_lossy: bool = False
+
+
+async def deploy(change, *, has_stamps=True):
+    """Return what each place holds after the change, and the places in which a check has found a problem."""
+    seen, one, other = {}, type(change.old), type(change.new)
+    old, owner = release(one, one | (change.before or one), change.had, change.old, seen)
+    async with MemoryNode(actors=[old, owner]) as node:
+        with pytest.MonkeyPatch.context() as patch:
+            if not has_stamps:  # as release 0.2.0
+                patch.setattr(Form, "stamp", lambda _: "")
+                patch.setattr(schedule, "noted", lambda value, *_: value)
+            for place in RUNS:
+                await node.launch(
+                    node.actor(old, place).flow, place, change.old if place == RUNS[0] else None, id=place
+                )
+            for place in ("state", "item", "event", "later", "taken", "untaken"):
+                await node.actor(old, place).save(place)
+            await node.launch(node.actor(old, "result").result, id="result")
+            await node.actor(old, "answer", idempotency_key="key").answer()
+            await asyncio.sleep(5)
+
+        new, _ = classes = release(other, (change.after or other) | other, change.had + change.upgrades, None, seen)
+        subjects = {found.subject for found in await findings_of(node, classes) if not found.is_warning}
+        await node.restart(actors=classes)
+        await asyncio.sleep(60)
+
+        async def event():
+            async with node.events(node.actor(new, "event")) as events:
+                return (await anext(events))[1]
+
+        for place, reading in {
+            "state": node.actor(new, "state").read("state"),
+            "item": node.actor(new, "item").read("item"),
+            "event": event(),
+            "answer": node.actor(new, "answer", idempotency_key="key").answer(),
+            "result": node.get_run(node.actor(new, "result").result, "result").result(),
+        }.items():
+            try:
+                seen.setdefault(place, await reading)
+            except OrbitError:
+                seen[place] = REFUSED
+        for place in RUNS:
+            if await node.get_run(node.actor(new, place).flow, place).status() == "paused":
+                seen[place] = REFUSED
+        seen.setdefault("later", REFUSED)
+    return seen, {place for place, subject in PLACES.items() if subject in subjects}
+
+
+def renaming(old, new):
+    return lambda fields: fields.update({new: fields.pop(old, 0) * 100})
+
+
+@st.composite
+def changes(draw):
+    values = draw(st.dictionaries(st.sampled_from("abc"), st.integers(1, 9), min_size=1))
+    slots, others = draw(st.booleans()), st.sampled_from([None, int, sale("reason", name="Closed")])
+    meant, first = dict(values), next(iter(values))
+    kind = draw(st.sampled_from(["same", "add", "remove", "rename", "upgrade"]))
+    if kind not in ("same", "add"):
+        del meant[first]
+    if kind not in ("same", "remove"):
+        meant["d"] = values[first] * 100 if kind == "upgrade" else 0
+    before = draw(others)
+    return Change(
+        sale(*values, slots=slots)(**values),
+        sale(*meant, slots=slots)(**meant),
+        upgrades=(renaming(first, "d"),) * (kind == "upgrade"),
+        had=(renaming("z", first),) * draw(st.booleans()),
+        before=before,
+        after=draw(others) if before or kind not in ("remove", "rename") else None,
+        is_lossy=kind == "rename",
+    )
+
+
+EUROS, CENTS = sale("euros"), sale("cents")
+
+
+@given(changes(), st.booleans())
+@example(Change(EUROS(5), CENTS(500), (renaming("euros", "cents"),), after=int), False)
+@example(Change(EUROS(5), CENTS(0), is_lossy=True), True)
+def test_a_value_keeps_its_meaning_in_every_place_or_the_check_says_so(change, has_stamps):
+    seen, reported = run(deploy(change, has_stamps=has_stamps))
+    if change.is_lossy:  # a state or item keeps the old field, so an upgrade can still follow
+        assert seen == dict.fromkeys(PLACES, REFUSED) | {"state": change.new, "item": change.new}
+        assert reported == PLACES.keys() - (set() if has_stamps else {"untaken"})
+    else:
+        assert (seen, reported) == (dict.fromkeys(PLACES, change.new), set())
+
+
+async def test_a_member_that_has_left_its_union_is_never_read_as_another():
+    seen, reported = await deploy(Change(sale("cents", name="Refund")(5), CENTS(), before=CENTS))
+    del seen["untaken"], seen["taken"]  # a signal has no tag, and any class with its fields may take it
+    assert (set(seen.values()), reported) == ({REFUSED}, seen.keys())
+
+
+async def test_of_two_members_with_the_same_fields_the_stamp_names_one_and_nothing_else_does():
+    seen, reported = await deploy(Change(CENTS(5), CENTS(5), after=sale("cents", name="Refund")))
+    assert reported == {"state", "item"}
+    assert seen == dict.fromkeys(PLACES, CENTS(5)) | dict.fromkeys(reported, REFUSED)
+
+
+async def test_an_upgrade_that_keeps_the_names_applies_once_or_pauses_the_run():
+    upgrades, places = (renaming("cents", "cents"),), PLACES.keys() - {"state", "item"}
+    change = Change(CENTS(5), CENTS(500), upgrades, had=upgrades)
+    seen, _ = await deploy(change)
+    assert {place: seen[place] for place in places} == dict.fromkeys(places, CENTS(500))
+    seen, _ = await deploy(change, has_stamps=False)
+    assert [seen[place] for place in ("argument", "step", "child")] == [REFUSED] * 3
+
+
+async def test_json_from_a_caller_may_have_other_fields_than_the_class():
+    seen, loose = {}, {"note": 1}
+    shop, _ = release(CENTS, CENTS, (), loose, seen)
+    async with MemoryNode(actors=[shop]) as node:
+        for place in ("argument", "taken"):
+            await node.launch(node.actor(shop, place).flow, place, loose)
+        for place in ("later", "taken"):
+            await node.actor(shop, place).save(place)
+        await asyncio.sleep(70)
+    assert seen == dict.fromkeys(("argument", "taken", "later"), CENTS())
+
+
+async def test_the_check_names_a_list_that_has_moved_to_a_collection():
+    @actor("Chat")
+    class Before:
+        state: make_dataclass("Room", [("lines", list[str], field(default_factory=list))])
+
+        async def say(self) -> None:
+            self.state.lines.append("hello")
+
+    @actor("Chat")
+    class After:
+        lines: DurableList[str]
+
+    async with MemoryNode(actors=[Before]) as node:
+        await node.actor(Before, "a").say()
+        [found] = await findings_of(node, [After])
+    assert not found.is_warning
+    assert "the collection `lines` would lack the items" in found.problem
