@@ -21,7 +21,7 @@ from orbit_lite._values.texts import TEXTS
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model.json import parse_strictly
 
-__all__ = ["read_exception", "registered_class", "write_exception"]
+__all__ = ["Cut", "read_exception", "registered_class", "values_of", "write_exception"]
 
 #: An exception travels in the metadata of the reply, which must stay small.
 _LONGEST = 4_096
@@ -46,22 +46,36 @@ _RELEASED_AS = {
 }
 
 
+class Cut(str):
+    """The text that has arrived in place of a value."""
+
+    __slots__ = ()
+
+
+def values_of(error: BaseException) -> dict[str, Any]:
+    """Return an exception's arguments, by their positions, and its attributes."""
+    attributes = {name: getattr(error, name) for name in _slots(type(error)) if hasattr(error, name)} | vars(error)
+    args = {str(position): arg for position, arg in enumerate(error.args)}
+    return args | {name: value for name, value in attributes.items() if not name.startswith("__")}
+
+
 def registered_class(error: BaseException, classes: Sequence[type[BaseException]]) -> type[BaseException] | None:
     """Return the nearest class of the error among these, if any. The library's own errors count only by name."""
     found = next((cls for cls in type(error).__mro__ if cls in classes), None)
     return None if found is None or (isinstance(error, OrbitError) and not issubclass(found, OrbitError)) else found
 
 
-def write_exception(error: BaseException, registered: type[BaseException] | None = None) -> str:
+def write_exception(
+    error: BaseException, registered: type[BaseException] | None = None, longest: int = _LONGEST
+) -> str:
     """Return the exception as ASCII text. registered: its base that callers know, if that is not its class.
 
     A value that is too large, or has no JSON, is replaced by the start of its text. Empty if even that is too long.
     """
     cls = type(error)
     registered = registered or cls
-    attributes = {name: getattr(error, name) for name in _slots(cls) if hasattr(error, name)} | vars(error)
-    attributes = {name: value for name, value in attributes.items() if not name.startswith("__")}
-    values = {**{str(position): arg for position, arg in enumerate(error.args)}, **attributes}
+    values = values_of(error)
+    attributes = {name: value for name, value in values.items() if not name.isdigit()}
     written = {key: _written(cls, key, value, attributes) for key, value in values.items()}
     subclasses = [_saved_name(base) for base in cls.__mro__ if registered in base.__mro__[1:]]
     for largest in [*sorted(written, key=lambda key: -len(json.dumps(written[key]))), None]:
@@ -69,7 +83,7 @@ def write_exception(error: BaseException, registered: type[BaseException] | None
         named = {name: written[name][0] for name in attributes} | {name: item for name, item in extra.items() if item}
         args = [written[str(position)][0] for position in range(len(error.args))]
         text = json.dumps([registered.__name__, args, named], separators=(",", ":")).replace("\x7f", "\\u007f")
-        if len(text) <= _LONGEST:
+        if len(text) <= longest:
             return text
         if largest is not None:
             written[largest] = _cut(values[largest])
@@ -148,6 +162,8 @@ def _rebuilt(cls: type[BaseException], args: list[Any], attributes: dict[str, An
     forms = attributes.get(_FORMS, {})
 
     def read(key: str, value: Any) -> Any:
+        if forms.get(key) == _CUT:
+            return Cut(value)
         form = form_of(_annotation(cls, forms[key])) if key in forms else None
         return value if form is None else form.load(value, key)
 

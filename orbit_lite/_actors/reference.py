@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import time
+import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
@@ -23,7 +25,7 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows import requests
 from orbit_lite._actors.workflows.handle import WorkflowRun, run_id
-from orbit_lite._actors.workflows.loop import refuse_in_workflow
+from orbit_lite._actors.workflows.loop import refuse_in_workflow, running_workflow
 from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
@@ -479,6 +481,23 @@ class ActorContext(ActorAccess):
     def start_over(self, *args: object) -> NoReturn:
         """In a workflow, forget the run's steps, and begin it again with these arguments. It keeps its signals."""
         requests.start_over(args)
+
+    def patched(self, name: str) -> bool:
+        """In a workflow, return False if the run had passed this place before the code had this call, and else True.
+
+        In a loop, that holds for each round. Later places with the same name get the answer of the first.
+        """
+        return requests.running_replay("patched").patched(requests.check_name(name, "patch"))
+
+    def now(self) -> datetime:
+        """Return the time, in UTC. In a workflow's own code it is when its last step or wait ended, in every replay."""
+        if (loop := running_workflow()) is not None:
+            return datetime.fromtimestamp(loop.time(), UTC)
+        return datetime.fromtimestamp(time.time() if self.recorder is None else self.recorder.records.now() / 1000, UTC)
+
+    def uuid(self) -> UUID:
+        """Return a new UUID. In a workflow's own code it is the same in every replay, and unfit for a secret."""
+        return uuid.uuid4() if (loop := running_workflow()) is None else loop.replay.uuid()
 
     def _runs(self) -> Any:
         if self.recorder is None:

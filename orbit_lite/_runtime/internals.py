@@ -11,6 +11,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context
+from functools import cache
 from types import FrameType
 from typing import TYPE_CHECKING, Any, TypeVarTuple
 
@@ -67,6 +68,10 @@ class CustomLoop(asyncio.AbstractEventLoop):
 
     def on_timer_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Forget a timer. Its `cancel` calls this."""
+        raise NotImplementedError
+
+    def convert_set(self, futures: set[Any]) -> set[Any]:
+        """See `convert_wait_sets`."""
         raise NotImplementedError
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
@@ -139,10 +144,40 @@ def context_of_callback(frame: FrameType) -> Context:
     return context
 
 
-def is_in_as_completed(frame: FrameType) -> bool:
-    """Return whether a frame belongs to `asyncio.as_completed`, or to an `ensure_future` that it has called."""
-    while frame.f_back is not None and frame.f_globals is vars(asyncio.tasks):
-        if frame.f_code.co_qualname.startswith(("as_completed", "_AsCompleted")):  # a class since Python 3.13
-            return True
+def asyncio_caller(frame: FrameType | None) -> object:
+    """Return `asyncio.sleep`, `wait_for` or `as_completed`, if a frame belongs to it or to one of its helpers."""
+    while frame is not None and frame.f_globals is vars(asyncio.tasks):
+        if (function := _BY_CODE.get(frame.f_code)) is not None:
+            return function
         frame = frame.f_back
-    return False
+    return None
+
+
+_BY_CODE = {function.__code__: function for function in (asyncio.sleep, asyncio.wait_for, asyncio.as_completed)}
+
+# ---------------------------------------------------------------- for the loop of workflows
+
+
+def gathered_by(future: object) -> list[asyncio.Future[Any]]:
+    """Return the futures that a result of `asyncio.gather` waits for, and none for any other future."""
+    return getattr(future, "_children", [])
+
+
+def has_unseen_exception(task: asyncio.Task[Any]) -> bool:
+    """Return whether a task has failed, and nobody has asked for its exception."""
+    return task._log_traceback
+
+
+@cache
+def convert_wait_sets(cls: type[CustomLoop]) -> None:
+    """Have `asyncio.wait` pass its sets through `convert_set` on loops of this class. Other loops are not affected."""
+    usual = vars(asyncio.tasks)["_wait"]
+
+    async def converted(loop: CustomLoop, waiting: Any) -> Any:
+        return tuple(map(loop.convert_set, await waiting))
+
+    def wait(*args: Any, **named: Any) -> Any:
+        waiting = usual(*args, **named)
+        return converted(loop, waiting) if isinstance(loop := running_loop(), cls) else waiting
+
+    vars(asyncio.tasks)["_wait"] = wait

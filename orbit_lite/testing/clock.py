@@ -4,7 +4,7 @@
 
     @virtual_time
     async def test_a_lease_runs_out() -> None:
-        await asyncio.sleep(3600)       # returns at once, and loop.time() is an hour later
+        await asyncio.sleep(3600)       # returns at once, and loop.time() and time.time() are an hour later
 
 When nothing is left to run, the clock jumps to the next timer. Without a timer nothing can ever happen again, which
 raises `Deadlock`. Work for other threads (`run_in_executor`) runs in the loop's own thread, also in virtual time:
@@ -26,6 +26,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from functools import partial, wraps
 from typing import Any, ParamSpec, Protocol, TypeVar, TypeVarTuple, runtime_checkable
+from unittest.mock import patch
 
 from orbit_lite._actors.threads import has_working_threads
 from orbit_lite._runtime.internals import next_timer, set_clock_resolution
@@ -142,7 +143,9 @@ class _Jumps(selectors.DefaultSelector):
 def run(scenario: Coroutine[Any, Any, _T], *, work_time: float = 0.0) -> _T:
     """Run a coroutine to its end in virtual time. Raises what it raises, or Deadlock."""
     with asyncio.Runner(loop_factory=lambda: VirtualTimeLoop(work_time=work_time)) as runner:
-        return runner.run(scenario)
+        loop, began = runner.get_loop(), time.time()
+        with patch.multiple(time, time=lambda: began + loop.time(), time_ns=lambda: int(time.time() * 1e9)):
+            return runner.run(scenario)
 
 
 @runtime_checkable

@@ -5,9 +5,12 @@
     service     serves those calls in ordinary turns, starts executions, and gives them turns and scheduled calls
     execution   one run while it is in memory: decides what happens next, and saves it
     attempts    runs steps
+    proof       decides whether changed code fits a run
     replay      runs the workflow's own code against the saved steps. It does no I/O.
     requests    what that code can wait for
-    loop        its event loop
+    identity    describes a step; `history` finds the saved row of a request
+    failures    the exceptions of steps; `defaults` has a run's default arguments
+    loop        the code's event loop; `branches` has its tasks
 
 `orbit_lite._actors.workflows.runs` has the rows.
 """

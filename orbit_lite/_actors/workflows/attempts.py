@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.idempotency import is_from_key, step_of
-from orbit_lite._actors.raised import write_exception
 from orbit_lite._actors.threads import Job
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import current_workflow
+from orbit_lite._actors.workflows.failures import texts_of
+from orbit_lite._actors.workflows.history import Request
 from orbit_lite._actors.workflows.made_calls import MadeCalls
 from orbit_lite._actors.workflows.receipts import receipt_name
-from orbit_lite._actors.workflows.replay import Request
 from orbit_lite._actors.workflows.requests import Place, Step, text_of
 from orbit_lite._actors.workflows.runs import StepRow
 from orbit_lite.backoff import Backoff
@@ -47,7 +47,7 @@ from orbit_lite.model.participation import STEP_CALL
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.execution import Execution
 
-__all__ = ["StepAttempt", "step_key", "texts_of"]
+__all__ = ["StepAttempt", "step_key"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -74,12 +74,6 @@ def step_key() -> str:
     if not (key := step_of(id)):
         raise Misuse("`step_key()` works only in a function that a workflow runs by `self.context.step`")
     return key
-
-
-def texts_of(error: BaseException) -> tuple[str, str]:
-    """Return an exception as the `problem` and the `error` of a StepRow."""
-    problem = quote(f"{type(error).__name__}: {error}".removesuffix(": "), 500)
-    return problem, write_exception(error, Exception) if isinstance(error, Exception) else ""
 
 
 _INTERRUPTED = texts_of(InvocationFailed("the step was interrupted after a transaction of it had committed"))

@@ -15,21 +15,27 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
+from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
 from orbit_lite._actors.scheduled.schedule import first_time
-from orbit_lite._actors.workflows.attempts import StepAttempt, texts_of
+from orbit_lite._actors.workflows.attempts import StepAttempt
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
+from orbit_lite._actors.workflows.defaults import defaults_of
+from orbit_lite._actors.workflows.failures import texts_of
 from orbit_lite._actors.workflows.handle import failure_of
-from orbit_lite._actors.workflows.loop import workflow_context
+from orbit_lite._actors.workflows.history import OTHER_PYTHON, Findings, Request
+from orbit_lite._actors.workflows.loop import step_context, workflow_context
+from orbit_lite._actors.workflows.proof import prove, replayed
 from orbit_lite._actors.workflows.receipts import receipt_name
-from orbit_lite._actors.workflows.replay import Replay, Request
+from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
 from orbit_lite._values.arguments import parse_arguments, render_json
+from orbit_lite.background import create_task
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import Json
 from orbit_lite.model._actor_text import actor_to_text
@@ -44,8 +50,8 @@ _log = logging.getLogger("orbit_lite.actors")
 _SHORT_WAIT = 1_000
 #: A waiting run with at least so many steps stays in memory for so many seconds per step: a replay costs as they grow.
 _LONG_RUN, _STAY_PER_STEP = 50, 0.05
-#: Outcomes that are replayed before other tasks get their turn.
-_IN_A_ROW = 200
+#: Requests whose rows surely fit into one turn.
+_AT_ONCE = 2_000
 #: Executions in a row that may be lost without a new step. Then the run pauses: it may be what ends the nodes.
 _MOST_LOSSES = 10
 #: Receipts whose rows surely fit into one turn.
@@ -88,17 +94,17 @@ class Execution:
         self._slots: dict[Request | None, StepRow | None] = {}
         self._attempts: dict[Request, asyncio.Task[None]] = {}
         self._unread = {} if is_new else {CANCEL: None}  # the names under which the run may have a signal
-        self._unsaved: list[Request] = []  # children to start, and rows to mark as cancelled
+        self._unsaved: list[Request] = []  # those to save as started or cancelled
+        self._lone: Request | None = None  # it needs no row as long as it is the only one
         self._news: asyncio.Future[None] | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._name = f"run {id} of {activation.cell.reference}"
-        self._spawn(self._live)
+        self._spawn(self._live, Context())
 
-    def _spawn(self, work: Callable[..., Awaitable[None]], *arguments: object) -> asyncio.Task[None]:
+    def _spawn(self, work: Callable[..., Awaitable[None]], context: Context, *arguments: object) -> asyncio.Task[None]:
         """Like `Tasks.spawn`, without its two callbacks for each step."""
-        task = self.activation.cell.loop.create_task(
-            self._guarded(work, *arguments), name=self._name, context=Context()
-        )
+        guarded = self._guarded(work, *arguments)
+        task = create_task(guarded, name=self._name, context=context, loop=self.activation.cell.loop)
         self._tasks[task] = None
         return task
 
@@ -193,21 +199,20 @@ class Execution:
     async def _play(self, history: Sequence[StepRow]) -> None:
         """Run the workflow's code until the run ends, starts over, pauses or waits."""
         try:
-            replay = self._replay = self._new_replay(history)
+            replay = self._replay = await replayed(partial(self._new_replay, history))
         except OrbitError as error:
             await self._pause(error.message)
             return
         try:
-            await catch_up(replay)
-            if replay.unasked() is not None and not await has_only_new_steps(self._new_replay(history)):
-                replay.note_unasked()
             if not self._is_new and self.run.status == "running":
-                self.doubtful = {*replay.pending}
+                self.doubtful = {*replay.pending, *replay.held}
             if not await self._drive():
+                self._report_errors(has_ended=False)
                 return
             await self._end_attempts()
-            replay.note_unasked()
+            self._report_errors(has_ended=not replay.misfit)
             if replay.misfit:
+                self.run.was_warned |= replay.misfit == OTHER_PYTHON
                 await self._pause(f"the code no longer fits: {replay.misfit}")
             elif replay.next_arguments is not None:
                 await self._start_over(replay.next_arguments)
@@ -217,7 +222,15 @@ class Execution:
         finally:
             replay.close()
 
-    def _new_replay(self, history: Sequence[StepRow]) -> Replay:
+    def _report_errors(self, *, has_ended: bool) -> None:
+        """Log the exceptions of the workflow's tasks. Until the run ends, the code may still await them."""
+        self._replay.reveal_causes()
+        level, when = (logging.ERROR, "never") if has_ended else (logging.WARNING, "not yet")
+        for error in self._replay.loop.unseen_errors(only_new=not has_ended):
+            facts = quote(self._id), self._actor, type(error).__name__, when
+            _log.log(level, "a task of run %s of %s has raised %s, and was %s awaited", *facts, exc_info=error)
+
+    def _new_replay(self, history: Sequence[StepRow], findings: Findings) -> Replay:
         """Begin the workflow's code. Raises OrbitError with the reason for a pause."""
         run, cell = self.run, self.activation.cell
         if run.losses >= _MOST_LOSSES and run.lost_at == self._next:
@@ -226,16 +239,19 @@ class Execution:
             raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
         context = workflow_context(self.activation.turns)
         context.run(self.activation.workflows.launchers.enter, run.launcher)
-        return Replay(method, cell.instance, run, history, context)
+        return Replay(method, cell.instance, run, history, findings, context=context, clock=self.activation.now)
 
     async def _drive(self) -> bool:
         """Do what the code asks for. Return True once it asks for no more, and False to leave memory."""
         replay, activation = self._replay, self.activation
         while not self._is_stopped:
             self._deliver()
-            if replay.main.done() or replay.misfit or replay.flaw:
-                return True
             if replay.advance():
+                continue
+            if replay.has_stopped:
+                return True
+            if replay.needs_proof:
+                await prove(replay)
                 continue
             self._note_requests()
             now, due = activation.now(), 0
@@ -249,13 +265,15 @@ class Execution:
                 if not self._attempts:
                     break
                 await self._wait(None)
+            elif self._unsaved and not (self._unread or self._slots or self.is_parked):
+                await activation.save(self._save_some_requests)
             elif self._unread or self._unsaved or (0 < due <= now and (self.is_parked or self._expired(now))):
                 await (self._wait(None) if self._slots else activation.turn(self._poll))
             elif ready and self.is_parked:
                 self._unread[CANCEL] = None  # the turn that looks for it also notes that the run runs
             elif ready:
                 for one in ready:
-                    self._attempts[one] = self._spawn(self._attempt, one)
+                    self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
                 if not due:  # else the earliest time may have been one of theirs
                     await self._wait(None)
             elif self._attempts or self._slots or (0 < due <= now + _SHORT_WAIT and not self.is_parked):
@@ -273,16 +291,22 @@ class Execution:
             self._replay.offer(request, row)
 
     def _note_requests(self) -> None:
+        """Decide which requests get a row now: all but a lone one, until it has run for a while."""
         replay = self._replay
         for request in replay.fresh:
             if request.kind in ("wait", "child") and request in replay.pending:
                 self._unread[self._signal_of(request)] = None
-                if request.kind == "child" and (request.row is None or request.row.status == "cancelled"):
-                    self._unsaved.append(request)
         for request in replay.dropped:
             self._cancel_attempt(request)
-            if request.row is not None and request.row.status != "cancelled":
-                self._unsaved.append(request)
+        new = [one for one in (self._lone, *replay.fresh) if one and one.row is None and not one.has_outcome]
+        self._lone = None
+        if (
+            len(new) == len(replay.pending) == 1
+            and new[0].kind not in ("child", "patch")
+            and (replay.fresh or self.activation.now() < new[0].began + _SHORT_WAIT)
+        ):
+            self._lone = new.pop()
+        self._unsaved += new + [one for one in replay.dropped if one.row is None or one.row.status != "cancelled"]
         replay.fresh.clear()
         replay.dropped.clear()
 
@@ -319,7 +343,9 @@ class Execution:
             self._cancel_attempt(request)
         while None in self._slots.values():
             await self._wait(None)
-        self._slots.clear()
+        self._deliver()
+        while len(self._unsaved) > _AT_ONCE and not replay.misfit:
+            await self.activation.save(self._save_some_requests)
 
     def key_of(self, request: Request) -> str:
         """Return the `step_key` of a request."""
@@ -335,6 +361,9 @@ class Execution:
         self._next += 1
         row = StepRow(request.kind, request.name, request.count, self._next - 1, status, request.digest)
         row.began, row.at = request.began, self.activation.now()
+        row.values, row.shape, row.target, row.hint = request.values, request.shape, request.target, request.hint
+        row.branch, row.anchor, row.after = request.branch, request.anchor, request.after
+        row.is_added = self._replay.is_behind and (row.is_outcome or request.row is None or request.row.is_added)
         return row
 
     def reserve(self, request: Request) -> None:
@@ -372,7 +401,9 @@ class Execution:
             self.is_parked, self.since = False, activation.now()
             rows.save(run)
             activation.guard(run.id, self.since)
-        self._save_requests()
+        self._save_some_requests()
+        if self._unsaved:
+            return
         if rows.inbox:
             await self.activation.distribute()
         expired = None if rows.inbox else self._expired(activation.now())
@@ -418,14 +449,23 @@ class Execution:
         self.activation.rows.save_step(self.run, row, None if request is None else request.row)
         self._slots[request] = row
 
+    def _save_some_requests(self) -> None:
+        if not self._slots:  # else one of them may have an outcome by now
+            self._unsaved, rest = self._unsaved[:_AT_ONCE], self._unsaved[_AT_ONCE:]
+            self._save_requests()
+            self._unsaved = rest
+
     def _save_requests(self) -> None:
-        """Start the new children, and mark what the code has cancelled."""
+        """Save the new requests and those that the code has cancelled, and tell the children among them."""
         unsaved, self._unsaved = self._unsaved, []
         for request in dict.fromkeys(unsaved):
-            is_cancelled = request not in self._replay.pending
-            if is_cancelled and request.row is None:
+            is_cancelled, is_new = request not in self._replay.pending, request.row is None
+            if request.has_outcome or not (is_new or is_cancelled):
                 continue
-            self._save_progress(request, "cancelled" if is_cancelled else "started")
+            status = "completed" if request.kind == "patch" else "cancelled" if is_cancelled else "started"
+            self._save_progress(request, status)
+            if is_new and is_cancelled:
+                continue
             if request.kind == "child":
                 key, target = self.key_of(request), request.work.target
                 parent: Json = [actor_to_text(self.activation.cell.reference), self.run.id, self._signal_of(request)]
@@ -497,6 +537,7 @@ class Execution:
             self._next += 1  # the keys of steps must differ, also after a round without any
             run.arguments, run.first, run.began = arguments, self._next, self.activation.now()
             run.stamps = self._replay.method.stamps(parse_arguments(arguments))
+            run.defaults, run.has_order = defaults_of(self._replay.method, len(parse_arguments(arguments))), True
             rows.save(run)
             return await rows.purge(run)
 
@@ -547,23 +588,3 @@ class Execution:
         await activation.save(finish, is_durable=True)
         self.activation.announce(run)
         self.observer.run_changed(activation.cell.reference, run)
-
-
-async def catch_up(replay: Replay, *, may_guess: bool = False) -> None:
-    count = 0
-    while replay.advance() or (may_guess and replay.unasked() is not None and replay.guess()):
-        count += 1
-        if not count % _IN_A_ROW:
-            await asyncio.sleep(0)
-
-
-async def has_only_new_steps(trial: Replay) -> bool:
-    """Return whether the code goes on to ask for all saved steps, once its unsaved ones have returned None.
-
-    That tells an added step from a renamed one, which must not run, before either has any effect.
-    """
-    try:
-        await catch_up(trial, may_guess=True)
-        return not trial.misfit and trial.unasked() is None
-    finally:
-        trial.close()

@@ -13,18 +13,22 @@ import inspect
 import logging
 import sys
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextvars import Context
+from types import FrameType
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import Turns, current_workflow
+from orbit_lite._actors.workflows.branches import Branch, Ending, Future, InOrder, Task
 from orbit_lite._actors.workflows.declaring import is_workflow_code
 from orbit_lite._runtime.internals import (
     CustomLoop,
+    asyncio_caller,
+    convert_wait_sets,
     enter_task,
-    is_in_as_completed,
+    has_unseen_exception,
     leave_task,
     run_handle,
     running_loop,
@@ -49,26 +53,61 @@ class Suspended(BaseException):
     """Unwinds the code of a run that leaves memory. The run itself goes on."""
 
 
-class _Task(asyncio.Task[Any]):
-    """Its hash is not its address, so a set of tasks, such as `asyncio.wait` returns, has one order in all replays."""
-
-    def __init__(self, number: int, coro: Coroutine[Any, Any, Any], **options: Any) -> None:
-        self._number = number
-        super().__init__(coro, **options)
-
-    def __hash__(self) -> int:
-        return self._number
-
-
 class WorkflowLoop(CustomLoop):
-    """Runs only inside `run_ready`. replay: has its time and its timers."""
+    """Runs only inside `run_ready`. replay: has its time and its timers. tasks: those that have not ended."""
 
     def __init__(self, replay: Replay) -> None:
+        convert_wait_sets(WorkflowLoop)
         self.replay = replay
+        self.tasks: dict[Task, None] = {}
+        self._root = Branch()
         self._ready: deque[asyncio.Handle] = deque()
-        self._tasks: dict[asyncio.Task[Any], None] = {}
         self._timers: dict[int, asyncio.Future[Any]] = {}  # by the id of their handle
+        self._generators: list[AsyncGenerator[Any, Any]] = []
+        self._ending: Ending | None = None
+        self._failures: list[tuple[Task | BaseException, bool]] = []  # each with whether it is no replay's
         self._created = self._refusals = 0
+
+    @property
+    def task(self) -> Task | None:
+        """The running task."""
+        return task if isinstance(task := asyncio.current_task(self), Task) else None
+
+    @property
+    def branch(self) -> Branch:
+        """The branch of the running code."""
+        return self._root if (task := self.task) is None else task.branch
+
+    @property
+    def depth(self) -> int:
+        """How many calls of `asyncio.wait_for` surround the running code, from Python 3.12 on."""
+        return sum(frame.f_code is asyncio.wait_for.__code__ for frame in _frames()) + getattr(self.task, "depth", 0)
+
+    def note_wait(self, step: asyncio.Future[Any] | None) -> Branch:
+        """Note that the running task waits for a step, or else for a time or a signal. Return its branch."""
+        if (task := self.task) is None:
+            return self._root
+        task.step = step
+        if step is None and sys.exception() is None:
+            task.survived = task.cancelling()
+        self._note_change(task)
+        return task.branch
+
+    def _note_change(self, task: Task) -> None:
+        if self._ending is not None:
+            self._ending.changed[task] = None
+
+    def _note_end(self, task: Task) -> None:
+        del self.tasks[task]
+        self._note_change(task)
+        if has_unseen_exception(task) and task is not self.replay.main:
+            self._failures.append((task, self.replay.is_live))
+
+    def unseen_errors(self, *, only_new: bool) -> Iterator[BaseException]:
+        """Yield the exceptions of callbacks, and of tasks that nobody has awaited. only_new: none from a replay."""
+        for failure, is_new in self._failures:
+            if (is_new or not only_new) and (not isinstance(failure, Task) or has_unseen_exception(failure)):
+                yield cast(BaseException, failure.exception()) if isinstance(failure, Task) else failure
 
     def _running(self, work: Callable[[], bool]) -> bool:
         """Do work as this thread's running loop, instead of the node's."""
@@ -76,9 +115,12 @@ class WorkflowLoop(CustomLoop):
         if (task := asyncio.current_task(outer)) is not None:
             leave_task(outer, task)
         set_running_loop(self)
+        hooks = sys.get_asyncgen_hooks()
+        sys.set_asyncgen_hooks(self._generators.append, id)  # kept, so that the garbage collector ends none
         try:
             return work()
         finally:
+            sys.set_asyncgen_hooks(*hooks)
             set_running_loop(outer)
             if task is not None:
                 enter_task(outer, task)
@@ -90,6 +132,8 @@ class WorkflowLoop(CustomLoop):
     def _run_ready(self) -> bool:
         for _ in range(_MOST_CALLBACKS):
             if not self._ready:
+                if self.replay.main.done() and self._end_some():
+                    continue
                 return True
             try:
                 if not (handle := self._ready.popleft()).cancelled():
@@ -98,11 +142,22 @@ class WorkflowLoop(CustomLoop):
                 pass
         return False
 
+    def _end_some(self) -> bool:
+        """Go on with what `asyncio.run` does after its coroutine. Return False if nothing can be done now."""
+        if self.tasks:
+            self._ending = self._ending or Ending(self.tasks)
+            return self._ending.cancel_some()
+        while self._generators:
+            self.create_task(self._generators.pop().aclose(), context=self.replay.context.copy()).was_ended = True
+        return bool(self.tasks)
+
     def unwind(self) -> None:
         """End all tasks. Python cannot drop a coroutine without running its `finally` blocks, so do it now."""
-        if self._tasks:
+        if self.tasks:
             self._running(self._unwind_tasks)
-        self._tasks.clear()
+        self.tasks.clear()
+        self._generators.clear()
+        self._failures.clear()
         self._ready.clear()
         self._timers.clear()
 
@@ -113,7 +168,7 @@ class WorkflowLoop(CustomLoop):
             raise Suspended
 
     def _unwind_tasks(self) -> bool:
-        for task in list(self._tasks):
+        for task in list(self.tasks):
             _unwind(task.get_coro())
         return True
 
@@ -133,7 +188,10 @@ class WorkflowLoop(CustomLoop):
             if self._timers.pop(id(handle), None) is not None:
                 self._ready.append(handle)
 
-        timer = self._timers[id(handle)] = self.replay.timer(round(min(max(0.0, when), 1e12) * 1000))
+        caller = sys._getframe(1)
+        is_sleep = asyncio_caller(caller.f_back if caller.f_globals is globals() else caller) is asyncio.sleep
+        due = round(min(max(0.0, when), 1e12) * 1000)
+        timer = self._timers[id(handle)] = self.replay.timer(due, is_sleep=is_sleep)
         timer.add_done_callback(fire)
         return handle
 
@@ -145,21 +203,37 @@ class WorkflowLoop(CustomLoop):
         return self.replay.now / 1000
 
     def create_future(self) -> asyncio.Future[Any]:
-        return asyncio.Future(loop=self)
+        future, branch = Future(loop=self), self.branch
+        branch.futures += 1
+        future.place = f"{branch.name} {branch.children} 0 {branch.futures}"
+        return future
 
-    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:  # type: ignore[override]
+    def create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> Task:  # type: ignore[override]
         options.pop("eager_start", None)
         self._created += 1
         if self._created == 1:  # the workflow's own
-            task = asyncio.Task(coro, loop=self, **options)
-        elif inspect.iscoroutine(coro) and is_in_as_completed(sys._getframe(1)):
+            task = Task(coro, id(self) >> 4, self._root, None, loop=self, **options)
+        elif (caller := asyncio_caller(sys._getframe(1))) is asyncio.as_completed and inspect.iscoroutine(coro):
             coro.close()
             raise Misuse("`asyncio.as_completed` starts coroutines in an order that no replay repeats: give it tasks")
-        else:  # with the time, since asyncio has one set of the tasks of all runs
-            task = _Task((self.replay.now << 16) + self._created, coro, loop=self, **options)
-        self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
+        else:
+            self.replay.visit(branch := self.branch, None)
+            if caller is asyncio.as_completed and (request := getattr(coro, "_request", None)) is not None:
+                branch = Branch(f"{branch.name} 0 {request.serial}", branch.anchor)  # it starts them in any order
+            elif caller is not asyncio.wait_for:
+                branch = branch.fork()
+            number = (self.replay.now << 16) + self._created  # asyncio has one set of the tasks of all runs
+            task = Task(coro, number, branch, self.task, loop=self, **options)
+            task.depth = self.depth if self.replay.history.has_old_rows else 0
+        self.tasks[task] = None
+        self._note_change(task)
+        task.add_done_callback(self._note_end)
         return task
+
+    def convert_set(self, futures: set[Any]) -> set[Any]:
+        """Sets of tasks keep their order in a run that release 0.2.0 has begun."""
+        is_old = not self.replay.run.has_order and all(isinstance(one, Task) for one in futures)
+        return futures if is_old else InOrder(futures)
 
     def get_task_factory(self) -> None:
         return None
@@ -174,7 +248,21 @@ class WorkflowLoop(CustomLoop):
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Say nothing: tasks are dropped on purpose, and each replay would report the same errors again."""
+        """Note the exception of a callback. What the garbage collector reports is noted already, or on purpose."""
+        if "handle" in context:
+            self._failures.append((context["exception"], self.replay.is_live))
+
+
+def _frames() -> Iterator[FrameType]:
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code is not run_handle.__code__:
+        yield frame
+        frame = frame.f_back
+
+
+def place_in_code() -> object:
+    """Return the calls by which the running task has come here. They are only compared within one replay."""
+    return tuple([(one.f_code, one.f_lasti) for one in _frames() if one.f_globals is not vars(asyncio.tasks)])
 
 
 def _unwind(coroutine: Any) -> None:
@@ -214,6 +302,14 @@ def workflow_context(turns: Turns) -> Context:
     context.run(is_workflow_code.set, True)
     context.run(current_workflow.set, turns)
     context.run(current_scope.set, cast(Scope, _NoCalls()))
+    return context
+
+
+def step_context(variables: Context) -> Context:
+    """Return a context for an attempt at a step, with the variables of the code that awaits it."""
+    context = variables.copy()
+    context.run(is_workflow_code.set, False)
+    context.run(current_scope.set, None)
     return context
 
 

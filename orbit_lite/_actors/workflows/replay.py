@@ -1,8 +1,10 @@
 """Runs a workflow's own code against the saved steps of a run. It does no I/O.
 
-The code makes requests: for a step, a signal or a time. A request is matched to its row by kind, name and count, never
-by position. The code gets one outcome at a time, and runs until all its tasks wait before it gets the next. Outcomes
-come in the order of their rows, so each race has the same winner in every replay.
+The code makes requests: for a step, a signal or a time. It gets one outcome at a time, and runs until all its tasks
+wait before it gets the next. Outcomes come in the order of their rows, so a race has one winner in all replays.
+
+Changed code may stop at an added request before it has asked for all rows. Then the replay is behind, and the run's
+time stands still: only added requests run, and their outcomes move neither the clock nor the position.
 """
 
 from __future__ import annotations
@@ -10,107 +12,94 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextvars import Context
-from dataclasses import dataclass
-from functools import lru_cache, partial
+from contextvars import Context, copy_context
+from functools import partial
+from hashlib import sha256
 from heapq import heappop, heappush
 from typing import Any
+from uuid import UUID
 
-from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.loop import WorkflowLoop
+from orbit_lite._actors.workflows.branches import Branch
+from orbit_lite._actors.workflows.defaults import call_with
+from orbit_lite._actors.workflows.failures import exception_in
+from orbit_lite._actors.workflows.history import LIMIT, Findings, History, Request, named
+from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite._values.arguments import parse_arguments, parse_result
 from orbit_lite._values.changes.stamps import INPUT
-from orbit_lite._values.forms import Form
 from orbit_lite._values.methods import Method
-from orbit_lite.errors import OrbitError, quote
+from orbit_lite.errors import OrbitError
 from orbit_lite.model._limits import MOST_STEPS
-
-#: Outcomes in a row that `guess` makes up.
-_MOST_GUESSES = 100
-_IF_UNCHANGED = ". If the code is the same, they come from a clock, chance, or an object that a step has changed"
 
 
 class StartOver(BaseException):
     """Unwinds the code of a run that begins again. Its argument is the text of the run's next ones."""
 
 
-@dataclass(eq=False, slots=True)
-class Request:
-    """Something that the code waits for. kind, name, count, digest, began, due: as in `StepRow`.
-
-    Attributes:
-        form: that of its result.
-        work: what a step or a child does.
-        row: its saved row, while that is no outcome.
-        cause: the exception of its last attempt, if that ran in this execution.
-        on_end: the callback of its future, while it is pending.
-    """
-
-    kind: str
-    name: str
-    count: int
-    future: asyncio.Future[Any]
-    began: int
-    digest: str = ""
-    due: int = 0
-    form: Form | None = None
-    work: Any = None
-    row: StepRow | None = None
-    cause: BaseException | None = None
-    on_end: Callable[[object], None] | None = None
-
-    def __str__(self) -> str:
-        return _named(self.kind, self.name, self.count)
-
-    @property
-    def result_name(self) -> str:
-        """What errors call its result."""
-        return f"the result of the {_named(self.kind, self.name, self.count)}"
-
-
-@lru_cache(256)
-def _named(kind: str, name: str, count: int) -> str:
-    return f"{kind} {quote(name)!r}" + (f" (use {count})" if count > 1 else "")
-
-
 class Replay:
-    """It begins at once. context: for the workflow's code. Raises InvocationFailed if the arguments do not fit.
+    """It begins at once. context: for the workflow's code. Raises OrbitError if the arguments do not fit.
 
     Attributes:
         main: the task of the workflow's method.
         now: when the run began, and then the time of the last outcome.
-        pending: the requests without an outcome.
+        pending: the requests that may run. held: those with a row, while the replay is behind.
         fresh, dropped: the requests that the code has made and cancelled. The owner empties these lists.
+        proven: the names of the added requests that may run; see `prove`.
+        visits: in a trial, the branch, the place in the code and the position of each request and new task.
         misfit: how the code differs from the saved steps.
         flaw: a mistake in the code, with which the run fails.
         is_cancelled: the code has got the run's cancellation.
+        is_live: the code does what no earlier execution has seen it do.
     """
 
     def __init__(
-        self, method: Method, instance: object, run: RunRow, history: Sequence[StepRow], context: Context
+        self,
+        method: Method,
+        instance: object,
+        run: RunRow,
+        rows: Sequence[StepRow],
+        findings: Findings,
+        *,
+        context: Context,
+        clock: Callable[[], int],
+        is_trial: bool = False,
     ) -> None:
         arguments = method.take(parse_arguments(run.arguments), run.stamps)
-        self.method = method
-        self.now = run.began
+        self.method, self.run, self.context = method, run, context
+        self.history = History(run, rows, findings)
+        self.now = self._latest = run.began  # the latter moves with added outcomes, too
         self.pending: dict[Request, None] = {}
+        self.held: dict[Request, None] = {}
         self.fresh: list[Request] = []
         self.dropped: list[Request] = []
+        self.proven: set[str] = set()
+        self.visits: list[tuple[str, object, int, Request | None]] = []
         self.misfit = ""
         self.flaw: Misuse | None = None
+        self.is_behind, self.is_live = bool(rows), not rows
         self.is_cancelled = self._is_closed = False
-        self._unasked = {(row.kind, row.name, row.count): row for row in history if row.kind != "cancel"}
-        self._cancels = deque(row for row in history if row.kind == "cancel")
+        self._rows, self._clock, self._is_trial = list(rows), clock, is_trial
+        #: Returns a trial: another replay, with the outcomes up to now.
+        self.again = partial(
+            Replay, method, instance, run, self._rows, findings, context=context, clock=clock, is_trial=True
+        )
+        self._cancels = deque(row for row in rows if row.kind == "cancel")
+        self._patches = {row.name: row.after for row in rows if row.kind == "patch"}
+        self._last_patches: dict[str, tuple[object, bool]] = {}
+        self._asked: list[Request] = []  # since the last outcome
+        self._losers: dict[Request, None] = {}  # their rows say that the code has cancelled them
         self._outcomes: list[tuple[int, StepRow, Request]] = []  # a heap
+        self._added: list[tuple[int, StepRow, Request]] = []  # a heap
+        self._causes: list[tuple[BaseException, BaseException]] = []
         self._counts: dict[tuple[str, str], int] = {}
-        self._made = self._guesses = 0
+        self._made = 0
         self._unawaited: dict[Request, None] = {}
         self._newest: Request | None = None
         self._forgotten: Request | None = None
-        self._context = context
-        self._loop = WorkflowLoop(self)  # type: ignore[abstract]  # the other methods refuse
-        self.main = self._loop.create_task(method.function(instance, *arguments), context=context.copy())
+        self.loop = WorkflowLoop(self)  # type: ignore[abstract]  # the other methods refuse
+        code = call_with(method, (instance, *arguments), run.defaults)
+        self.main = self.loop.create_task(code, context=context.copy())
         self._run()
 
     # ------------------------------------------------------------ for the code
@@ -118,7 +107,7 @@ class Replay:
     def make(self, kind: str, name: str) -> Request:
         """Return a request, which takes effect with `submit`. Raises Misuse."""
         if self._is_closed:
-            self._loop.refuse()
+            self.loop.refuse()
         forgotten, self._forgotten = self._forgotten, None
         if forgotten is not None:
             del self._unawaited[forgotten]
@@ -127,9 +116,19 @@ class Replay:
         if self._made == MOST_STEPS + 1:  # only once, so that `finally` blocks can run their steps
             raise Misuse(f"a run has at most {MOST_STEPS:,} steps: let its loop call `self.context.start_over(…)`")
         count = self._counts[kind, name] = self._counts.get((kind, name), 0) + 1
-        request = self._newest = Request(kind, name, count, asyncio.Future(loop=self._loop), self.now)
+        branch = self.loop.branch
+        future: asyncio.Future[Any] = asyncio.Future(loop=self.loop)
+        branch.requests += 1
+        request = self._newest = Request(kind, name, count, future, self.now, branch, branch, branch.requests)
+        request.depth = self.loop.depth if self.history.has_old_rows else 0
         self._unawaited[request] = None
+        self.visit(branch, request)
         return request
+
+    def visit(self, branch: Branch, request: Request | None) -> None:
+        """Note where a branch makes a request, or else a task."""
+        if self._is_trial:
+            self.visits.append((branch.name, place_in_code(), self.history.position, request))
 
     def note_lost(self, request: Request) -> None:
         """Note that the code can no longer await a request. An older one may have been dropped by an exception."""
@@ -143,77 +142,198 @@ class Replay:
     def submit(self, request: Request) -> asyncio.Future[Any]:
         """Return the future of a request's outcome."""
         if self._is_closed:
-            self._loop.refuse()
+            self.loop.refuse()
         self.withdraw(request)
-        row = self._unasked.pop((request.kind, request.name, request.count), None)
-        if row is not None and row.digest != request.digest:
-            self.misfit = self.misfit or f"the {request} has other arguments than when it ran{_IF_UNCHANGED}"
-        elif row is not None and row.is_outcome:
-            self.offer(request, row)
-        else:
-            if row is not None:
-                request.row, request.due = row, row.due
-            self.pending[request] = None
-            self.fresh.append(request)
-            request.on_end = partial(self._note_end, request)
-            request.future.add_done_callback(request.on_end)
+        branch = request.waiter = self.loop.note_wait(None if request.work is None else request.future)
+        request.branch, request.anchor, request.after = branch.name, branch.anchor, self.history.position
+        if request.work is not None:
+            request.context = copy_context()
+        elif request.due:
+            request.hint = str(request.due - request.began)
+        self._asked.append(request)
         return request.future
+
+    def timer(self, due: int, *, is_sleep: bool) -> asyncio.Future[Any]:
+        """Return a future for one of asyncio's timers."""
+        request = self.make("sleep", "asyncio")
+        request.due, request.target = max(1, due), "" if is_sleep else LIMIT
+        return self.submit(request)
+
+    def patched(self, name: str) -> bool:
+        """See `ActorContext.patched`. A row saves from which position on it is true."""
+        history, branch, here = self.history, self.loop.branch, place_in_code()
+        if name not in self._patches:
+            self.withdraw(marker := self.make("patch", name))
+            marker.after = self._patches[name] = history.frontier + 1 if history.position <= history.frontier else 0
+            self.fresh.append(marker)
+            self._rows.append(StepRow("patch", name, 1, after=marker.after))
+        place, answer = branch.patches.get(name) or self._last_patches.get(name, (here, False))
+        if place == here:  # other places follow the first, so that a step can move from one to another
+            answer = history.position >= self._patches[name]
+        branch.patches[name] = self._last_patches[name] = place, answer
+        return answer
+
+    def uuid(self) -> UUID:
+        """See `ActorContext.uuid`."""
+        branch = self.loop.branch
+        branch.uuids += 1
+        seed = f"{self.run.uid} {self.run.created} {self.run.first}/{branch.name}/{branch.uuids}"
+        return UUID(bytes=sha256(seed.encode()).digest()[:16], version=4)
+
+    # ------------------------------------------------------------ requests and their rows
+
+    def _take_up(self, request: Request, row: StepRow | None) -> None:
+        if row is not None and row.is_outcome:
+            self._queue(request, row)
+            return
+        history, waiting = self.history, self.pending
+        if row is None and request.due:
+            is_new_limit = history.position <= history.frontier and (request.target == LIMIT or request.kind == "wait")
+            request.due += (self._clock() if is_new_limit else self._latest) - self.now
+        elif row is not None:
+            is_retimed = request.work is None and row.due and row.hint != request.hint
+            request.row, request.due = row, request.due and max(request.due, row.due) if is_retimed else row.due
+            if row.status == "cancelled":
+                waiting = self._losers
+            elif row.after > history.position and (row.branch or row.began > self.now):  # it has moved forward
+                request.after = row.after
+            elif self.is_behind and not row.is_added:
+                waiting = self.held
+        waiting[request] = None
+        if waiting is self.pending:
+            self.fresh.append(request)
+        request.on_end = partial(self._note_end, request)
+        request.future.add_done_callback(request.on_end)
 
     def _note_end(self, request: Request, _: object) -> None:
         request.on_end = None
-        if request in self.pending:
-            del self.pending[request]
-            self.dropped.append(request)
+        for waiting in (self.pending, self.held, self._losers):
+            waiting.pop(request, None)
+        self.dropped.append(request)
 
-    def timer(self, due: int) -> asyncio.Future[Any]:
-        """See Clock."""
-        request = self.make("sleep", "asyncio")
-        request.due = max(1, due)
-        return self.submit(request)
+    def _queue(self, request: Request, row: StepRow) -> None:
+        self.pending.pop(request, None)
+        request.has_outcome = True
+        if request.on_end is not None:
+            request.future.remove_done_callback(request.on_end)
+            request.on_end = None
+        heappush(self._added if row.is_added else self._outcomes, (row.number, row, request))
 
     # ------------------------------------------------------------ for the owner
 
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the code gets no more outcomes: it has ended with all its tasks, or must not go on."""
+        return bool(self.misfit or self.flaw) or (self.main.done() and not (self.loop.tasks and self._is_waiting))
+
+    @property
+    def _is_waiting(self) -> bool:
+        return bool(self.pending or self._outcomes or self._added or self.held or self._losers)
+
+    @property
+    def needs_proof(self) -> bool:
+        """Whether `prove` must come before the fresh requests."""
+        return (
+            self.is_behind
+            and not self.has_stopped
+            and any(one.name not in self.proven and one in self.pending for one in self.fresh)
+        )
+
     def offer(self, request: Request | None, row: StepRow) -> None:
-        """Add the outcome of a request, or else a cancellation of the run."""
+        """Add the new outcome of a request, or else a cancellation of the run."""
+        if self.is_behind:
+            self._rows.append(row)
+            if row.result != "null":
+                self.proven.clear()
         if request is None:
             self._cancels.append(row)
         else:
-            self.pending.pop(request, None)
-            if request.on_end is not None:
-                request.future.remove_done_callback(request.on_end)
-                request.on_end = None
-            heappush(self._outcomes, (row.number, row, request))
+            self._queue(request, row)
+
+    def suppose(self, request: Request, result: object) -> None:
+        """In a trial, answer an added request."""
+        self.history.position, self.history.has_added = max(self.history.position, request.after), True
+        request.future.set_result(result)
+        self._run()
 
     def advance(self) -> bool:
         """Give the code the next outcome. Return False if there is none for it."""
-        if self.main.done() or self.misfit or self.flaw:
+        if self.has_stopped or (source := self._next_source()) is None:
+            if self.is_behind:
+                self._try_to_arrive()
             return False
-        if self._cancels and self._is_next(self._cancels[0]):
-            self.now, self.is_cancelled = max(self.now, self._cancels.popleft().at), True
+        history = self.history
+        row, request = (self._cancels.popleft(), None) if source is self._cancels else heappop(source)[1:]
+        self.is_live, self._latest = not self.is_behind, max(self._latest, row.at)
+        history.position = max(history.position, row.after if row.is_added else row.number + 1)
+        history.has_added |= row.is_added
+        if not row.is_added:
+            self.now = max(self.now, row.at)
+        if request is None:
+            self.is_cancelled = True
             self.main.cancel()
-        elif self._outcomes:
-            _, row, request = heappop(self._outcomes)
-            if not request.future.done():
-                self.now = max(self.now, row.at)
-                self._resolve(request, row)
-        else:
-            return False
-        self._guesses = 0
+        elif not request.future.done():
+            if row.kind != "sleep" and not row.is_added:
+                request.waiter.anchor = row.number + 1
+            self._resolve(request, row)
         self._run()
         return True
 
-    def _is_next(self, cancel: StepRow) -> bool:
-        rivals = self._outcomes[0][1] if self._outcomes else None, self.unasked()
-        return all(row is None or row.number > cancel.number for row in rivals)
+    def _next_source(self) -> Any:
+        """Return the queue whose first outcome comes now, if any."""
+        history, first = self.history, self._outcomes[0][1] if self._outcomes else None
+        missing = history.next_expected() if self.is_behind else None
+        is_missed = missing is not None and missing.after <= history.position
+        if self._added and (first is None or is_missed or self._added[0][0] < first.number):
+            return self._added
+        # A row that the code has not asked for yet may have won a race against the next outcome.
+        if is_missed and self._has_added_requests and (first is None or first.after <= history.position):
+            return None
+        if self._cancels and (first is None or self._cancels[0].number < first.number):
+            return self._cancels
+        return self._outcomes or None
+
+    @property
+    def _has_added_requests(self) -> bool:
+        return any(one.target != LIMIT for one in self.pending)
+
+    def _try_to_arrive(self) -> None:
+        """End being behind, unless added requests may lead the code to further rows."""
+        if self.misfit or (
+            self._has_added_requests and not self.has_stopped and (self._losers or self.history.next_expected())
+        ):
+            return
+        if shortfall := self.shortfall():
+            self.misfit = "" if self._is_trial else shortfall
+            return
+        self.is_behind = False
+        self.fresh += self.held
+        self.pending, self.held = self.held | self.pending, {}
+        if not self._is_trial:
+            self.history.unasked.clear()
+
+    def shortfall(self) -> str:
+        """Return what the run has saved and the code has not done so far, if anything."""
+        if (row := next(iter(self.history.required.values()), None)) is None:
+            loser = None if self.has_stopped else next(iter(self._losers), None)
+            return "" if loser is None else f"the {loser} has lost a race or was cancelled, but the code waits for it"
+        asked = [*self.pending, *self.held, *self._losers]
+        instead = f"asks for the {min(asked, key=lambda one: one.target == LIMIT)}" if asked else "ends"
+        if self.main.done() and not self.main.cancelled() and isinstance(error := self.main.exception(), Exception):
+            instead = f"raises {type(error).__name__}"
+        return f"the run has saved the {named(row.kind, row.name, row.count)}, but the code {instead} instead"
+
+    def reveal_causes(self) -> None:
+        """Give the exceptions of steps their originals as causes, for the log. The code must have stopped."""
+        for error, cause in self._causes:
+            object.__setattr__(error, "__cause__", cause)
 
     def _resolve(self, request: Request, row: StepRow) -> None:
         if row.status == "failed":
             # Also the first time: the code must not see more of the exception than a replay will.
-            error = read_exception(row.error, [Exception]) or Exception(row.problem)
-            if row.problem.partition(":")[0] != type(error).__name__:  # to a base class, the args mean nothing
-                object.__setattr__(error, "args", (row.problem,))
-            object.__setattr__(error, "__cause__", request.cause)
-            request.future.set_exception(RuntimeError(row.problem) if isinstance(error, StopIteration) else error)
+            request.future.set_exception(failure := exception_in(row))
+            if request.cause is not None:
+                self._causes = [*self._causes[-9:], (failure, request.cause)]
             return
         try:
             value = parse_result(row.result) if row.result else None
@@ -229,12 +349,18 @@ class Replay:
 
     def _run(self) -> None:
         self._newest = None
-        if not self._loop.run_ready():
+        is_at_rest = self.loop.run_ready()
+        asked, self._asked = [one for one in self._asked if not one.future.done()], []
+        rows = self.history.match(asked)
+        for request in asked:
+            self._take_up(request, rows.get(request))
+        self.misfit = self.misfit or self.history.misfit
+        if not is_at_rest:
             self.flaw = Misuse("the workflow runs on without ever waiting for a step")
         elif self.main.done():
-            if self._unawaited and not self.main.cancelled() and self.main.exception() is None:
+            if self._unawaited and self.has_stopped and not self.main.cancelled() and self.main.exception() is None:
                 self.flaw = _never_awaited(next(iter(self._unawaited)))
-        elif not (self.pending or self._outcomes or self.misfit):
+        elif not (self._is_waiting or self.misfit):
             self.flaw = Misuse("the workflow waits for something that is no step, sleep or signal, and never comes")
 
     @property
@@ -245,41 +371,14 @@ class Replay:
             error = error.exceptions[0]
         return error.args[0] if isinstance(error, StartOver) else None
 
-    def unasked(self) -> StepRow | None:
-        """Return the first saved step or signal that the code has not asked for."""
-        for row in self._unasked.values():
-            if row.kind != "sleep" and (row.is_outcome or row.kind != "wait"):
-                return row
-        return None
-
-    def note_unasked(self) -> None:
-        """Set `misfit` if the code has not asked for all that is saved."""
-        if not self.misfit and (row := self.unasked()) is not None:
-            instead = f"asks for the {next(iter(self.pending))}" if self.pending else "ends"
-            if self.main.done() and not self.main.cancelled() and isinstance(error := self.main.exception(), Exception):
-                instead = f"raises {type(error).__name__}"
-            self.misfit = (
-                f"the run has saved the {_named(row.kind, row.name, row.count)}, but the code {instead} instead"
-            )
-
-    def guess(self) -> bool:
-        """Answer the oldest pending request with None, to see what the code asks next. Return False if that is vain."""
-        if not self.pending or self.main.done() or self.misfit or self.flaw or self._guesses == _MOST_GUESSES:
-            return False
-        del self.pending[request := min(self.pending, key=lambda one: one.kind == "sleep")]  # a time limit comes last
-        request.future.set_result(None)
-        self._guesses += 1
-        self._run()
-        return True
-
     def close(self) -> None:
         """Drop the code. From now on each of its requests raises `Suspended`."""
         self._is_closed = True
-        for request in self.pending:  # without these cycles, all is freed at once
+        for request in (*self.pending, *self.held, *self._losers):  # without these cycles, all is freed at once
             request.future.cancel()
             request.on_end = None
-        self._context.copy().run(self._loop.unwind)
-        del self._loop.replay
+        self.context.copy().run(self.loop.unwind)
+        del self.loop.replay
 
 
 def _never_awaited(request: Request) -> Misuse:

@@ -8,14 +8,11 @@ import inspect
 import math
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
-from datetime import date, time, timedelta
-from decimal import Decimal
 from functools import partial
-from hashlib import sha256
 from typing import Any, NoReturn, cast
-from uuid import UUID
 
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.collections.pending import Pending
@@ -25,8 +22,10 @@ from orbit_lite._actors.transactions.running import result_form
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
+from orbit_lite._actors.workflows.history import Request
+from orbit_lite._actors.workflows.identity import describe
 from orbit_lite._actors.workflows.loop import running_workflow
-from orbit_lite._actors.workflows.replay import Replay, Request, StartOver
+from orbit_lite._actors.workflows.replay import Replay, StartOver
 from orbit_lite._actors.workflows.runs import Signal
 from orbit_lite._values.arguments import json_copy, render_json
 from orbit_lite._values.changes.stamps import INPUT
@@ -45,8 +44,6 @@ from orbit_lite.model import AddressableReference, Json
 from orbit_lite.model._limits import LARGEST_RUN_VALUE, LONGEST_NAME, LONGEST_SHARED_STEP
 from orbit_lite.model.messages import WORKFLOW
 
-#: Levels of an argument that its digest covers.
-_DEPTH = 8
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 
 
@@ -196,8 +193,7 @@ def step(
         isinstance(retry_if, type) or inspect.iscoroutinefunction(retry_if) or not callable(retry_if)
     ):
         raise Misuse(f"step {name!r}: `retry_if` is a plain function, such as lambda error: isinstance(error, OSError)")
-    plain = [_plain(args, _DEPTH - 1), _plain(named, _DEPTH - 1) if named else []]
-    digest = sha256(repr(plain).encode(errors="backslashreplace")).hexdigest()[:12]
+    given = function
     work: Step | Child
     if is_workflow(function):
         if retries or timeout is not None or named:
@@ -225,7 +221,10 @@ def step(
         pause = max(0.0, seconds_of(backoff, "backoff"))
         work = Step(place, call, is_async, retries, pause, timeout, retry_if)
     request = replay.make(kind, name)
-    request.digest, request.form, request.work = digest, form, work
+    request.form, request.work = form, work
+    with suppress(AttributeError, KeyError, NameError):
+        request.returns = given.__annotations__["return"]
+    describe(request, given, args, named, context.recorder.host.instance)
     return _Requested(replay, request, "step")
 
 
@@ -302,19 +301,3 @@ def _copy(value: Any, copies: dict[int, Any]) -> Any:
             for name in list(getattr(own, "__dict__", ())) or [field.name for field in fields_of(type(own))]:
                 object.__setattr__(own, name, _copy(getattr(own, name, None), copies))
     return copies[id(value)]
-
-
-def _plain(value: object, depth: int) -> object:
-    """Return the part of an argument that is the same in every process, and after a class has got a new field."""
-    if isinstance(value, enum.Enum):
-        value = value.value
-    if type(value) in _SCALARS:
-        return value
-    if depth and isinstance(value, list | tuple):
-        return [item if type(item) in _SCALARS else _plain(item, depth - 1) for item in value]
-    if isinstance(value, UUID | Decimal | date | time | timedelta):
-        return str(value)
-    if depth and isinstance(value, dict | set | frozenset):
-        items = value.items() if isinstance(value, dict) else value
-        return sorted(repr(_plain(item, depth - 1)) for item in items)
-    return ...

@@ -127,10 +127,12 @@ class RunRow(_Row):
         losses: how often in a row it was lost with its node, while `lost_at` was the number of its next step.
         launcher: the URI of the identity that has launched it, or its first ancestor; empty: unknown.
         stamps, stamp: those of its arguments and of its result; see `Form.stamp`.
+        defaults: the arguments that its caller has left out. has_order: `asyncio.wait` gives it sets `InOrder`.
+        was_warned: it has paused once, because the Python on which it began is unknown.
     """
 
     _texts = ("arguments", "result")
-    _added = ("key", "stamps", "stamp", "launcher")
+    _added = ("key", "stamps", "stamp", "launcher", "defaults", "has_order", "was_warned")
 
     id: str
     method: str
@@ -154,6 +156,9 @@ class RunRow(_Row):
     launcher: str = ""
     stamps: list[str] = field(default_factory=list)
     stamp: str = ""
+    defaults: dict[str, Any] = field(default_factory=dict)
+    has_order: bool = False
+    was_warned: bool = False
 
     def is_launched_by(self, name: str) -> bool:
         """Return whether a caller of this name is known to have launched the run."""
@@ -170,11 +175,15 @@ class StepRow(_Row):
     """Something that a run has waited for, or waits for.
 
     Attributes:
-        kind: step, child, wait, sleep, or cancel for the run's cancellation.
+        kind: step, child, wait, sleep, patch, or cancel for the run's cancellation.
         count: which use of this kind and name it is, from 1.
         number: its place in the run. The workflow's code has seen the outcomes in this order.
         status: completed or failed, which are outcomes; or started, retrying or cancelled.
-        digest: of its arguments.
+        digest, values, shape: digests of its plain arguments, of all of them, and of the names of their fields.
+        target: a digest of the key of the actor that it calls, or LIMIT.
+        hint: what tells it from similar requests, but may change: a digest of its function, or its duration.
+        branch, anchor, after: where the code has asked for it; see `history`. Release 0.2.0 has saved none of them.
+        is_added: changed code has asked for it before older rows. The earlier code need not.
         began, at: when the workflow asked for it, and when the row was written.
         due: when its time is up, or its next attempt begins; 0: never.
         calls: the actor and method, the digest and the result of each call that failed attempts have made.
@@ -185,7 +194,8 @@ class StepRow(_Row):
     """
 
     _texts = ("result",)
-    _added = ("calls", "is_applied", "spent", "stamp")
+    _identity = ("values", "shape", "target", "hint", "branch", "anchor", "after")
+    _added = (*_identity, "is_added", "calls", "is_applied", "spent", "stamp")
 
     kind: str
     name: str
@@ -200,6 +210,14 @@ class StepRow(_Row):
     result: str = ""
     problem: str = ""
     error: str = ""
+    values: str = ""
+    shape: str = ""
+    target: str = ""
+    hint: str = ""
+    branch: str = ""
+    anchor: int = 0
+    after: int = 0
+    is_added: bool = False
     calls: list[list[str]] = field(default_factory=list)
     is_applied: bool = False
     spent: int = 0

@@ -28,6 +28,7 @@ from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite._actors.workflows.handle import Target, failure_of, run_id, start_id
 from orbit_lite._actors.workflows.launchers import Launchers
@@ -441,6 +442,7 @@ class Runs:
         run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [], launcher=launcher)
         run.key = key
         run.stamps = [BLANK if parent and stamp == INPUT else stamp for stamp in called.stamps(values)]
+        run.defaults, run.has_order = defaults_of(called, len(values)), True
         self.guard(run.id, now)
         self.rows.add(run)
         self._begin(run.id, is_new=True)

@@ -22,8 +22,8 @@ from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.subscriptions.events import EVENTS, Event, stamp_in
 from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.execution import catch_up, has_only_new_steps
 from orbit_lite._actors.workflows.loop import workflow_context
+from orbit_lite._actors.workflows.proof import replayed
 from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._admin.data.import_checks import check_collection
@@ -240,16 +240,15 @@ class Check:
         except Exception as error:  # noqa: BLE001  # the constructor is the user's
             self._note(subject, f"cannot be checked without a node: {error!r}", is_warning=True)
             return
-        new_replay = partial(Replay, method, instance, run, steps, workflow_context(instance.context.recorder))
+        context = workflow_context(instance.context.recorder)
         try:
-            replay = new_replay()
+            replay = await replayed(
+                partial(Replay, method, instance, run, steps, context=context, clock=lambda: run.began)
+            )
         except OrbitError as error:
             self._note(subject, error.message)
             return
         try:
-            await catch_up(replay)
-            if replay.unasked() is not None and not await has_only_new_steps(new_replay()):
-                replay.note_unasked()
             raised = replay.main.exception() if replay.main.done() and not replay.main.cancelled() else None
             raised = replay.flaw or (raised if replay.next_arguments is None else None)
             if isinstance(raised, AttributeError) and hosted.name in self._incomplete:

@@ -147,11 +147,18 @@ async def test_an_exception_is_the_same_in_every_replay(node):
 
 @virtual_time
 async def test_an_exception_whose_class_cannot_be_rebuilt_keeps_its_text(node):
+    class Odd(Exception):
+        def __new__(cls, *, shops):
+            return super().__new__(cls)
+
+        def __init__(self, *, shops):
+            super().__init__(f"{shops} shops")
+
     async def refuse():
-        raise ExceptionGroup("two shops", [ValueError(), KeyError()])
+        raise Odd(shops=2)
 
     async def flow(me):
-        with pytest.raises(Exception, match=r"ExceptionGroup: two shops \(2 sub"):
+        with pytest.raises(Exception, match="Odd: 2 shops"):
             await me.context.step("fails", refuse)
 
     await node.run(flow)

@@ -1,0 +1,136 @@
+"""The tasks of a workflow: their names, which are the same on every Python, and their end."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Coroutine, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from orbit_lite._runtime.internals import gathered_by
+
+
+@dataclass(eq=False, slots=True)
+class Branch:
+    """A task, together with the tasks that `asyncio.wait_for` starts for it on Python 3.11.
+
+    Attributes:
+        name: its parent's name, and its number among that one's children.
+        anchor: the position of the last step or signal that it has awaited, or its parent before it began.
+        patches: by name, the place that decides `patched`, and its last answer.
+        children, futures, requests, uuids: how many it has made.
+    """
+
+    name: str = "0"
+    anchor: int = 0
+    patches: dict[str, tuple[object, bool]] = field(default_factory=dict)
+    children: int = 0
+    futures: int = 0
+    requests: int = 0
+    uuids: int = 0
+
+    def fork(self) -> Branch:
+        """Return the branch of a new task."""
+        self.children += 1
+        return Branch(f"{self.name} {self.children}", self.anchor, dict(self.patches))
+
+
+class Future(asyncio.Future[Any]):
+    """place: its rank in a set; see `InOrder`."""
+
+    place: str
+
+
+class Task(asyncio.Task[Any]):
+    """number: its hash, so that a set of tasks has one order in all replays.
+
+    Attributes:
+        step: the future of its last step.
+        survived: how many of its cancellations it has caught, to wait on.
+        is_helper: its parent has started it while cleaning up.
+    """
+
+    step: asyncio.Future[Any] | None = None
+    survived = depth = 0
+    is_shielded = was_ended = False
+
+    def __init__(
+        self, coro: Coroutine[Any, Any, Any], number: int, branch: Branch, parent: Task | None, **options: Any
+    ) -> None:
+        self._number, self.branch, self.place, self.parent = number, branch, branch.name, parent
+        self.is_helper: bool = parent is not None and parent.is_cleaning_up
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self._number
+
+    def add_done_callback(self, *args: Any, **named: Any) -> None:
+        """Also notice `asyncio.shield`, which leaves no other trace."""
+        self.is_shielded |= sys._getframe(1).f_code is asyncio.shield.__code__
+        super().add_done_callback(*args, **named)
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        """Whether it handles a cancellation, or works for a task that does."""
+        is_helping = self.is_helper and self.parent is not None and not self.parent.done()
+        return is_helping or self.was_ended or self.cancelling() > self.survived
+
+    def ancestors(self) -> Iterator[Task]:
+        """Yield the task that has started it, and so on."""
+        task = self
+        while task.parent is not None:
+            yield (task := task.parent)
+
+
+class Ending:
+    """Cancels the tasks that outlive the workflow's method, as `asyncio.run` does.
+
+    Unlike that, it interrupts neither a task that cleans up already, nor a shielded one in a step.
+
+    changed: the tasks to look at, since they have begun, ended or made a request.
+    """
+
+    def __init__(self, tasks: Iterable[Task]) -> None:
+        self.changed = dict.fromkeys(tasks)
+        self._helpers: dict[Task | None, list[Task]] = {}
+        self._shielded: dict[Task, None] = {}
+
+    def cancel_some(self) -> bool:
+        """Cancel the outermost tasks whose time has come, which may pass it on. Return False if there is none."""
+        due: dict[Task, None] = {}
+        for task in (changed := list(self.changed)):
+            if task.done():
+                changed += self._helpers.pop(task, ())
+                self._shielded.pop(task, None)
+            elif task.is_cleaning_up:
+                self._helpers.setdefault(task.parent, []).append(task)
+            elif any(one.is_shielded and not one.done() for one in (task, *task.ancestors())):
+                self._shielded[task] = None
+            else:
+                due[task] = None
+        if not due and all(task.step is None or task.step.done() for task in self._shielded):
+            due, self._shielded = {task: None for task in self._shielded if not task.is_cleaning_up}, {}
+        self.changed = due
+        for task in due:
+            if due.keys().isdisjoint(task.ancestors()):
+                task.was_ended = True
+                task.cancel()
+        return bool(due)
+
+
+class InOrder(set[Any]):
+    """A set that `asyncio.wait` returns. It yields its tasks in the order in which the code has created them."""
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(sorted(super().__iter__(), key=_rank))
+
+    def pop(self) -> Any:
+        """Remove the first one, and return it."""
+        self.remove(first := min(super().__iter__(), key=_rank, default=None))
+        return first
+
+
+def _rank(future: Any) -> list[int]:
+    own = [*map(int, getattr(future, "place", "").split())]
+    return own or [number for child in gathered_by(future) for number in (*_rank(child), -1)]
