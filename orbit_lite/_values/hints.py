@@ -65,7 +65,7 @@ def of_constrained(field: str, annotation: Any, remarks: tuple[Any, ...], inner:
     """Return a converter that checks values as it reads them; see `Run.is_checking`."""
     adapter = None
     if not remarks or any(type(remark).__name__ not in _TESTS for remark in remarks):
-        whole = Annotated[(annotation, *remarks, None)]  # type: ignore[valid-type]  # in a list, a model takes `config`
+        whole = Annotated[(annotation, *remarks, None)]  # in a list, a model takes `config`
         adapter = sys.modules["pydantic"].TypeAdapter(list[whole], config={"arbitrary_types_allowed": True})
 
     def check(value: Any) -> Any:

@@ -120,11 +120,11 @@ class Check:
             self._told.add((subject, is_warning))
             self._tell(Finding(cast(AddressableReference, self._actor), subject, problem, is_warning))
 
-    def _try(self, subject: str, check: Callable[[], object]) -> bool:
+    def _try(self, subject: str, check: Callable[[], object], *, is_warning: bool = False) -> bool:
         try:
             check()
         except OrbitError as error:
-            self._note(subject, error.message)
+            self._note(subject, error.message, is_warning=is_warning)
             return False
         return True
 
@@ -171,8 +171,11 @@ class Check:
             self._check_value(subject, "the result", method.result, text, stamp)
 
     def _check_value(self, subject: str, name: str, form: Form | None, text: str, stamp: str) -> None:
-        if form is not None:
-            self._try(subject, lambda: form.load(parse_result(text), name, stamp=stamp))
+        def load(stamp: str) -> object:
+            return form and form.load(parse_result(text), name, stamp=stamp)
+
+        if self._try(subject, partial(load, stamp)) and stamp == BLANK:
+            self._try(subject, partial(load, ""), is_warning=True)  # it loads, but may lack an upgrade
 
     def _check_signal(self, signal: Signal) -> None:
         """The code has not reached the `wait` that names its type, so try the class of the name that it was sent as."""

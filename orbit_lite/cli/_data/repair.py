@@ -62,7 +62,7 @@ def largest(*, types: tuple[str, ...], limit: int, node: Remote, as_json: bool) 
 @click.option("--limit", type=WholeNumber(1, 1 << 30), default=50, show_default=True, help="Show this many findings.")
 @asks_node
 def check(*, modules: tuple[str, ...], types: tuple[str, ...], limit: int, node: Remote, as_json: bool) -> int:
-    """Say which saved states and rows the code would not load, and which scheduled calls and open runs would not fit.
+    """Say which saved values the code would refuse or misread, and which scheduled calls and open runs would not fit.
 
     The code runs in this process, and nothing changes in the cluster. The exit status is 1 if there is a problem;
     warnings do not count. --actors and --type may be repeated.
