@@ -142,8 +142,9 @@ class Guard:
 
     def _client(self) -> tuple[str, str]:
         """Return the current client's name and `Rules._rights`. Both are empty for a node."""
-        call = _call_of_client()
-        return (call.identity.name, self._rights(call.identity)) if call and call.identity else ("", "")
+        if (call := _call_of_client()) is None or (caller := call.identity) is None:
+            return "", ""
+        return caller.name, self._rights(caller) if isinstance(caller, Identity) else "none" if self._rules else ""
 
     def _conceal(self, error: BaseException) -> None:
         """Take the holder of a unique value out of an error, unless the current caller could find it by a query."""
