@@ -75,6 +75,7 @@ SHELLS = {
     "orbit_lite._actors.turns.activation",
     "orbit_lite._actors.turns.buffer",
     "orbit_lite._actors.turns.frozen",
+    "orbit_lite._actors.turns.repeats",
     "orbit_lite._actors.turns.scope",
     "orbit_lite._actors.turns.state_attribute",
     "orbit_lite._actors.turns.turn",
