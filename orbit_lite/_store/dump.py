@@ -12,6 +12,7 @@ from itertools import chain, groupby
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
+from orbit_lite._store.keys import without_key
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.prepared import PREPARED, prepared_state
 from orbit_lite.converters.records import actor_from_text, call_from_proto
@@ -114,7 +115,7 @@ def _parts(
 
     for name, space in sorted(spaces.items()):
         rows: dict[bytes, bytes | None] = {}
-        part.spaces[name] = SpaceChange(rows, floor=space.floor, header=space.header)
+        part.spaces[name] = SpaceChange(rows, floor=space.floor, header=without_key(space.header))
         for key, value in snapshot.rows(space):
             if size >= _PART_BYTES:
                 yield from next_part()

@@ -24,13 +24,14 @@ in: the sign of zero, the trailing zeros of a Decimal, or a time zone. A time wi
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, Flag
-from functools import partial
+from functools import lru_cache, partial
 from types import NoneType
 from typing import Any, Final, Literal, get_args, get_origin
 from uuid import UUID
@@ -114,6 +115,42 @@ def value_of(key: bytes) -> Any:
     if end != len(key):
         raise Misfit("is not a key")
     return value
+
+
+def item_hints(annotation: Any, count: int) -> Sequence[Any] | None:
+    """Return the annotations in a tuple, `count` of them if it has any length; None if the annotation has no tuple."""
+    for member in members_of(annotation):
+        if isinstance(cls := get_origin(member) or member, type) and issubclass(cls, tuple):
+            if (names := getattr(cls, "_fields", None)) is not None:
+                return [hint_of(member, name) for name in names]
+            return get_args(member)[:1] * count if get_args(member)[-1:] == (...,) else get_args(member)
+    return None
+
+
+def has_kinds(annotation: Any, value: Any) -> bool:
+    """Return whether an annotation has keys of the kind of a `value_of`, and of the kinds of its items."""
+    if isinstance(value, tuple) and (hints := item_hints(annotation, len(value))) is not None:
+        return len(hints) == len(value) and all(map(has_kinds, hints, value))
+    return untyped_key(value)[:1] in keys_of(annotation).kinds
+
+
+@lru_cache(256)
+def without_key(header: bytes) -> bytes:
+    """Return a space's header with only the kinds of a dict's sample key. 0.2.0 kept the key, even if deleted."""
+    with suppress(ValueError, TypeError, Misfit):
+        if header.startswith(b'["dict"'):
+            kind, key_type, text = json.loads(header)
+            sample = _blank(value_of(key)) if (key := bytes.fromhex(text)).startswith(_TUPLE) else key[:1]
+            return json.dumps([kind, key_type, sample.hex()], ensure_ascii=False).encode()
+    return header
+
+
+def _blank(value: Any) -> bytes:
+    """Return a key that is the same for all values of the same kinds."""
+    if isinstance(value, tuple):
+        return _TUPLE + b"".join(map(_blank, value)) + _END
+    blanks = None, 0, "", b"", UUID(int=0), date.min, _YEAR_ONE, _YEAR_ONE.replace(tzinfo=UTC), timedelta()
+    return next(key for key in map(untyped_key, blanks) if key[0] == untyped_key(value)[0])
 
 
 # ------------------------------------------------------------ the format
@@ -347,8 +384,7 @@ def _of_flags(cls: type[Flag]) -> Keys:
 def _of_tuple(annotation: Any, cls: Any) -> Keys:
     names, args = getattr(cls, "_fields", None), get_args(annotation)
     is_open = names is None and args[-1:] == (...,)
-    hints = [hint_of(annotation, name) for name in names] if names is not None else args[:1] if is_open else args
-    parts = [_keys(hint) for hint in hints]
+    parts = [_keys(hint) for hint in item_hints(annotation, 1) or ()]
 
     def paired(value: Any, *, is_whole: bool) -> Iterable[tuple[Keys, Any]]:
         if not isinstance(value, tuple):

@@ -8,26 +8,30 @@ that may not change the actor reads what is saved, as it does with the state.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from threading import get_ident
 from typing import Any, Final, cast
 
 from orbit_lite._actors.state import BadState, StateCodec
-from orbit_lite._actors.turns.buffer import IN_STORE, Tally, View
-from orbit_lite._actors.turns.declared import Declared
+from orbit_lite._actors.turns.buffer import IN_STORE, Gaps, Tally, View
+from orbit_lite._actors.turns.declared import Declared, Misuse
 from orbit_lite._actors.turns.frozen import refuse_change
 from orbit_lite._actors.turns.tracking import Tracked
+from orbit_lite._actors.turns.usage import Usage, Writes
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
+from orbit_lite._runtime.internals import running_loop
 from orbit_lite.errors import ClusterError, InvocationFailed, OrbitError, OverloadedError
-from orbit_lite.model._limits import LARGEST_IN_FLIGHT
+from orbit_lite.model._limits import LARGEST_IN_FLIGHT, LARGEST_ROWS, LONGEST_ROW_KEY, rows_problem
 from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceChange
 
 #: Rows in the first page of a scan without a limit. Each further page is four times as long.
 _FIRST_PAGE: Final = 32
 #: A store in memory never waits, so other tasks get their turn after this many reads.
 _READS_IN_A_ROW: Final = 32
+#: Above all keys.
+_TOP: Final = b"\xff" * (LONGEST_ROW_KEY + 1)
 
 
 class Access:
@@ -80,12 +84,32 @@ class Access:
 
     def put(self, values: Mapping[bytes, Any], header: bytes | None, *, is_new: bool, floor: bytes = b"") -> None:
         """Put in values, all or none, while `writing`. is_new: they replace all rows. Raises OrbitError."""
-        tracked = [self._rows.encode(self.declared, key, value) for key, value in values.items()]
+        if len(values) > PAGE_ITEMS:
+            self._rows.refuse(self._buffer.problem_with(self._space, SpaceChange(dict.fromkeys(values), is_new)))
+        tracked, size = [], 0
+        for key, value in values.items():
+            tracked.append(each := self._rows.encode(self.declared, key, value))
+            if (size := size + len(each.written)) > LARGEST_ROWS:
+                self._rows.refuse(rows_problem(0, size))
         self.write(SpaceChange({each.key: each.written for each in tracked}, is_new, floor, header), tracked)
 
-    def write(self, change: SpaceChange, values: Sequence[Tracked] = ()) -> None:
-        """Make a change, while `writing`. Raises OrbitError."""
-        self._rows.write(self._space, change, values)
+    def check_count(self, rows: int) -> None:
+        """Raise InvocationFailed if no call may change so many rows."""
+        self._rows.refuse(rows_problem(rows, 0))
+
+    def write(self, change: SpaceChange, values: Sequence[Tracked] = (), dropped: range = range(0)) -> None:
+        """Make a change, while `writing`; see `WorkingRows.write`. Raises OrbitError."""
+        self._rows.write(self._space, change, values, dropped)
+
+    def tell_loops(self, usage: Usage | None, keys: Iterable[bytes], found: bytes | None = None) -> None:
+        """Let the running task's loops know of keys that it is about to change, or whose row it has `found`."""
+        if usage is not None and usage.loops and (last := usage.loops.get(name := self._loop_name())) is not None:
+            view = self._buffer.view(self._space)
+            last.before = {key: found or view.get(key) for key in keys}
+            last.next = usage.loops[name] = Writes({})
+
+    def _loop_name(self) -> tuple[str, int]:
+        return self._space, id(running_loop() and asyncio.current_task())
 
     def clear(self) -> None:
         """Drop all rows and the header, whatever it says. Raises OrbitError."""
@@ -115,46 +139,75 @@ class Access:
             page = await self._read(GetRows, [key])
 
     async def scan(
-        self, start: bytes, end: bytes | None, *, is_reversed: bool = False, limit: int | None = None
+        self,
+        start: bytes,
+        end: bytes | None,
+        *,
+        is_reversed: bool = False,
+        limit: int | None = None,
+        usage: Usage | None = None,
     ) -> AsyncGenerator[tuple[bytes, bytes], None]:
-        """Yield the keys and bytes of the rows with start <= key < end, each the next one at that moment."""
+        """Yield the keys and bytes of the rows with start <= key < end, each the next one at that moment.
+
+        usage: if given, raise Misuse when the running task adds a key that the scan would reach.
+        """
         page: RowPage | None = None
         stored: list[tuple[bytes, bytes | None]] = []  # the rest of the page, the next row last
-        size, floor = limit or _FIRST_PAGE, b""
+        size, end = limit or _FIRST_PAGE, _TOP if end is None else end
+        loops = {} if usage is None else usage.loops
+        loops.setdefault(loop := self._loop_name(), Writes({}))
         # What is passed as deleted may be back after an `await`, so only a row that is yielded moves `start` and `end`.
-        low, high, deleted = start, end, dict[bytes, bool]()
+        low, high = start, end
         while limit != 0:
             with self._buffer.lock:
-                view = self._view()
-                if view.floor < floor or (page is not None and not self._buffer.covers(self._space, page)):
-                    page, size, low, high, deleted = None, _FIRST_PAGE, start, end, {}
-                low = max(low, floor := view.floor)
-                if high is not None and low >= high:
+                view, gaps = self._view(), self._buffer.gaps.get(name := (self._space, self._is_admitted))
+                left = (max(start, view.floor), end) if gaps is None else gaps.narrow(max(start, view.floor), end)
+                if page is not None and (left[0] < low or left[1] > high or not self._buffer.covers(self._space, page)):
+                    page, size = None, _FIRST_PAGE
+                low, high = left
+                if low >= high:
                     return
-                while stored and (stored[-1][0] < low or (high is not None and stored[-1][0] >= high)):
+                while stored and not low <= stored[-1][0] < high:
                     stored.pop()
-                if has_page := view.hides_store or (page is not None and (bool(stored) or not page.has_more)):
+                data = None
+                if view.hides_store or (page is not None and (stored or not page.has_more)):
                     if (row := _next_row(view, stored, low, high, is_reversed=is_reversed)) is None:
                         return
-                    low, high = (low, row[0]) if is_reversed else (row[0] + b"\0", high)
-            if not has_page:
-                earlier, page = page, await self._read(ScanRows, low, high, min(size, PAGE_ITEMS), is_reversed)
-                stored, size = list(reversed(page.rows)), 4 * min(size, PAGE_ITEMS)
-                passed = (high or b"", end) if is_reversed else (max(start, floor), low)
-                if deleted and not self._is_gap(earlier, deleted, *passed):
-                    page, low, high, deleted = None, start, end, {}
-            elif row is not None and row[1] is not None:
-                start, end = (start, high) if is_reversed else (low, end)
-                limit, deleted = limit and limit - 1, {}
-                yield row[0], row[1]
-            elif row is not None:
-                deleted[row[0]] = False
+                    key, data = row
+                    if data is None:
+                        passed = (key, high) if is_reversed else (low, key + b"\0")
+                        self._buffer.gaps.setdefault(name, Gaps()).mark(*passed, is_empty=True)
+                        continue
+            if data is None:
+                size = min(size, PAGE_ITEMS)
+                page = await self._read(ScanRows, low, None if high == _TOP else high, size, is_reversed)
+                stored, size = list(reversed(page.rows)), 4 * size
+            else:
+                start, end = (start, key) if is_reversed else (key + b"\0", end)
+                limit, writes = limit and limit - 1, loops[loop]
+                yield key, data
+                if writes.next is not None and limit != 0:
+                    await self._check_loop(writes, start, end, page)
 
-    def _is_gap(self, page: RowPage | None, deleted: Mapping[bytes, bool], start: bytes, end: bytes | None) -> bool:
-        """Return whether a range, in which a page and the buffer had only these deleted rows, is still empty."""
-        with self._buffer.lock:
-            is_known = page is not None and self._buffer.covers(self._space, page)
-            return is_known and self._view().changed(start, end) == deleted
+    async def _check_loop(self, writes: Writes, start: bytes, end: bytes, page: RowPage | None) -> None:
+        """Raise Misuse if these writes have added a key with start <= key < end."""
+        before: dict[bytes, object] = {}
+        while writes.next is not None:
+            before |= {key: data for key, data in writes.before.items() if start <= key < end and key not in before}
+            writes = writes.next
+        for key, data in before.items():
+            if data is IN_STORE and page is not None and _spans(page, key):
+                before[key] = dict(page.rows).get(key)
+            elif data is IN_STORE:  # once the store has the write, as in a stream, nobody knows: so it counts as new
+                [(_, stored)] = (await self._read(GetRows, [key])).rows
+                with self._buffer.lock:
+                    before[key] = None if self._view().get(key) is IN_STORE else stored
+            if before[key] is None and await self.get(key) is not None:
+                name = f"self.{self.declared.name}"
+                raise Misuse(
+                    f"a loop over `{name}` has added {self.declared.row_name(key)}, and would reach it: loop over a "
+                    f"copy, as in `for key, value in await {name}.items()`"
+                )
 
     async def count(self) -> int:
         """Return the number of rows."""
@@ -246,8 +299,13 @@ class Access:
             )
 
 
+def _spans(page: RowPage, key: bytes) -> bool:
+    """Return whether a scan's page would have a key that the scan has yet to reach."""
+    return not page.has_more or (key < page.rows[0][0]) != (key < page.rows[-1][0])
+
+
 def _next_row(
-    view: View, stored: Sequence[tuple[bytes, bytes | None]], start: bytes, end: bytes | None, *, is_reversed: bool
+    view: View, stored: Sequence[tuple[bytes, bytes | None]], start: bytes, end: bytes, *, is_reversed: bool
 ) -> tuple[bytes, bytes | None] | None:
     """Return the first row of the buffer and the page together. Its value is None if it was deleted."""
     key = view.first_key(start, end, is_reversed=is_reversed)

@@ -8,16 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
+from functools import partialmethod
 from operator import index
-from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self, TypeVar
+from weakref import ref
 
 from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.collections.discovery import Declarable, is_constructing
-from orbit_lite._actors.collections.pending import Pending
+from orbit_lite._actors.collections.pending import Pending, Read
 from orbit_lite._actors.turns.buffer import WriteBuffer
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.state_attribute import turns_of
+from orbit_lite._actors.turns.usage import Usage, swap_problem
 from orbit_lite._actors.turns.working_rows import WorkingRows
+from orbit_lite._actors.turns.writers import current_turn
 
 _T = TypeVar("_T")
 
@@ -27,26 +31,60 @@ class Collection(Declarable):
 
     #: For what a program may try, what to write instead. {0} stands for the collection.
     _INSTEAD: ClassVar[Mapping[str, str]]
+    #: The turn in which the attribute has returned this object, and how often that had assigned to it by then.
+    _usage: Usage | None = None
+    _assignments = 0
+    _is_used = False
 
     # ------------------------------------------------------------ the attribute
 
-    def __delete__(self, instance: object) -> None:
-        self.__get__(instance).clear()
+    def __get__(self, instance: object, owner: type | None = None) -> Self:
+        if instance is None:
+            return self
+        bound = self._bind(instance)
+        if (usage := bound._running_usage()) is not None:
+            bound._usage, bound._assignments = usage, usage.assignments.get(name := self._name, 0)
+            usage.newest[name] = ref(bound)
+        return bound
 
-    def _assign(self, instance: object, content: Any, copy: Callable[[Any], Any]) -> None:
-        own = self.__get__(instance)
+    def _bind(self, instance: object) -> Self:
+        bound = object.__new__(type(self))
+        bound._options, bound._declared, bound._instance = self._options, self._declared, instance
+        return bound
+
+    def _running_usage(self) -> Usage | None:
+        turn = current_turn.get()
+        if (owner := turn if turn and turn.turns.host.instance is self._instance else self._plain_rows()) is None:
+            return None
+        usage = owner.usage = owner.usage or Usage()
+        return usage
+
+    def __delete__(self, instance: object) -> None:
+        self._assign(instance, ())
+
+    def _assign(self, instance: object, content: Any) -> None:
+        own = self._bind(instance)
         if isinstance(content, type(self)) and content._instance is None:
             if content._options not in (self._options, (None, ())):
                 raise Misuse(f"give the options in the class body: `{own._name}: … = {type(self).__name__}(…)`")
             content = ()
         elif isinstance(content, type(self)) and content._instance is instance and content._name == own._name:
+            content._access()
             return  # after `+=`
         elif content is None:
             raise Misuse(f"`self.{own._name}` cannot be None: write `self.{own._name}.clear()`")
-        if content := copy(content):
+        if content := own._take(content):
             own._replace(content)
         elif turns_of(instance) is not None or own._plain_rows() is not None:  # else `__init__` runs
             own.clear()
+        if (usage := own._running_usage()) is not None:
+            usage.assignments[own._name] = usage.assignments.get(own._name, 0) + 1
+            if (newest := usage.newest.pop(own._name, None)) and not getattr(newest(), "_is_used", True):
+                usage.swapped[own._name] = newest
+
+    def _take(self, content: Any) -> Any:
+        """Return what `_replace` puts in. Raises InvocationFailed as soon as that is more than a call may change."""
+        raise NotImplementedError
 
     def _replace(self, content: Any) -> None:
         raise NotImplementedError
@@ -55,7 +93,17 @@ class Collection(Declarable):
     def _name(self) -> str:
         return "items" if self._declared is None else self._declared.name
 
-    def _access(self) -> Access:
+    def _check_swap(self) -> None:
+        """Raise Misuse if a plain list or dict would still have its old items here. The turn then saves nothing."""
+        if (usage := self._usage) is not None and usage.assignments.get(self._name, 0) != self._assignments:
+            if (turn := current_turn.get()) is not None and turn.usage is usage:
+                turn.flaw = swap_problem(self._name)
+            raise Misuse(swap_problem(self._name))
+
+    def _access(self, *, is_use: bool = True) -> Access:
+        if self._usage is not None and self._usage.assignments:
+            self._check_swap()
+        self._is_used |= is_use
         declared, instance = self._declared, self._instance
         if declared is None or instance is None:
             example = f"`items: {type(self).__name__}[{'str, int' if self._kind == 'dict' else 'str'}]`"
@@ -90,6 +138,11 @@ class Collection(Declarable):
         """Remove everything. That costs the same for any length. The positions of a list begin at 0 again."""
         self._access().clear()
 
+    def _read_later(self, form: str, read: Callable[[], Coroutine[Any, Any, _T]]) -> Pending[_T]:
+        turn = current_turn.get()
+        usage = self._running_usage() if turn is not None and turn.instance is self._instance else None
+        return Read(self._name, form, read, usage)
+
     def _change_later(self, form: str, change: Callable[[], Coroutine[Any, Any, _T]]) -> Pending[_T]:
         """Return a change that needs a read. If it is never awaited, the turn fails."""
         awaited = self._access().expect_await(form.format(f"self.{self._name}"))
@@ -100,7 +153,7 @@ class Collection(Declarable):
 
         return Pending(self._name, form, begin)
 
-    def _refuse(self, what: str) -> NoReturn:
+    def _refuse(self, what: str, *_: object) -> NoReturn:
         instead = self._INSTEAD[what].format(f"self.{self._name}")
         raise Misuse(f"a {type(self).__name__} cannot do `{what}`: {instead}")
 
@@ -125,14 +178,12 @@ class Collection(Declarable):
 
         __deepcopy__ = __copy__
 
-        def __iter__(self):
-            self._refuse("for")
-
-        def __contains__(self, _):
-            self._refuse("in")
+        __iter__ = partialmethod(_refuse, "for")
+        __contains__ = partialmethod(_refuse, "in")
 
         def __eq__(self, other):
-            return self._refuse("==") if isinstance(other, list | dict) else NotImplemented
+            is_content = isinstance(other, list | Mapping | Collection) and self._instance is not None
+            return self._refuse("==") if is_content else NotImplemented
 
 
 def checked_count(count: int | None, name: str) -> int | None:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypedDict, TypeVar, Unpack, overload
+from functools import partialmethod
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypedDict, TypeVar, Unpack, cast, overload
 
 from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.collections.base import Collection, checked_count
-from orbit_lite._actors.collections.pending import Pending, Scan
+from orbit_lite._actors.collections.pending import Scan
 from orbit_lite._store.keys import after as after_prefix
+from orbit_lite._store.keys import without_key
+from orbit_lite.model._limits import MOST_ROWS
 from orbit_lite.model._rows import SpaceChange
 
 __all__ = ["DurableDict"]
@@ -52,42 +55,61 @@ class DurableDict(Collection, Generic[_K, _V]):
         "in": "write `await {0}.contains(key)`",
         "len()": "write `await {0}.length()`",
         "if": "write `if await {0}.length()`",
+        "fromkeys": "write `{0} = dict.fromkeys(keys, value)`",
         "popitem": "find a key with `await {0}.keys(limit=1)`, and write `await {0}.pop(key)`",
-        **dict.fromkeys(["==", "copy"], "`dict(await {0}.items())` is a plain dict of it"),
+        **dict.fromkeys(["==", "copy", "|"], "`dict(await {0}.items())` is a plain dict of it"),
         **dict.fromkeys(["set", "put", "add"], "write `{0}[key] = value`"),
         **dict.fromkeys(["delete", "remove", "discard"], "write `del {0}[key]`"),
     }
 
     def __set__(self, instance: object, content: Mapping[_K, _V] | DurableDict[_K, _V]) -> None:
-        self._assign(instance, content, dict)
+        self._assign(instance, content)
 
     # ------------------------------------------------------------ changes
 
     def __setitem__(self, key: _K, value: _V) -> None:
-        self._put([(key, value)])
-
-    def update(self, items: Mapping[_K, _V] | Iterable[tuple[_K, _V]]) -> None:
-        """Set several keys. If a key or a value is refused, none is set."""
-        self._put(items.items() if isinstance(items, Mapping) else items)
-
-    def _replace(self, content: Mapping[_K, _V]) -> None:
-        self._put(content.items(), is_new=True)
-
-    def _put(self, items: Iterable[tuple[_K, _V]], *, is_new: bool = False) -> None:
         access = self._access()
-        values = {access.declared.encode_new(key): value for key, value in items}
+        self._put(access, {access.declared.encode_new(key): value})
+
+    def update(self, items: Mapping[_K, _V] | Iterable[tuple[_K, _V]] = (), **named: _V) -> None:
+        """Set several keys. If a key or a value is refused, none is set."""
+        self._put(self._access(), self._take(items) | self._take(named))
+
+    def __ior__(self, items: Mapping[_K, _V] | Iterable[tuple[_K, _V]]) -> Self:
+        self.update(items)
+        return self
+
+    def _take(self, content: Any) -> dict[bytes, _V]:
+        if isinstance(content, Mapping) and len(content) > MOST_ROWS:
+            self._access().check_count(len(content))
+        values, access = {}, None
+        has_keys = hasattr(content, "keys")  # as `dict` decides it
+        for key, value in ((key, content[key]) for key in content.keys()) if has_keys else content:  # noqa: SIM118
+            access = access or self._access()  # `__init__` may assign an empty dict
+            values[access.declared.encode_new(key)] = value
+            if len(values) > MOST_ROWS:
+                access.check_count(len(values))
+        return values
+
+    def _replace(self, content: dict[bytes, _V]) -> None:
+        self._put(self._access(), content, is_new=True)
+
+    def _put(self, access: Access, values: dict[bytes, _V], *, is_new: bool = False) -> None:
         with access.writing():
             header = b"" if is_new else access.admit()
             if values:
-                access.put(values, header or access.declared.dict_header(next(iter(values))), is_new=not header)
+                access.tell_loops(self._running_usage(), values)
+                header, is_new = header or access.declared.dict_header(next(iter(values))), not header
+                access.put(values, without_key(header), is_new=is_new)
 
     def __delitem__(self, key: _K) -> None:
         """Remove a key, if it is there."""
         access = self._access()
         with access.writing():
-            change = SpaceChange({access.declared.encode(key): None})
-            if access.admit():
-                access.write(change)
+            rows = {access.declared.encode(key): None}
+            if header := access.admit():
+                access.tell_loops(self._running_usage(), rows)
+                access.write(SpaceChange(rows, header=without_key(header)))
 
     @overload
     def pop(self, key: _K) -> Coroutine[Any, Any, _V]: ...
@@ -106,12 +128,12 @@ class DurableDict(Collection, Generic[_K, _V]):
 
         return self._change_later("{}.pop(key)", pop)
 
-    def setdefault(self, key: _K, default: _V) -> Coroutine[Any, Any, _V]:
+    def setdefault(self, key: _K, default: _V | None = None) -> Coroutine[Any, Any, _V]:
         """Return the value of a key. If there is none, set and return the default."""
 
         async def setdefault() -> Any:
             if (value := await self._get(key, _ABSENT)) is _ABSENT:
-                self[key] = value = default
+                self[key] = value = cast(_V, default)
             return value
 
         return self._change_later("{}.setdefault(key, default)", setdefault)
@@ -120,7 +142,7 @@ class DurableDict(Collection, Generic[_K, _V]):
 
     def __getitem__(self, key: _K) -> Coroutine[Any, Any, _V]:
         """Return the value of a key. Raises KeyError."""
-        return Pending(self._name, "{}[key]", lambda: self._get(key, _MISSING))
+        return self._read_later("{}[key]", lambda: self._get(key, _MISSING))
 
     @overload
     def get(self, key: _K) -> Coroutine[Any, Any, _V | None]: ...
@@ -133,12 +155,13 @@ class DurableDict(Collection, Generic[_K, _V]):
 
     def get(self, key: _K, default: Any = None) -> Coroutine[Any, Any, Any]:
         """Return the value of a key, or else the default."""
-        return Pending(self._name, "{}.get(key)", lambda: self._get(key, default))
+        return self._read_later("{}.get(key)", lambda: self._get(key, default))
 
     async def _get(self, key: _K, default: Any) -> Any:
         access = self._access()
         row = access.declared.encode(key)
         if (data := await access.get(row)) is not None:
+            access.tell_loops(self._usage, (row,), data)
             return access.load(row, data)
         if default is _MISSING:
             raise KeyError(key)
@@ -151,11 +174,11 @@ class DurableDict(Collection, Generic[_K, _V]):
             access = self._access()
             return await access.get(access.declared.encode(key)) is not None
 
-        return Pending(self._name, "{}.contains(key)", contains)
+        return self._read_later("{}.contains(key)", contains)
 
     def length(self) -> Coroutine[Any, Any, int]:
         """Return the number of keys, without reading them."""
-        return Pending(self._name, "{}.length()", lambda: self._access().count())
+        return self._read_later("{}.length()", lambda: self._access().count())
 
     def items(self, **bounds: Unpack[Bounds[_K]]) -> Scan[tuple[_K, _V]]:
         """Return keys and values in the order of the keys, for `async for`, or as a list for `await`.
@@ -211,15 +234,17 @@ class DurableDict(Collection, Generic[_K, _V]):
 
         async def each() -> AsyncIterator[_T]:
             access = self._access()
-            async for key, data in access.scan(first, end, is_reversed=reverse, limit=most):
+            async for key, data in access.scan(
+                first, end, is_reversed=reverse, limit=most, usage=self._running_usage()
+            ):
                 yield make(access, key, data)
+                self._check_swap()
 
         return Scan(self._name, f"{{}}.{method}()", each)
 
     if not TYPE_CHECKING:
-
-        def __len__(self):  # noqa: PLE0303  # it never returns
-            self._refuse("len()")
+        __len__ = partialmethod(Collection._refuse, "len()")
+        __or__ = __ror__ = partialmethod(Collection._refuse, "|")
 
         def __bool__(self):
             return self._instance is None or self._refuse("if")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import MISSING, dataclass
 from types import MemberDescriptorType
-from typing import Any, ClassVar, Final, Self, get_args, get_origin
+from typing import Any, ClassVar, Final, get_args, get_origin
 
 from orbit_lite._actors.state import StateType, Upgrade, sets_state
 from orbit_lite._actors.turns.declared import Declared
@@ -39,13 +39,6 @@ class Declarable:
         self._options = saved_as, tuple(upgrades)
         self._declared: Declared | None = None
         self._instance: Any = None
-
-    def __get__(self, instance: object, owner: type | None = None) -> Self:
-        if instance is None:
-            return self
-        bound = object.__new__(type(self))
-        bound._options, bound._declared, bound._instance = self._options, self._declared, instance
-        return bound
 
 
 def declare_collections(cls: type) -> list[Declared]:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sized
+from functools import partialmethod
+from itertools import islice
 from operator import index
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, overload
 
 from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.collections.base import Collection, checked_count
-from orbit_lite._actors.collections.pending import Pending, Scan
-from orbit_lite._actors.turns.declared import key_of_position, list_header, position_of_key, positions_in
+from orbit_lite._actors.collections.pending import Scan
+from orbit_lite._actors.turns.declared import Misuse, key_of_position, list_header, position_of_key, positions_in
+from orbit_lite._actors.turns.tracking import HAS_COUNTS
 from orbit_lite.errors import StorageError
+from orbit_lite.model._limits import MOST_ROWS
 from orbit_lite.model._rows import SpaceChange
 
 __all__ = ["DurableList"]
@@ -36,24 +40,25 @@ class DurableList(Collection, Generic[_V]):
         "for": "write `async for item in {0}`, or `await {0}[start:stop]` for a plain list",
         "[::step]": "write `{0}.items(reverse=True)`, or take every nth of `await {0}[start:stop]`",
         "popleft": "write `await {0}.pop(0)`",
-        **dict.fromkeys(["==", "copy", "+"], "`await {0}[:]` is a plain list of it"),
+        **dict.fromkeys(["==", "<", "copy", "+", "*"], "`await {0}[:]` is a plain list of it"),
         **dict.fromkeys(["in", "index", "count"], "search it with `async for item in {0}`, or keep a DurableDict"),
         **dict.fromkeys(
-            ["insert", "remove", "sort", "reverse", "del", "pop(position)", "[:] ="],
+            ["insert", "appendleft", "remove", "sort", "reverse", "del", "pop(position)", "[:] ="],
             "its items keep their positions. Use `append`, `drop_oldest(count)`, `del {0}[:-count]`, `pop()`, "
             "`pop(0)` and `clear()`, or else a DurableDict",
         ),
     }
 
     def __set__(self, instance: object, content: Iterable[_V] | DurableList[_V]) -> None:
-        self._assign(instance, content, list)
+        self._assign(instance, content)
 
     # ------------------------------------------------------------ positions
 
     @property
     def positions(self) -> range:
         """The positions of the items, from the oldest to the newest. `positions.stop` is that of the next one."""
-        return _positions(self._access())
+        # A swap may follow `if batch:`. Without reference counts, to look for one each time would take too long.
+        return _positions(self._access(is_use=not HAS_COUNTS))
 
     def __len__(self) -> int:
         return len(self.positions)
@@ -67,7 +72,7 @@ class DurableList(Collection, Generic[_V]):
         async def length() -> int:
             return len(self)
 
-        return Pending(self._name, "{}.length()", length)
+        return self._read_later("{}.length()", length)
 
     def _key(self, position: int, positions: range) -> bytes:
         if (found := index(position) + (positions.stop if position < 0 else 0)) in positions:
@@ -83,11 +88,17 @@ class DurableList(Collection, Generic[_V]):
 
     def extend(self, values: Iterable[_V]) -> None:
         """Add items at the end. If one is refused, none is added."""
-        self._add(list(values))
+        self._add(self._take(values))
 
     def __iadd__(self, values: Iterable[_V]) -> Self:
         self.extend(values)
         return self
+
+    def _take(self, content: Iterable[_V]) -> list[_V]:
+        values = list(islice(rest := iter(content), MOST_ROWS + 1))
+        if len(values) > MOST_ROWS:
+            self._access().check_count(len(content if isinstance(content, Sized) else values))
+        return [*values, *rest]
 
     def _replace(self, content: list[_V]) -> None:
         self._add(content, is_new=True)
@@ -115,9 +126,8 @@ class DurableList(Collection, Generic[_V]):
         with access.writing():
             positions = _positions(access)
             if dropped := positions[: checked_count(index(count), "count")]:
-                access.write(
-                    SpaceChange(floor=key_of_position(dropped.stop), header=list_header(dropped.stop, positions.stop))
-                )
+                header = list_header(dropped.stop, positions.stop)
+                access.write(SpaceChange(floor=key_of_position(dropped.stop), header=header), dropped=dropped)
 
     def __delitem__(self, which: int | builtins.slice) -> None:
         """`del items[:-100]` drops all but the newest 100, and `del items[:]` is `clear()`."""
@@ -160,7 +170,7 @@ class DurableList(Collection, Generic[_V]):
     def __getitem__(self, position: int | builtins.slice) -> Coroutine[Any, Any, Any]:
         """Return the item at a position, or else raise IndexError. For `[start:stop]`, see `slice`."""
         if not isinstance(position, builtins.slice):
-            return Pending(self._name, "{}[position]", lambda: self._get(position))
+            return self._read_later("{}[position]", lambda: self._get(position))
         if position.step not in (None, 1):
             self._refuse("[::step]")
         return self.slice(position.start, position.stop)
@@ -186,7 +196,7 @@ class DurableList(Collection, Generic[_V]):
             except IndexError:
                 return default
 
-        return Pending(self._name, "{}.get(position)", get)
+        return self._read_later("{}.get(position)", get)
 
     def slice(self, start: int | None = None, stop: int | None = None) -> Scan[_V]:
         """Return the items with start <= position < stop that the list has, for `await` or `async for`."""
@@ -202,8 +212,12 @@ class DurableList(Collection, Generic[_V]):
 
         return self._scan("{}.items()", item, start, stop, reverse=reverse, limit=checked_count(limit, "limit"))
 
-    def __aiter__(self) -> AsyncIterator[_V]:
-        return aiter(self.slice())
+    async def __aiter__(self) -> AsyncIterator[_V]:
+        position = 0
+        while position < (stop := self.positions.stop):  # as in a plain list, a loop reaches what it appends
+            async for value in self.slice(position or None):
+                yield value
+            position = stop
 
     def __reversed__(self) -> Scan[_V]:
         return self._scan("reversed({})", Access.load, None, None, reverse=True)
@@ -218,24 +232,31 @@ class DurableList(Collection, Generic[_V]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Scan[_T]:
+        before = self.positions if make is Access.load and not reverse else range(0)  # a slice looks like a copy
+
         async def each() -> AsyncIterator[_T]:
             access = self._access()
             positions = _positions(access)
+            if positions != before:
+                meant = range(before.stop)[start:stop]
+                meant = range(max(meant.start, before.start), meant.stop)
+                if meant and not (meant[0] in positions and meant[-1] in positions):
+                    text = form.format(f"self.{self._name}")
+                    raise Misuse(f"`{text}` is no copy, and has lost items: write `await {text}` before removing them")
             asked = range(positions.stop)[start:stop]
             first = max(asked.start, positions.start)
             most = limit if start is None and stop is None else min(len(asked), len(asked) if limit is None else limit)
             rows = access.scan(key_of_position(first), key_of_position(asked.stop), is_reversed=reverse, limit=most)
             async for key, data in rows:
                 yield make(access, key, data)
+                self._check_swap()
 
         return Scan(self._name, form, each)
 
     if not TYPE_CHECKING:
-
-        def __add__(self, _):
-            self._refuse("+")
-
-        __radd__ = __add__
+        __add__ = __radd__ = partialmethod(Collection._refuse, "+")
+        __mul__ = __rmul__ = partialmethod(Collection._refuse, "*")
+        __lt__ = __le__ = __gt__ = __ge__ = partialmethod(Collection._refuse, "<")
 
 
 async def _row(access: Access, key: bytes) -> bytes | None:

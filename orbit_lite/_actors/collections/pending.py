@@ -9,8 +9,10 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from weakref import ref
 
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.turns.usage import Usage
 
 _T = TypeVar("_T")
 
@@ -18,7 +20,7 @@ _set = object.__setattr__  # for speed: `Pending.__setattr__` is a Python call
 _OPERATORS = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "and", "or", "xor", "lshift", "rshift")
 _USES = (
     *("int", "float", "index", "str", "format", "len", "reversed", "contains", "neg", "abs", "round"),
-    *("getitem", "setitem", "delitem", "eq", "ne", "lt", "le", "gt", "ge"),
+    *("pos", "invert", "divmod", "rdivmod", "getitem", "setitem", "delitem", "eq", "ne", "lt", "le", "gt", "ge"),
     *_OPERATORS,
     *(f"r{name}" for name in _OPERATORS),
 )
@@ -102,6 +104,32 @@ for _name in _USES:
     setattr(Pending, f"__{_name}__", Pending._refuse)
 for _name in _OPERATORS:
     setattr(Pending, f"__i{_name}__", Pending._refuse_update)
+
+
+class Read(Pending[_T]):
+    """A read of one value. `read is None` cannot be refused, so the turn fails if it is dropped without `await`."""
+
+    __slots__ = ("__weakref__", "_notes", "_token")
+
+    _notes: dict[object, Any]
+    _token: object
+
+    def __init__(self, name: str, form: str, begin: Callable[[], Coroutine[Any, Any, _T]], usage: Usage | None) -> None:
+        Pending.__init__(self, name, form, begin)
+        _set(self, "_notes", notes := {} if usage is None else usage.unawaited)
+        _set(self, "_token", token := object())
+        notes[token] = ref(self), name, form
+        if usage is None:  # no turn can fail, so let Python warn
+            self._started().__qualname__ = self._text
+
+    def _started(self) -> Coroutine[Any, Any, _T]:
+        self._notes.pop(self._token, None)
+        return Pending._started(self)
+
+    @property
+    def _orbit_advice(self) -> str:
+        self.close()  # one error is enough
+        return super()._orbit_advice
 
 
 class Scan(Pending[list[_T]]):

@@ -12,7 +12,7 @@ a page is good as long as the buffer still has every change that the page lacks.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
@@ -102,24 +102,38 @@ class View:
                 return layer.rows[key]
         return None if self.hides_store else IN_STORE
 
-    def first_key(self, start: bytes, end: bytes | None, *, is_reversed: bool) -> bytes | None:
+    def first_key(self, start: bytes, end: bytes, *, is_reversed: bool) -> bytes | None:
         """Return the first key with start <= key < end that was written or deleted, if any."""
         found = []
         for layer in self._layers:
             order = layer.order
-            low, high = bisect_left(order, start), len(order) if end is None else bisect_left(order, end)
+            low, high = bisect_left(order, start), bisect_left(order, end)
             if low < high:
                 found.append(order[high - 1 if is_reversed else low])
         return (max if is_reversed else min)(found, default=None)
 
-    def changed(self, start: bytes = b"", end: bytes | None = None) -> dict[bytes, bool]:
-        """Return for each key with start <= key < end that was written or deleted whether its row exists."""
-        return {
-            key: value is not None
-            for layer in reversed(self._layers)
-            for key, value in layer.rows.items()
-            if start <= key and (end is None or key < end)
-        }
+    def changed(self) -> dict[bytes, bool]:
+        """Return for each key that was written or deleted whether its row exists."""
+        return {key: value is not None for layer in reversed(self._layers) for key, value in layer.rows.items()}
+
+
+class Gaps:
+    """The ranges of a space in which scans have found only deleted rows, so that no scan passes those again."""
+
+    __slots__ = ("_bounds",)
+
+    def __init__(self) -> None:
+        self._bounds: list[bytes] = []  # the start and the end of each, in order
+
+    def mark(self, start: bytes, end: bytes, *, is_empty: bool) -> None:
+        """Note whether the keys with start <= key < end are a gap."""
+        low, high = bisect_left(self._bounds, start), bisect_right(self._bounds, end)
+        self._bounds[low:high] = [bound for bound, at in ((start, low), (end, high)) if at % 2 != is_empty]
+
+    def narrow(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+        """Return a range without the gaps at its ends."""
+        low, high = bisect_right(self._bounds, start), bisect_left(self._bounds, end)
+        return self._bounds[low] if low % 2 else start, self._bounds[high - 1] if high % 2 else end
 
 
 @dataclass(slots=True)
@@ -174,6 +188,7 @@ class WriteBuffer:
         lock: held by code that may run beside the thread of a blocking method.
         kept: the pending changes of the calls that have succeeded.
         tallies: by space, the count of its rows with the pending changes. Writes keep it up to date.
+        gaps: by space, and by whether the pending changes count. Writes keep them up to date, too.
         bytes_in_flight: about the memory that the changes in flight take.
     """
 
@@ -181,6 +196,7 @@ class WriteBuffer:
     lock: RLock = field(default_factory=RLock)
     kept: Changes = field(default_factory=lambda: NO_CHANGES)
     tallies: dict[str, Tally] = field(default_factory=dict)
+    gaps: dict[tuple[str, bool], Gaps] = field(default_factory=dict)
     bytes_in_flight: int = 0
     _pending: dict[str, _Layer] = field(default_factory=dict)
     _savepoint: Changes | None = field(default_factory=lambda: NO_CHANGES)  # `_pending` as changes; None after a write
@@ -254,6 +270,10 @@ class WriteBuffer:
         elif (tally := self.tallies.get(space)) is not None:
             for key, value in change.rows.items():
                 tally.note(key, exists=value is not None)
+        if self.gaps and (gaps := self.gaps.get((space, True))) is not None:
+            for key, value in change.rows.items():
+                if value is not None:
+                    gaps.mark(key, key + b"\0", is_empty=False)
 
     def savepoint(self) -> Changes:
         """Return the pending changes."""
@@ -269,6 +289,8 @@ class WriteBuffer:
         """Make these the pending changes."""
         if savepoint is not self._savepoint:
             with self.lock:
+                for space in self._pending:
+                    self.gaps.pop((space, True), None)
                 self._pending, self.tallies = {}, {}
                 for space, change in savepoint.items():
                     self.write(space, change)
@@ -293,6 +315,7 @@ class WriteBuffer:
                 size += size_of(change.rows) + _PER_ROW * (1 + len(change.rows))
                 if change.header is not None:
                     self._headers[space] = change.header
+                self.gaps.pop((space, False), None)
                 if space in self._merged:
                     self._merge(space, changes)
             self._in_flight.append((version, changes, size))
@@ -310,6 +333,7 @@ class WriteBuffer:
                 for space in changes:
                     self._dropped[space] = dropped
                     self._merged.pop(space, None)
+                    self.gaps.pop((space, True), None)
                     self.tallies.pop(space, None)
 
     def forget(self) -> None:

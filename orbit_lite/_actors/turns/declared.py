@@ -4,19 +4,20 @@ A value is saved like a state with the one field `value`, so it follows the same
 of a collection's space is a JSON array:
 
     ["list", first, end]            the positions of the oldest item and of the next one. They are its keys, too.
-    ["dict", key type, sample]      the annotation of the keys, and one key in hex, which a later annotation must read
+    ["dict", key type, sample]      the annotation of the keys, and their kinds in hex; see `without_key`
 """
 
 from __future__ import annotations
 
 import json
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Annotated, Any, get_args, get_origin
 
 from orbit_lite._actors.state import BadState, StateType
-from orbit_lite._store.keys import Keys, keys_of
+from orbit_lite._store.keys import Keys, has_kinds, keys_of, value_of
 from orbit_lite._values.base import refused
 from orbit_lite._values.build import Conversion, conversion_of
 from orbit_lite._values.fields import fields_of, hint_of, is_record
@@ -184,21 +185,20 @@ class Declared:
 
     def check_header(self, header: bytes) -> None:
         """Raise BadState unless a space with this header has today's kind and keys."""
-        if not header or header.startswith(self._usual_start):
+        if not header or header.startswith(self._usual_start) or header in self._readable:
             return
         kind, key_type, sample = json.loads(header)
         if kind != self.kind:
             raise self._changed(f"as a Durable{kind.title()}")
-        if not self._reads(bytes.fromhex(sample)):
+        key = bytes.fromhex(sample)
+        if key[:1] not in self.keys.kinds or (key[1:] and not has_kinds(self._arguments[0], value_of(key))):
             raise self._changed(f"with keys of {key_type}, which {self._key_type} does not read")
+        self._readable.append(header)
 
-    def _reads(self, sample: bytes) -> bool:
-        try:
-            if len(sample) > 1:
-                self.keys.decode(sample)
-        except Misfit:
-            return False
-        return sample[:1] in self.keys.kinds
+    @cached_property
+    def _readable(self) -> deque[bytes]:
+        """The last headers of other key types that have passed `check_header`."""
+        return deque(maxlen=16)
 
     def _changed(self, how: str) -> BadState:
         return BadState(

@@ -5,8 +5,9 @@ list, a change to it is a change to its row. Afterwards it is *kept*: a change c
 with the turn, so it is an error, unless the value is put in again. A value that is part of the state belongs to the
 state from then on, as it would after a new activation.
 
-Tracking ends when nobody else refers to the value or to a mutable part of it. Reference counts tell that. PyPy has
-none, so there a turn that may write tracks its values until it ends, and only the latest kept ones follow.
+Tracking ends when nobody else refers to the value or to a mutable part of it. Reference counts tell that. On PyPy, and
+wherever they cannot be trusted, a turn that may write tracks its values until it ends, and only the latest kept ones
+follow.
 """
 
 from __future__ import annotations
@@ -14,25 +15,25 @@ from __future__ import annotations
 import gc
 import sys
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache
 from itertools import islice
 from typing import Any, TypeAlias, cast
 
 from orbit_lite._actors.state import BadState, StateCodec, StateType
-from orbit_lite._actors.turns.declared import Declared
+from orbit_lite._actors.turns.declared import Declared, key_of_position
 from orbit_lite._values.base import Run
 from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.messages import codec_of
 from orbit_lite._values.snapshot import Snapshot, snapshot_of
+from orbit_lite.fast import IS_KNOWN_PYTHON
 from orbit_lite.model._limits import LARGEST_ROW
 from orbit_lite.model._rows import SpaceChange
 
 #: A space and a key.
 _Row: TypeAlias = tuple[str, bytes]
 
-_HAS_COUNTS = hasattr(sys, "getrefcount")
 #: Bytes that tracking a value costs besides its own, and the bytes after which unused live values are dropped.
 _PER_VALUE, _SWEEP_BYTES = 1_000, 1 << 20
 #: Rows whose kept values each turn compares, besides those that the last turns have added.
@@ -102,7 +103,7 @@ class Live:
         if self._room < 0:
             self._snapshot = None
             for row in list(self.values):
-                if (is_reading and not _HAS_COUNTS) or not _used_parts(self.values[row]):
+                if (is_reading and not HAS_COUNTS) or not _used_parts(self.values[row]):
                     save(self.values[row])
                     del self.values[row]
             self._room = _SWEEP_BYTES + sum([len(each.written) + _PER_VALUE for each in self.values.values()])
@@ -124,9 +125,9 @@ class Live:
             self._has_new = False
             self.values = {row: tracked for row, tracked in self.values.items() if _used_parts(tracked)}
 
-    def forget(self, space: str, change: SpaceChange) -> None:
-        """Stop tracking the values that a change replaces or deletes."""
-        _forget(self.values, space, change)
+    def forget(self, space: str, change: SpaceChange, dropped: range) -> None:
+        """Stop tracking the values that a change replaces or deletes. dropped: the positions below its floor."""
+        _forget(self.values, space, change, dropped)
 
 
 class Kept:
@@ -157,9 +158,9 @@ class Kept:
             self._new[row] = None
             self._added += 1
 
-    def forget(self, space: str, change: SpaceChange) -> None:
-        """Stop tracking the values that a change replaces or deletes."""
-        _forget(self._values, space, change)
+    def forget(self, space: str, change: SpaceChange, dropped: range) -> None:
+        """Stop tracking the values that a change replaces or deletes. dropped: the positions below its floor."""
+        _forget(self._values, space, change, dropped)
 
     def sweep(self, state: object, *, is_last: bool = False) -> list[Tracked]:
         """Return the values that have changed, and drop those that are unused or part of the state.
@@ -179,7 +180,7 @@ class Kept:
                 if parts and tracked.may_be_in_state:
                     in_state = set(_parts(state)[0]) if in_state is None else in_state
                     tracked.may_be_in_state = not in_state.isdisjoint(_parts(tracked.value)[0])
-                    if tracked.may_be_in_state and (parts <= in_state or not _HAS_COUNTS):
+                    if tracked.may_be_in_state and (parts <= in_state or not HAS_COUNTS):
                         continue
                 if tracked.take_change():
                     changed.append(tracked)
@@ -187,8 +188,8 @@ class Kept:
                     seen.add(parts)
                     used.append(tracked)
             if used:
-                self._values[row] = used if _HAS_COUNTS else used[-2:]
-        if not _HAS_COUNTS:
+                self._values[row] = used if HAS_COUNTS else used[-2:]
+        if not HAS_COUNTS:
             for row in [row for row in self._values if row not in self._new][: max(0, len(self._values) - _WATCHED)]:
                 del self._values[row]
         self._new, self._added, self._watched = {}, 0, [row for row in rows if row in self._values]
@@ -200,14 +201,17 @@ class Kept:
         return [tracked for row in rows for tracked in self._values.get(row, ()) if tracked.take_change()]
 
 
-def _forget(values: dict[_Row, Any], space: str, change: SpaceChange) -> None:
+def _forget(values: dict[_Row, Any], space: str, change: SpaceChange, dropped: range) -> None:
     if not values:
         return
     for key in change.rows:
         values.pop((space, key), None)
-    if change.is_cleared or change.floor:
+    if change.is_cleared or len(dropped) > len(values):
         for row in [row for row in values if row[0] == space and (change.is_cleared or row[1] < change.floor)]:
             del values[row]
+    else:
+        for position in dropped:
+            values.pop((space, key_of_position(position)), None)
 
 
 # ------------------------------------------------------------ who refers to a value
@@ -244,17 +248,36 @@ def _parts(*roots: object) -> tuple[dict[int, object], dict[int, int]]:
     return parts, counts
 
 
-def _references(parts: dict[int, object]) -> Iterator[tuple[int, int]]:
-    return zip(parts, map(sys.getrefcount, parts.values()), strict=True)
+def _outside_references(found: tuple[dict[int, object], dict[int, int]]) -> dict[int, int]:
+    """Return for each of the `_parts` how many other references it has, with those that the counting itself takes."""
+    parts, counts = found
+    return {part: count - counts[part] for part, count in zip(parts, map(sys.getrefcount, parts.values()), strict=True)}
 
 
-#: What `_references` says of an object to which nothing else refers.
-_OWN_REFERENCES = next(_references({0: []}))[1] if _HAS_COUNTS else 0
+@dataclass
+class _Probe:
+    parts: object
+
+
+def _own_references() -> int | None:
+    """Return what `_outside_references` says of a part that nobody uses; None if it would miss one that is used."""
+    if not IS_KNOWN_PYTHON or not hasattr(sys, "getrefcount"):
+        return None
+    used: list[int] = []
+    holder = [_Probe({"used": (used,), "unused": []})]
+    counts = _outside_references(_parts(holder[0]))
+    own = counts[id(holder[0])]
+    return own if counts.pop(id(used), 0) > own and {*counts.values()} == {own} else None
+
+
+_OWN_REFERENCES = _own_references()
+#: Whether reference counts tell who uses a value.
+HAS_COUNTS = _OWN_REFERENCES is not None
 
 
 def _used_parts(tracked: Tracked) -> frozenset[int]:
     """Return the ids of the value's parts to which something else refers."""
-    if not _HAS_COUNTS:
+    if _OWN_REFERENCES is None:
         return frozenset([id(tracked.value)])
-    parts, counts = _parts(tracked.value, tracked.codec) if tracked.codec.has_unknown else _parts(tracked.value)
-    return frozenset([part for part, count in _references(parts) if count - _OWN_REFERENCES > counts[part]])
+    found = _parts(tracked.value, tracked.codec) if tracked.codec.has_unknown else _parts(tracked.value)
+    return frozenset([part for part, count in _outside_references(found).items() if count > _OWN_REFERENCES])

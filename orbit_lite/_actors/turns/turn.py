@@ -292,6 +292,8 @@ class DurableTurn:
             raise InvocationFailed.because(turn.flaw)
         if (rows := self._state.rows) is not None and turn.has_returned:
             rows.check(turn if turn.is_read_only else None)
+        if (usage := turn.usage) is not None and (usage.unawaited or usage.swapped):
+            usage.check()
         if turn.is_read_only and turn.method is not None and self._state.codec.is_safe_from(turn.method):
             turn.is_pure = True
             if len(turns.running) == 1 and not turns.has_threads():  # else it may have seen another reader's change

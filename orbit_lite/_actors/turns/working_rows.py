@@ -16,6 +16,7 @@ from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.buffer import WriteBuffer
 from orbit_lite._actors.turns.declared import Declared, Misuse
 from orbit_lite._actors.turns.tracking import Kept, Live, Tracked
+from orbit_lite._actors.turns.usage import Usage
 from orbit_lite.errors import InvocationFailed, quote
 from orbit_lite.model._rows import SpaceChange
 
@@ -34,12 +35,13 @@ class WorkingRows:
     unawaited: the changes that wait for an `await`, as a program writes them. reads: counts those from the store.
     """
 
-    __slots__ = ("_host", "_kept", "_live", "_state", "_timer", "buffer", "reads", "unawaited")
+    __slots__ = ("_host", "_kept", "_live", "_state", "_timer", "buffer", "reads", "unawaited", "usage")
 
     def __init__(self, buffer: WriteBuffer, host: Cell | None = None, state: Callable[[], object] = object) -> None:
         self.buffer = buffer
         self.unawaited: dict[object, str] = {}
         self.reads = 0
+        self.usage: Usage | None = None  # with a node, each turn has its own
         self._host = host
         self._state = state
         self._live: dict[object, Live] = {}
@@ -74,20 +76,25 @@ class WorkingRows:
         tracked.written = tracked.dump()
         return tracked
 
-    def write(self, space: str, change: SpaceChange, values: Sequence[Tracked] = ()) -> None:
-        """Make a change. values: those that it puts in. Raises InvocationFailed past the limits of a turn."""
+    def write(self, space: str, change: SpaceChange, values: Sequence[Tracked] = (), dropped: range = range(0)) -> None:
+        """Make a change. values: those that it puts in. dropped: the positions below its floor. Raises OrbitError."""
         self.live(None).make_room(self._save)
         self._write(space, change)
-        self._kept.forget(space, change)
+        self._kept.forget(space, change, dropped)
         for live in self._live.values():
-            live.forget(space, change)
+            live.forget(space, change, dropped)
         for tracked in values:
             self.live(None).add(tracked)
 
     def _write(self, space: str, change: SpaceChange) -> None:
-        if self._host is not None and (problem := self.buffer.problem_with(space, change)):
-            raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
+        if problem := self.buffer.problem_with(space, change):
+            self.refuse(problem)
         self.buffer.write(space, change)
+
+    def refuse(self, problem: str) -> None:
+        """Raise InvocationFailed for a limit that a change would pass, if any. Without a node there are no limits."""
+        if problem and self._host is not None:
+            raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
 
     def _save(self, tracked: Tracked) -> None:
         if (written := tracked.dump()) != tracked.written:

@@ -32,6 +32,7 @@ from orbit_lite._actors.turns.activation import Activation
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import freeze, refuse_change
 from orbit_lite._actors.turns.scope import current_scope, scope_of
+from orbit_lite._actors.turns.usage import Usage
 from orbit_lite._actors.turns.working_state import Savepoint, WorkingState
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite._values.arguments import render_json
@@ -92,6 +93,7 @@ class Turn:
         "prepares",
         "scope",
         "turns",
+        "usage",
     )
 
     def __init__(self, turns: Turns, call: ActorCall, method: Method | None) -> None:
@@ -104,6 +106,7 @@ class Turn:
         self.has_returned = self.has_failed = self.is_pure = False
         self.flaw = self.prepares = ""
         self.aborted: tuple[BaseException, ...] = ()
+        self.usage: Usage | None = None  # from its first use of a collection on
         turns.running.append(self)
         if turns.state.rows is not None:
             turns.state.rows.begin()

@@ -12,14 +12,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
 
 from orbit_lite import DurableDict, DurableList, InvocationFailed
-from orbit_lite._actors.turns import tracking as _tracking
+from orbit_lite._actors.turns import tracking
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -30,7 +30,7 @@ TOO_LATE = re.escape("self.drafts['a'] was changed in place")
 
 @pytest.fixture
 def little_room(monkeypatch):
-    monkeypatch.setattr(_tracking, "_SWEEP_BYTES", 5_000)
+    monkeypatch.setattr(tracking, "_SWEEP_BYTES", 5_000)
 
 
 async def keep(me):
@@ -385,3 +385,23 @@ async def test_a_key_type_may_be_widened(chat):
     await chat.deploy({"items": DurableDict[float | None, int]})
     await chat.run(lambda me: me.items.update({0.5: 2, None: 3}))
     assert await chat.saved(lambda me: me.items.keys()) == [None, 0.5, 1.0]
+
+
+@virtual_time
+async def test_the_items_of_a_tuple_key_may_be_widened_or_become_literals(chat):
+    await chat.deploy({"items": DurableDict[tuple[str, int], int]})
+    await chat.run(lambda me: me.items.update({("a", 1): 1}))
+    await chat.deploy({"items": DurableDict[tuple[Literal["a"], int | str], int]})
+    assert await chat.run(lambda me: me.items.keys()) == [("a", 1)]
+
+
+@has_counts
+@pytest.mark.parametrize(
+    ("module", "name", "value"),
+    [(tracking, "IS_KNOWN_PYTHON", False), (sys, "getrefcount", lambda _: 2), (gc, "get_referents", lambda _: [])],
+)
+def test_reference_counts_are_trusted_only_where_they_show_who_uses_a_value(module, name, value):
+    assert tracking.HAS_COUNTS
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, name, value)
+        assert tracking._own_references() is None

@@ -1,0 +1,58 @@
+"""How one turn uses its collections, as far as that shows a habit from `dict` and `list` that would go wrong."""
+
+from __future__ import annotations
+
+import gc
+from dataclasses import dataclass
+from weakref import ref
+
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.turns.tracking import HAS_COUNTS
+
+
+@dataclass(slots=True)
+class Writes:
+    """One link in the chain of a task's writes to a dict. Only the loops that have not passed it keep it alive.
+
+    before: what the buffer said about each key before the write. The last link is still empty.
+    """
+
+    before: dict[bytes, object]
+    next: Writes | None = None
+
+
+class Usage:
+    """The notes of one turn, or of an instance without a node. Collections go by their names."""
+
+    __slots__ = ("assignments", "loops", "newest", "swapped", "unawaited")
+
+    def __init__(self) -> None:
+        #: The reads that have not begun, each with its collection and its form.
+        self.unawaited: dict[object, tuple[ref[object], str, str]] = {}
+        self.assignments: dict[str, int] = {}
+        #: What each attribute has returned last, and what it had returned in order to be swapped.
+        self.newest: dict[str, ref[object]] = {}
+        self.swapped: dict[str, ref[object]] = {}
+        #: The last link, by space and by the id of a task that has begun a loop over it.
+        self.loops: dict[tuple[str, int], Writes] = {}
+
+    def check(self) -> None:
+        """Raise Misuse if a read was dropped without `await`, or if someone still expects replaced items."""
+        watched = [*self.swapped.values(), *(read for read, _, _ in self.unawaited.values())]
+        if not HAS_COUNTS and any(each() is not None for each in watched):
+            gc.collect()
+        for read, name, form in self.unawaited.values():
+            if read() is None:
+                text = form.format(f"self.{name}")
+                raise Misuse(f"`{text}` was never awaited: write `await {text}`")
+        for name, collection in self.swapped.items():
+            if collection() is not None:
+                raise Misuse(swap_problem(name))
+
+
+def swap_problem(name: str) -> str:
+    """Return what to write instead of `batch, self.name = self.name, []`."""
+    return (
+        f"assigning to `self.{name}` deletes its items, also for a variable that got `self.{name}` before. Read them "
+        f"first: `batch = await self.{name}[:]` for a list, or `batch = dict(await self.{name}.items())` for a dict"
+    )
