@@ -328,7 +328,7 @@ MOVED_NAMES = {
     "raft.core": {"orbit_lite.raft": "RaftCore"},
     "raft.state": {"orbit_lite.raft.core.state": "LARGEST_TERM=_LARGEST_TERM"},
     "records.deliveries": {"orbit_lite.model._retries": "ATTEMPTS=SCHEDULED_ATTEMPTS"},
-    "records.postgres.excerpt": {"orbit_lite._store.postgres.keys": "key_of"},
+    "records.postgres.excerpt": {"orbit_lite.model._actor_text": "key_of"},
     "records.state": {"orbit_lite.model.records": "delivery_id delivery_of"},
     "rpc.assignment": {"orbit_lite.rpc.link.connection": "Connectable=Connection"},
     "rpc.client": {"orbit_lite.rpc.client.call": "Caller ClientCall undecodable"},

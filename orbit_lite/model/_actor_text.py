@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final
@@ -11,6 +12,8 @@ from orbit_lite.model.identifiers import AddressableReference, Int32Key, Int64Ke
 
 _KINDS: Final[Mapping[type[Key], str]] = {StringKey: "s", Int32Key: "i", Int64Key: "l", NoKey: "n"}
 _REMEMBERED_TEXT: Final = 200
+#: Bytes of a text that PostgreSQL stores unhashed.
+PLAIN: Final = 1024
 
 
 def actor_to_text(actor: AddressableReference) -> str:
@@ -20,6 +23,12 @@ def actor_to_text(actor: AddressableReference) -> str:
         raise ParseError(f"actor type {quote(name)!r}: must be a name without ':'")
     value = key.value
     return f"{name}:{_KINDS[type(key)]}:{'' if value is None else value}"
+
+
+def key_of(text: str) -> bytes:
+    """Return PostgreSQL's id for a text. A long one ends with a digest."""
+    key = text.encode(errors="surrogatepass")
+    return key if len(key) <= PLAIN else key[:PLAIN] + hashlib.sha256(key).digest()
 
 
 def actor_from_text(text: str) -> AddressableReference:

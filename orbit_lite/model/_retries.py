@@ -17,6 +17,7 @@ from orbit_lite.errors import (
     DeadlockError,
     DrainingError,
     Executed,
+    IndexNotReady,
     LoadShed,
     NetworkError,
     OrbitError,
@@ -84,6 +85,8 @@ class Retries:
     def _may_help(self, error: OrbitError) -> bool:
         if self.caller is Caller.TRANSACTION:
             return not self.pauses and not isinstance(error, OverloadedError | DeadlockError | TransactionAborted)
+        if isinstance(error, IndexNotReady) and error.executed is Executed.YES:
+            return False  # the node has waited, and a retry would end in a timeout that hides why
         if isinstance(error, OverloadedError):  # the actor is, whichever node takes the call
             return isinstance(error, LoadShed)  # only a node is, and the concurrency limit paces the retries
         if self.caller is Caller.CLIENT:

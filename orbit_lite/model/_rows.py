@@ -169,10 +169,11 @@ class SavedActor:
 
 @dataclass(frozen=True, slots=True)
 class ActorPage:
-    """Saved actors in the order of the scan."""
+    """Saved actors in the order of the scan. is_by_id: that orders actors by PostgreSQL's ids, not by their texts."""
 
     actors: Sequence[SavedActor]
     has_more: bool = False
+    is_by_id: bool = field(default=False, compare=False)
 
 
 Question: TypeAlias = GetRows | ScanRows | ScanIndex | ScanActors | GetActors

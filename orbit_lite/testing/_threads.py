@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from types import FrameType
 from typing import Any, Final, TypeVar
 
@@ -49,13 +49,20 @@ def _is_anyios(thread: threading.Thread) -> bool:
 
 
 def _rests(frame: FrameType | None, frames: Iterable[FrameType]) -> bool:
-    """Return whether a thread waits without a time limit, and nobody has woken it yet. Python has no API for this."""
-    if frame is None:  # it has just begun or ended
-        return False
+    """Return whether a thread waits without a time limit, and nobody has woken it yet. Python has no API for this.
+
+    Where Python's insides are not as expected, the thread counts as working, so that virtual time waits for it.
+    """
+    with suppress(KeyError, AttributeError, TypeError):
+        return frame is not None and _waits(frame, frames)  # None: it has just begun or ended
+    return False
+
+
+def _waits(frame: FrameType, frames: Iterable[FrameType]) -> bool:
     if frame.f_code is threading.Condition.wait.__code__:  # as queues, events and futures do
         names = frame.f_locals
         return names["timeout"] is None and names.get("waiter") in tuple(names["self"]._waiters)
-    if frame.f_code.co_name != "_worker" or frame.f_globals["__name__"] != "concurrent.futures.thread":
+    if "work_item" not in frame.f_code.co_varnames or frame.f_globals["__name__"] != "concurrent.futures.thread":
         return False
     jobs, pool = frame.f_locals["work_queue"], frame.f_locals["executor_reference"]()
     idle = sum(other.f_code is frame.f_code and other.f_locals["work_queue"] is jobs for other in frames)

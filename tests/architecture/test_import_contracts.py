@@ -53,6 +53,7 @@ SHELLS = {
     "orbit_lite._actors.proxy",
     "orbit_lite._actors.queries.answering",
     "orbit_lite._actors.queries.filler",
+    "orbit_lite._actors.queries.paging",
     "orbit_lite._actors.queries.search",
     "orbit_lite._actors.reference",
     "orbit_lite._actors.scheduled.clock",

@@ -1,6 +1,7 @@
 """The fixtures serve synchronous code and web applications, in virtual and in real time."""
 
 import asyncio
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -133,3 +134,10 @@ def test_a_thread_that_never_rests_does_not_hide_a_deadlock(monkeypatch):
             scene()
     finally:
         stop.set()
+
+
+def test_a_worker_whose_code_is_unknown_counts_as_working():
+    names = {"__name__": "concurrent.futures.thread", "sys": sys}
+    exec("def _worker(jobs, work_item): return sys._getframe()", names)  # noqa: S102
+    frame = names["_worker"]([], None)
+    assert not _threads._rests(frame, [frame])

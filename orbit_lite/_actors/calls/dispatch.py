@@ -43,6 +43,7 @@ from orbit_lite.errors import (
     ConfigurationError,
     DrainingError,
     Executed,
+    IndexNotReady,
     LeaseExpired,
     OrbitError,
     StorageError,
@@ -565,8 +566,11 @@ def is_new_work() -> bool:
 
 
 def _follows_actor(call: ActorCall, error: OrbitError) -> bool:
-    """Return whether a call has not begun because its actor must leave this node. If so, let it look again."""
-    if not isinstance(error, LeaseExpired | StorageError) or call.stage in (Stage.RUNNING, Stage.SAVING):
+    """Return whether a call has not begun because its actor cannot be here now. If so, let it look again."""
+    if not isinstance(error, LeaseExpired | StorageError | IndexNotReady) or call.stage in (
+        Stage.RUNNING,
+        Stage.SAVING,
+    ):
         return False
     if error.executed is not Executed.NO or not error.retryable:
         return False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 from weakref import ref
 
 from orbit_lite._actors.turns.declared import Misuse
@@ -120,7 +120,7 @@ class Read(Pending[_T]):
         _set(self, "_token", token := object())
         notes[token] = ref(self), name, form
         if usage is None:  # no turn can fail, so let Python warn
-            self._started().__qualname__ = self._text
+            cast(Any, self._started()).__qualname__ = self._text
 
     def _started(self) -> Coroutine[Any, Any, _T]:
         self._notes.pop(self._token, None)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from functools import partial
 from typing import Any
 
-from orbit_lite._actors.queries.filler import Filler
-from orbit_lite._actors.queries.indexes import ActorKeys, Indexes
+from orbit_lite._actors.queries.filler import ActorKeys, Filler
+from orbit_lite._actors.queries.indexes import PATIENCE, Indexes
+from orbit_lite._actors.queries.paging import Orders
 from orbit_lite._actors.queries.query import Found, IndexStatus, ListIndexes, Match, Search
 from orbit_lite._actors.queries.search import InDoubt, PageSearch
 from orbit_lite._actors.state import show_state
@@ -30,8 +30,6 @@ from orbit_lite.model._rows import SavedActor
 from orbit_lite.model.json import parse_strictly, write_json
 from orbit_lite.telemetry import Sample
 
-#: The part of its time for which a query waits for an index, a transaction or a database. Then it says why.
-_PATIENCE = 0.8
 #: Seconds between two attempts meanwhile, at first and at most.
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
 
@@ -47,6 +45,8 @@ class Queries:
         self._records = records
         self._hosted = hosted
         self._fillers: dict[str, Filler] = {}
+        self._started: set[str] = set()
+        self._orders = Orders()
         self._tasks = Tasks()
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -61,10 +61,15 @@ class Queries:
             self._loop.call_soon_threadsafe(self._start_fillers)
 
     def _start_fillers(self) -> None:
-        for name, indexes in list(self._hosted.items()):
-            if self._loop and self._records and indexes and indexes.fields and name not in self._fillers:
-                filler = self._fillers[name] = Filler(self._records, name, indexes)
+        for name in list(self._hosted):
+            if self._loop and name not in self._started and (filler := self._filler(name)) and filler.indexes.fields:
+                self._started.add(name)
                 self._tasks.spawn(filler.run(), f"fill the indexes of {name}")
+
+    def _filler(self, name: str) -> Filler | None:
+        if name not in self._fillers and self._records and (indexes := self._hosted.get(name)):
+            self._fillers[name] = Filler(self._records, name, indexes)
+        return self._fillers.get(name)
 
     def _wake(self, name: str) -> None:
         if (filler := self._fillers.get(name)) is not None:
@@ -72,8 +77,8 @@ class Queries:
 
     def keys_of(self, name: str, record: bytes | None) -> ActorKeys | None:
         """Return the index keys for an activation that has claimed this state; None if its type has no indexes."""
-        indexes = self._hosted.get(name)
-        return ActorKeys(indexes, record, partial(self._wake, name)) if indexes and indexes.fields else None
+        filler = self._filler(name)
+        return ActorKeys(filler, record) if filler and filler.indexes.fields else None
 
     async def close(self) -> None:
         """Stop filling."""
@@ -94,28 +99,28 @@ class Queries:
             if self.forward is None:
                 raise AddressableNotFound(quote(name))
             return await self.forward(question, timeout)
-        if (indexes := self._hosted[name]) is None:
+        if (filler := self._filler(name)) is None:
             raise InvalidQuery(f"{name} has no `state`, so nothing of it is saved")
         try:
             async with limit:
                 if isinstance(question, ListIndexes):
-                    return await _status(self._fillers.get(name) or Filler(self._records, name, indexes), question)
-                return await self._find(self._records, indexes, question, timeout * _PATIENCE)
+                    return await _status(filler, question)
+                return await self._find(self._records, filler, question, timeout * PATIENCE)
         except builtins.TimeoutError as error:
             if not limit.expired():
                 raise
             problem = f"the query of {quote(name)} did not end in {timeout:g} s"
             raise TimeoutError(problem, executed=Executed.NO) from error
 
-    async def _find(self, records: Records, indexes: Indexes, search: Search, patience: float) -> Found:
+    async def _find(self, records: Records, filler: Filler, search: Search, patience: float) -> Found:
         loop, pause = asyncio.get_running_loop(), _FIRST_PAUSE
         deadline = loop.time() + patience
         while True:
             try:
-                saved, cursor = await PageSearch(records, indexes, search, partial(self._wake, search.actor_type)).run()
+                saved, cursor = await PageSearch(records, filler, self._orders, search).run(deadline)
                 break
             except IndexNotReady as error:
-                if (filler := self._fillers.get(search.actor_type)) and (problem := filler.problem):
+                if problem := filler.problem:
                     raise IndexNotReady(f"{error.message}, and has stopped at this: {problem}") from None
                 if loop.time() + pause >= deadline:
                     raise
@@ -126,7 +131,7 @@ class Queries:
             pause = min(2 * pause, _LONGEST_PAUSE)
         if search.only_counts:
             return Found((), len(saved), cursor)
-        matches = [Match(one.actor, one.state) if search.as_saved else _as_json(indexes, one) for one in saved]
+        matches = [Match(one.actor, one.state) if search.as_saved else _as_json(filler.indexes, one) for one in saved]
         return Found(matches, len(saved), cursor)
 
 

@@ -1,13 +1,15 @@
-"""Fills the indexes of one actor type with the saved actors that lack them.
+"""Puts actors into the indexes of their type: active ones with each change, and saved ones that lack an index.
 
 An actor lacks an index if a class without that index has written it last. The filler reads such records in pieces, and
 commits only their keys. The store refuses a fill if the record has changed meanwhile, so no actor is activated or
-disturbed, any number of nodes may fill at once, and a filler that stops loses nothing.
+disturbed, any number of nodes may fill at once, and a filler that stops loses nothing. Only an actor whose
+default must be saved is claimed, which ends its activation. `indexes` says why, and which keys each node checks itself.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 import random
 from collections.abc import Sequence
@@ -17,7 +19,7 @@ from typing import cast
 
 from orbit_lite._actors.queries.indexes import Field, Indexes, shortened
 from orbit_lite._store.keys import NONE, after
-from orbit_lite._store.prepared import prepared_state
+from orbit_lite._store.prepared import committed_state
 from orbit_lite.errors import CommitRefused, OrbitError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Records
 from orbit_lite.model._rows import ActorPage, IndexKey, SavedActor, ScanActors, ScanIndex
@@ -37,12 +39,14 @@ class Filler:
     """`run` is its task.
 
     lacked: the fields whose index was not ready at the last look. problem: why the last pass left actors out.
+    unchecked: the mark, until this node has checked the keys of the actors that lack it.
     """
 
     def __init__(self, records: Records, actor_type: str, indexes: Indexes) -> None:
         self.indexes = indexes
         self.lacked: Sequence[Field] = indexes.fields
         self.problem = ""
+        self.unchecked = [indexes.mark] if indexes.mark else []
         self._records = records
         self._type = actor_type
         self._is_wanted = asyncio.Event()
@@ -54,13 +58,17 @@ class Filler:
 
     async def run(self) -> None:
         """Fill the indexes whenever actors lack them, until cancelled."""
-        pause = _FIRST_PAUSE
+        pause, now = _FIRST_PAUSE, asyncio.get_running_loop().time
+        checked = now()
         while True:
             self._is_wanted.clear()
             try:
                 if await self.look():
-                    pause = _FIRST_PAUSE if await self._pass() else pause
+                    pause = _FIRST_PAUSE if await self._pass(self.unchecked) else pause
                     await self.look()
+                elif self.indexes.mark and now() > checked + _LONGEST_PAUSE:  # another class may have come and gone
+                    checked = now()
+                    await self._pass([self.indexes.mark])
                 await self._report()
             except OrbitError as error:
                 pause = min(pause, 10 * _FIRST_PAUSE)
@@ -75,9 +83,12 @@ class Filler:
     async def look(self) -> Sequence[Field]:
         """Return the fields whose index is not ready. Raises OrbitError."""
         fields = self.indexes.fields
-        questions = [ScanActors(self._type, [field.index], limit=1, with_records=False) for field in fields]
+        names = [*self.unchecked, *(field.index for field in fields)]
+        questions = [ScanActors(self._type, [name], limit=1, with_records=False) for name in names]
         pages = cast("list[ActorPage]", await self._records.read(questions, is_fresh=True))
-        self.lacked = [field for field, page in zip(fields, pages, strict=True) if page.actors]
+        lacked = {name for name, page in zip(names, pages, strict=True) if page.actors}
+        self.unchecked = [name for name in self.unchecked if name in lacked]
+        self.lacked = [field for field in fields if self.unchecked or field.index in lacked]
         if not self.lacked:
             self.problem = ""
         return self.lacked
@@ -98,53 +109,76 @@ class Filler:
             _log.warning("the indexes of %s cannot be filled: %s", self._type, problem)
         self.problem = problem
 
-    async def _pass(self) -> bool:
-        """Go through the actors that lack an index once, unless another node does. Return whether any were filled."""
+    async def _pass(self, mark: list[str]) -> bool:
+        """Go through the actors that lack an index or this mark once. Return whether any were filled."""
         for field in self.lacked:
             if field not in self._filling:
                 self._filling[field] = None
                 _log.info("the index of %s on %s is being filled", self._type, field.name)
-        page = await self._lacking(None)
-        if page.has_more:
+        names = [*mark, *(field.index for field in self.lacked)]
+        page = await self._lacking(names, None)
+        if page.has_more and not mark:  # another node may be at work
             await asyncio.sleep(_WATCH * random.random())
-            if (await self._lacking(None)).actors[:1] != page.actors[:1]:
+            if (await self._lacking(names, None)).actors[:1] != page.actors[:1]:
                 return True
-        has_filled, problem = False, ""
+        has_filled, problem, is_right = False, "", True
         while page.actors:
-            commits = []
-            for saved in page.actors:
-                keys, error = self._keys(saved)
-                problem = problem or error
-                if keys:
-                    fill = Change(saved.actor, saved.epoch, saved.version, saved.version, index_keys=keys)
-                    commits.append(self._records.commit(ChangeSet([fill])))
-            for outcome in await asyncio.gather(*commits, return_exceptions=True):
-                if outcome is not None and not (isinstance(outcome, CommitRefused) and outcome.retryable):
+            for outcome in await asyncio.gather(*map(self._fill, page.actors), return_exceptions=True):
+                if isinstance(outcome, BaseException):
                     raise outcome
-                has_filled |= not problem
-            await asyncio.sleep(0)
-            page = await self._lacking(page.actors[-1].actor) if page.has_more else ActorPage(())
+                problem, is_right = problem or outcome[0], is_right and outcome[1]
+            has_filled |= not problem
+            page = await self._lacking(names, page.actors[-1].actor) if page.has_more else ActorPage(())
+        self.unchecked = [] if is_right else mark
         self._note(problem)
         return has_filled
 
-    async def _lacking(self, last: AddressableReference | None) -> ActorPage:
-        question = ScanActors(self._type, [field.index for field in self.lacked], last, _PIECE)
+    async def _lacking(self, names: Sequence[str], last: AddressableReference | None) -> ActorPage:
+        question = ScanActors(self._type, names, last, _PIECE, with_keys=True)
         return cast(ActorPage, (await self._records.read([question]))[0])
 
-    def _keys(self, saved: SavedActor) -> tuple[list[IndexKey], str]:
-        """Return the keys that a record has, and why it lacks others."""
-        keys, problem = [], ""
-        prepared = prepared_state(saved.state)
-        record = saved.state if prepared is None else prepared.before
+    async def _fill(self, saved: SavedActor) -> tuple[str, bool]:
+        """Give an actor its keys. Return why it still lacks some, and whether those that it has are right."""
+        indexes, record = self.indexes, committed_state(saved.state) or b""
+        held = {key.name: key.key for key in saved.index_keys if not key.is_reserved}
+        if indexes.lasting(record) == record:
+            keys, problem = self._keys(saved.actor, record)
+            new = [IndexKey(*entry) for entry in keys.items() if entry not in held.items()]
+            fill = Change(saved.actor, saved.epoch, saved.version, saved.version, index_keys=new)
+            if new and await self._commit(fill):
+                held |= keys
+        else:
+            keys, problem = {}, ""
+            life = await self._records.claim(saved.actor) if record == saved.state else None  # else it is prepared
+            if life is not None and life.state == record:
+                keys, problem = self._keys(saved.actor, record := indexes.lasting(record))
+                new = [IndexKey(*entry) for entry in keys.items()]
+                save = Change(saved.actor, life.epoch, life.version, life.version + 1, record, index_keys=new)
+                held = keys if await self._commit(save) else held
+        return problem, all(held.get(field.index) in (None, keys.get(field.index)) for field in indexes.fields)
+
+    async def _commit(self, change: Change) -> bool:
+        """Commit a change. Return False if the record has changed meanwhile."""
+        try:
+            await self._records.commit(ChangeSet([change]))
+        except CommitRefused as error:
+            if not error.retryable:
+                raise
+            return False
+        return True
+
+    def _keys(self, actor: AddressableReference, record: bytes) -> tuple[dict[str, bytes | None], str]:
+        """Return the keys that a record has by index, and why it lacks others."""
+        indexes, keys, problem = self.indexes, dict[str, bytes | None](), ""
         with suppress(OrbitError):
-            found = zip(self.lacked, self.indexes.keys_in(record, self.lacked), strict=True)
-            return [IndexKey(field.index, shortened(key)) for field, key in found], ""
-        for field in self.lacked:  # a field that does not load must not keep the other indexes incomplete
+            found = zip(indexes.fields, indexes.keys_in(record, indexes.fields), strict=True)
+            keys = {field.index: shortened(key) for field, key in found}
+            return keys | {indexes.mark: None} if indexes.mark and indexes.is_upgraded(record) else keys, ""
+        for field in indexes.fields:  # a field that does not load must not keep the other indexes incomplete
             try:
-                [key] = self.indexes.keys_in(record, [field])
-                keys.append(IndexKey(field.index, shortened(key)))
+                keys[field.index] = shortened(indexes.keys_in(record, [field])[0])
             except OrbitError as error:
-                problem = f"{quote(str(saved.actor))}: {error.message}"
+                problem = f"{quote(str(actor))}: {error.message}"
         return keys, problem
 
     async def duplicates(self, field: Field) -> list[tuple[AddressableReference, AddressableReference]]:
@@ -162,3 +196,60 @@ class Filler:
                 return pairs[:_MOST_DUPLICATES]
             last = page.actors[-1:]
             await asyncio.sleep(0)
+
+
+class ActorKeys:
+    """The index keys of one activation. record: the state that it has claimed, if any."""
+
+    __slots__ = ("_indexes", "_known", "_record", "_saved", "filler")
+
+    def __init__(self, filler: Filler, record: bytes | None) -> None:
+        self._indexes = filler.indexes
+        self.filler = filler
+        self._record = record
+        self._saved: Sequence[IndexKey] | None = None  # None: no change has needed them yet
+        self._known: tuple[bytes | None, Sequence[IndexKey]] = None, ()
+
+    def note(self, state: object, written: bytes) -> None:
+        """Compute the keys of a state while it is an object. Raises BadState if a value has none."""
+        fields = self._indexes.fields
+        self._known = written, [IndexKey(field.index, shortened(field.key_in(state))) for field in fields]
+
+    def of(self, written: bytes) -> Sequence[IndexKey]:
+        """Return the keys for a change to this state. Only a value that the change takes is checked for uniqueness."""
+        keys = self._plain(written)
+        if not self._indexes.has_unique:
+            return self.marked(keys)
+        if self._saved is None:
+            self._saved, self._record = () if self._record is None else self._plain(self._record), None
+        keys = [
+            IndexKey(key.name, key.key, True) if field.is_unique and key.key != NONE and key not in self._saved else key
+            for field, key in zip(self._indexes.fields, keys, strict=False)
+        ]
+        return self.marked(keys)
+
+    def marked(self, keys: Sequence[IndexKey]) -> Sequence[IndexKey]:
+        """Return the keys of a change with the mark.
+
+        Until this node has checked the actors without it, a unique value takes a unique key there, too. The store
+        refuses that while there are such actors.
+        """
+        if not (mark := self._indexes.mark) or not keys:
+            return keys
+        keys = [key for key in keys if key.name != mark]
+        taken = [key for key in keys if key.is_unique or key.is_reserved] if self.filler.unchecked else None
+        return [*keys, IndexKey(mark, hashlib.sha256(repr(taken).encode()).digest() if taken else None, bool(taken))]
+
+    def _plain(self, written: bytes) -> Sequence[IndexKey]:
+        if written != self._known[0]:
+            self._known = written, self._indexes.index_keys(written)
+        return self._known[1]
+
+    def accept(self, written: bytes | None) -> None:
+        """Note the state of a change on which the next one builds."""
+        self._record, self._saved = (None, self._known[1]) if written == self._known[0] else (written, None)
+
+    def note_refusal(self) -> None:
+        """Note that a change was rolled back, perhaps because a unique index is not ready."""
+        if self._indexes.has_unique:
+            self.filler.wake()

@@ -2,15 +2,19 @@
 
 The actor's node computes the keys, and each change carries them, so no user code runs when a change is applied.
 
-An index's name in the store has a digest of all that decides its keys. A class that would compute other keys for the
-same record therefore has another index, which is filled before anyone relies on it.
+An index's name in the store has a digest of the field's type, its default and the number of upgrades. A class that
+differs in these has another index, which is filled before anyone relies on it. No name can stand for code, so:
+
+- A default that the name lacks, such as a factory's, is saved in the record before its key is.
+- Keys that come from upgrades are checked by each node when it starts. To save those states would make a wrong upgrade
+  final, and lock out the nodes with the older class. All other actors have the `mark`, an index without entries.
 """
 
 from __future__ import annotations
 
 import hashlib
 import warnings
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import MISSING, dataclass
 from datetime import date
@@ -19,21 +23,24 @@ from typing import Annotated, Any, Final, Literal, NewType, Union, get_args, get
 from uuid import UUID
 
 from orbit_lite._actors.state import BadState, StateCodec, StateType
-from orbit_lite._store.keys import NONE, Keys, keys_of
+from orbit_lite._store.keys import Keys, keys_of
 from orbit_lite._values.base import STATE, Run, refused
 from orbit_lite._values.build import Conversion, conversion_of
 from orbit_lite._values.fields import annotations_of, fields_of, hint_of, is_record
 from orbit_lite._values.messages import codec_of
 from orbit_lite._values.plain import Misfit
+from orbit_lite._values.record import pack, unpack
 from orbit_lite.config import suggestion
-from orbit_lite.errors import ConfigurationError, InvalidQuery, quote
+from orbit_lite.errors import ConfigurationError, InvalidQuery, OrbitError, quote
 from orbit_lite.model._limits import LONGEST_INDEX_KEY
 from orbit_lite.model._rows import IndexKey
 
-__all__ = ["WHOLE", "ActorKeys", "Field", "Indexed", "Indexes", "Unique", "check_marks", "shortened"]
+__all__ = ["WHOLE", "Field", "Indexed", "Indexes", "Unique", "check_marks", "shortened"]
 
 #: An index holds keys of up to this many bytes whole. Of a longer one, it holds that many and a digest.
 WHOLE: Final = LONGEST_INDEX_KEY - 32
+#: The part of its time for which a query or a call waits for an index, a transaction or a database. Then it says why.
+PATIENCE: Final = 0.8
 
 
 class Indexed:
@@ -56,6 +63,8 @@ class Field:
     keys: Keys
     index: str = ""
     is_unique: bool = False
+    #: The key of its default, if the name of the index stands for that.
+    default: bytes = b""
 
     def key_in(self, state: object) -> bytes:
         """Return the key of the field's value. Raises BadState."""
@@ -73,7 +82,7 @@ def shortened(key: bytes) -> bytes:
 class Indexes:
     """The fields of an actor class's state. Raises ConfigurationError for a marked field that cannot be indexed.
 
-    annotations: those of all fields, by name. fields: those with an index.
+    annotations: those of all fields, by name. fields: those with an index. mark: empty if no actor needs one.
     """
 
     def __init__(self, actor: type, states: StateType) -> None:
@@ -82,6 +91,10 @@ class Indexes:
         self.annotations = {} if is_message else dict(_annotations(hint_of(actor, "state", states.cls)))
         self.fields = tuple(self._indexed())
         self.has_unique = any(field.is_unique for field in self.fields)
+        self.mark = ""
+        if self.fields and (states.upgrades or not all(field.default for field in self.fields)):
+            names = " ".join(sorted([field.index for field in self.fields]))
+            self.mark = _index_name(max(self.fields, key=lambda field: field.is_unique).name, names)
 
     def _indexed(self) -> Iterator[Field]:
         cls = self.states.cls
@@ -93,10 +106,9 @@ class Indexes:
                 keys = keys_of(annotation)
             except ConfigurationError as error:
                 raise ConfigurationError(f"{cls.__name__}.{name} cannot be indexed: {error.message}") from error
-            is_unique = Unique in marks
-            meaning = f"{keys.shape} {is_unique} {len(self.states.upgrades)} {_default_key(keys, defaults[name]).hex()}"
-            index = f"{name}/{hashlib.sha256(meaning.encode()).hexdigest()[:8]}"
-            yield Field(name, annotation, keys, index, is_unique)
+            is_unique, default = Unique in marks, _default_key(keys, defaults[name])
+            index = _index_name(name, f"{keys.shape} {is_unique} {len(self.states.upgrades)} {default.hex()}")
+            yield Field(name, annotation, keys, index, is_unique, default)
 
     def field(self, name: str) -> Field:
         """Return a field, with or without an index. Raises InvalidQuery."""
@@ -134,6 +146,32 @@ class Indexes:
         except BadState:
             return ()
         return [IndexKey(field.index, shortened(key)) for field, key in zip(self.fields, keys, strict=True)]
+
+    def is_upgraded(self, record: bytes) -> bool:
+        """Return whether a state that loads has had all upgrades."""
+        return unpack(record, Run(STATE))[1] == len(self.states.upgrades)
+
+    def lasting(self, record: bytes) -> bytes:
+        """Return a saved state with the values of indexed fields that the next read would make anew, if it has any."""
+        with suppress(Misfit, OrbitError):  # `keys_in` says why it does not load
+            saved, done = unpack(record, run := Run(STATE))
+            is_upgraded, codec = done == len(self.states.upgrades), StateCodec(self.states)
+            if is_upgraded and all(field.name in saved for field in self.fields):
+                return record
+            present, state = saved if is_upgraded else codec._fields(record), codec.begin(record, None)[0]
+            again = zip(self.fields, self.keys_in(record, self.fields), strict=True)
+            if all(key == one.key_in(state) and (one.name in present or key == one.default) for one, key in again):
+                return record
+            record = codec.write(state, record)
+            added = {name: value for name, value in unpack(record, run)[0].items() if name not in present}
+            not_upgraded = pack(added | saved, done, run)
+            if not is_upgraded and codec.write(codec.begin(not_upgraded, None)[0], record) == record:
+                return not_upgraded
+        return record
+
+
+def _index_name(field: str, meaning: str) -> str:
+    return f"{field}/{hashlib.sha256(meaning.encode()).hexdigest()[:8]}"
 
 
 def check_marks(actor: type, collections: Container[str]) -> None:
@@ -211,47 +249,3 @@ def _inner(annotation: Any, cls: type) -> Iterator[Any]:
         return
     with suppress(ConfigurationError, TypeError):  # a class that converts itself may have any annotations
         yield from [hint_of(annotation, name, include_extras=True) for name in annotations_of(cls)]
-
-
-class ActorKeys:
-    """The index keys of one activation. record: the state that it has claimed, if any. fill: wakes the filler."""
-
-    __slots__ = ("_fill", "_indexes", "_known", "_record", "_saved")
-
-    def __init__(self, indexes: Indexes, record: bytes | None, fill: Callable[[], None]) -> None:
-        self._indexes = indexes
-        self._fill = fill
-        self._record = record
-        self._saved: Sequence[IndexKey] | None = None  # None: no change has needed them yet
-        self._known: tuple[bytes | None, Sequence[IndexKey]] = None, ()
-
-    def note(self, state: object, written: bytes) -> None:
-        """Compute the keys of a state while it is an object. Raises BadState if a value has none."""
-        fields = self._indexes.fields
-        self._known = written, [IndexKey(field.index, shortened(field.key_in(state))) for field in fields]
-
-    def of(self, written: bytes) -> Sequence[IndexKey]:
-        """Return the keys for a change to this state. Only a value that the change takes is checked for uniqueness."""
-        keys = self._plain(written)
-        if not self._indexes.has_unique:
-            return keys
-        if self._saved is None:
-            self._saved, self._record = () if self._record is None else self._plain(self._record), None
-        return [
-            IndexKey(key.name, key.key, True) if field.is_unique and key.key != NONE and key not in self._saved else key
-            for field, key in zip(self._indexes.fields, keys, strict=False)
-        ]
-
-    def _plain(self, written: bytes) -> Sequence[IndexKey]:
-        if written != self._known[0]:
-            self._known = written, self._indexes.index_keys(written)
-        return self._known[1]
-
-    def accept(self, written: bytes | None) -> None:
-        """Note the state of a change on which the next one builds."""
-        self._record, self._saved = (None, self._known[1]) if written == self._known[0] else (written, None)
-
-    def note_refusal(self) -> None:
-        """Note that a change was rolled back, perhaps because a unique index is not ready."""
-        if self._indexes.has_unique:
-            self._fill()

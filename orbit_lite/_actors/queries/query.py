@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Generic, NamedTuple, Protocol, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, Self, TypeAlias, TypeVar
 
 from orbit_lite._actors.queries.indexes import Field, Indexes
 from orbit_lite._actors.state import BadState
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.base import refused
 from orbit_lite._values.plain import Misfit
@@ -34,7 +35,7 @@ __all__ = [
 _State = TypeVar("_State")
 
 #: What may follow a field's name and two underscores.
-COMPARISONS = ("eq", "lt", "lte", "gt", "gte", "startswith")
+COMPARISONS = ("eq", "ne", "lt", "lte", "gt", "gte", "startswith")
 _OPTIONS = ("order_by", "limit", "after", "scan", "timeout")
 
 
@@ -149,7 +150,7 @@ class Results(list[tuple[_Key, _State]]):
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Query(Generic[_State]):
+class Query(Generic[_State]):  # noqa: PLW1641  # `dataclass` adds the hash
     """What `find` returns. Iterate over it with `async for`, await it for a list, or `count` it.
 
     It yields pairs of an actor's key and a copy of its saved state. Each method returns a new query.
@@ -246,3 +247,15 @@ class Query(Generic[_State]):
 
     def __repr__(self) -> str:
         return f"<Query of {quote(self._search.actor_type)}>"
+
+    if not TYPE_CHECKING:  # so that type checkers find these mistakes, too
+
+        def _refuse(self, *_):
+            raise Misuse("a query has no results yet: write `await find(…)` for a list, or `async for … in find(…)`")
+
+        __bool__ = __len__ = __iter__ = __contains__ = __getitem__ = _refuse
+
+        def __eq__(self, other):
+            if isinstance(other, list):
+                self._refuse()
+            return isinstance(other, Query) and all(getattr(self, one) == getattr(other, one) for one in self.__slots__)

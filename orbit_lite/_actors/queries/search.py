@@ -3,6 +3,7 @@
 The conditions on a field are a range of its keys. Each range of an index is one way to walk through the candidates, and
 the store keeps no statistics, so all ways race: each reads a few actors, then more. A walk wins when it reaches its
 end, or when it runs in the result's order and has filled the page. So a query costs a small multiple of its best way.
+A walk that is not in order has seen all matches when it wins, so the node remembers their order for further pages.
 
 Every read also asks for the actors that lack an index, and for those with a prepared state. If they are few, their
 records are examined, too. So the answer is complete as of the read, or there is none.
@@ -11,28 +12,32 @@ records are examined, too. So the answer is complete as of the read, or there is
 from __future__ import annotations
 
 import asyncio
-import json
+import builtins
 import math
-from base64 import b64decode, urlsafe_b64encode
-from collections.abc import Callable, Iterable, Sequence
+import secrets
+from bisect import bisect_left
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from itertools import accumulate
 from typing import Any, Final, NamedTuple, cast
 
+from orbit_lite._actors.queries.filler import Filler
 from orbit_lite._actors.queries.indexes import WHOLE, Field, Indexes, shortened
+from orbit_lite._actors.queries.paging import Orders, Position, Sorted, as_spaces, read_cursor, write_cursor
 from orbit_lite._actors.queries.query import COMPARISONS, Condition, Search, key_for
 from orbit_lite._actors.state import BadState
-from orbit_lite._store.keys import AWARE, NAIVE, NONE, after
+from orbit_lite._store.keys import AWARE, NAIVE, NONE, after, item_hints
 from orbit_lite._store.prepared import PREPARED, prepared_state
 from orbit_lite._values.base import ARGUMENT, Run, refused
 from orbit_lite._values.build import conversion_of
 from orbit_lite._values.plain import Misfit
-from orbit_lite.errors import Executed, IndexNotReady, InvalidQuery, ParseError, TimeoutError, quote
+from orbit_lite.errors import Executed, IndexNotReady, InvalidQuery, OrbitError, ParseError, TimeoutError, quote
 from orbit_lite.model import Records
-from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text, key_of
 from orbit_lite.model._limits import MOST_CONDITIONS
-from orbit_lite.model._rows import PAGE_BYTES, PAGE_ITEMS, ActorPage, SavedActor, ScanActors, ScanIndex
+from orbit_lite.model._rows import PAGE_BYTES, PAGE_ITEMS, ActorPage, GetActors, SavedActor, ScanActors, ScanIndex
 from orbit_lite.model.json import parse_strictly
 
 #: Actors that each walk reads in the first round of a race, and the factor for the next one.
@@ -42,9 +47,6 @@ _ROUNDS = 20
 #: Most actors that lack an index, and whose records a query examines itself.
 _MOST_LACKING: Final = 250
 
-#: An actor's place in the result: a key, and the actor as text.
-_Position = tuple[bytes, str]
-
 
 class InDoubt(TimeoutError):
     """The result depends on a transaction from outside the cluster that has not ended."""
@@ -53,12 +55,16 @@ class InDoubt(TimeoutError):
 
 
 class _Range(NamedTuple):
-    """The keys with start <= key < end. is_point: only `start` is meant."""
+    """The keys with start <= key < end, except those in `without`. is_point: only `start` is meant."""
 
     field: Field
     start: bytes
     end: bytes
     is_point: bool = False
+    without: tuple[bytes, ...] = ()
+
+    def has(self, key: bytes) -> bool:
+        return self.start <= key < self.end and key not in self.without
 
 
 @dataclass(slots=True)
@@ -72,27 +78,35 @@ class _Walk:
         settled: it has seen all positions up to this one.
         hits: the first matches so far, in order.
         has_dropped: there are more matches than `hits`.
+        order: collects the positions of all matches.
     """
 
     range: _Range | None
     by: Field | None
-    after: _Position | None = None
-    settled: _Position | None = None
-    hits: Sequence[tuple[_Position, SavedActor]] = ()
+    after: Position | None = None
+    settled: Position | None = None
+    hits: Sequence[tuple[Position, SavedActor]] = ()
     has_dropped: bool = False
+    order: Sorted | None = None
 
     @property
     def is_in_order(self) -> bool:
         return self.by is (self.range and self.range.field)
 
 
-class PageSearch:
-    """The search for one page. fill: wakes the filler. Raises InvalidQuery."""
+#: The walk that has won, its matches, and the position after which more may follow.
+_Result = tuple[_Walk, Sequence[SavedActor], Position | None]
 
-    def __init__(self, records: Records, indexes: Indexes, search: Search, fill: Callable[[], None]) -> None:
-        self._fill = fill
+
+class PageSearch:
+    """The search for one page. Raises InvalidQuery."""
+
+    def __init__(self, records: Records, filler: Filler, orders: Orders, search: Search) -> None:
+        self._filler = filler
+        self._orders = orders
         self._records = records
-        self._indexes = indexes
+        indexes = self._indexes = filler.indexes
+        self._is_by_id = False
         self._search = search
         self._wanted = min(PAGE_ITEMS, PAGE_ITEMS if search.limit is None else search.limit)
         self._room = math.inf if search.only_counts else PAGE_BYTES
@@ -105,17 +119,40 @@ class PageSearch:
         for plain in (field for field in self._fields if not (field.index or search.may_scan)):
             how = f"mark it as Annotated[…, Indexed], or ask for a scan of all saved actors of {search.actor_type}"
             raise InvalidQuery(f"{indexes.states.cls.__name__}.{plain.name} has no index: {how}")
+        conditions = sorted([(part.field.name, part.start, part.end, part.without) for part in self._ranges])
+        #: Stands for the conditions, and once the query has a remembered order, also for that.
+        self._id = self._digest = as_spaces(sha256(repr(conditions).encode()).digest()[:5])
         self._by: Field | None
-        self._from: _Position | None
+        self._from: Position | None
         self._by, self._from = self._read_cursor(search.after) if search.after else (self._order, None)
 
-    async def run(self) -> tuple[Sequence[SavedActor], str]:
-        """Return the matches, and the cursor behind them; empty at the end.
+    async def run(self, deadline: float) -> tuple[Sequence[SavedActor], str]:
+        """Return the matches, and the cursor behind them; empty at the end. deadline: for a look behind the limit.
 
         Raises IndexNotReady and InDoubt, after which another search may succeed, or any other OrbitError.
         """
+        search = self._search
         if not self._wanted or any(part.start >= part.end for part in self._ranges):
-            return (), "" if self._wanted else self._search.after
+            return (), "" if self._wanted else search.after
+        walk, hits, last = await self._find()
+        if len(hits) == search.limit and not (walk.has_dropped or search.only_counts):
+            with suppress(OrbitError, builtins.TimeoutError):  # then the next page says what is wrong
+                async with asyncio.timeout_at(deadline):
+                    last = last if await self._has_match_after(walk.by, last) else None
+        cursor = "" if last is None else write_cursor(self._id, [*self._kind(walk.by), last[0].hex(), last[1]])
+        return hits, cursor
+
+    async def _has_match_after(self, by: Field | None, last: Position | None) -> bool:
+        self._by, self._from, self._wanted = by, last, 1
+        while self._from is not None:
+            _, hits, self._from = await self._find()
+            if hits:
+                return True
+        return False
+
+    async def _find(self) -> _Result:
+        if (known := await self._recall()) is not None:
+            return known
         try:
             return await self._race(self._walks(use_indexes=True))
         except IndexNotReady:
@@ -128,7 +165,7 @@ class PageSearch:
         ranges = {part.field.name: part for part in self._ranges if part.field.index and use_indexes}
         if by is not None and by.index and use_indexes:
             ranges.setdefault(by.name, _Range(by, b"", b"\xff"))
-        if self._order is not None:
+        if self._order is not None or (by is not None and self._wanted == 1):
             walks = [_Walk(part, by) for part in ranges.values()]
         elif self._from is not None:  # the first page has chosen the order
             walks = [_Walk(part, by) for part in ranges.values() if part.field is by]
@@ -136,6 +173,8 @@ class PageSearch:
             walks = [_Walk(part, part.field) for part in ranges.values()]
         walks = walks or [_Walk(None, by)]
         for walk in walks:
+            if self._from is not None and self._search.after:  # most queries want no second page
+                walk.order = Sorted(self._from)
             if walk.is_in_order and self._from is not None:
                 walk.settled = self._from
                 walk.after = self._from if self._is_stored_order(self._from[0]) else None
@@ -147,16 +186,19 @@ class PageSearch:
 
     # ------------------------------------------------------------ the race
 
-    async def _race(self, walks: list[_Walk]) -> tuple[Sequence[SavedActor], str]:
+    async def _race(self, walks: list[_Walk]) -> _Result:
         is_alone = len(walks) == 1
         size = min(PAGE_ITEMS, self._wanted + 1 if is_alone and self._needs_no_state(walks[0]) else _FIRST)
         rounds = 0
         while True:
             pages, others = await self._read(walks, size)
+            self._is_by_id = pages[0].is_by_id
             ended = [(len(page.actors), place) for place, page in enumerate(pages) if not page.has_more]
             if ended:
                 walk, page = walks[min(ended)[1]], pages[min(ended)[1]]
                 self._take(walk, page, others)
+                if walk.order is not None and walk.has_dropped and not self._is_full(self._settled(walk)):
+                    self._remember(walk.order)
                 return self._result(walk, walk.hits, has_more=walk.has_dropped)
             is_trial = size < PAGE_ITEMS  # it is read again from the start, so that a small result has one moment
             rounds += not is_trial
@@ -182,7 +224,7 @@ class PageSearch:
             return cast("list[ActorPage]", await self._records.read(questions, is_fresh=True)), ()
         times = [part for part in ranges if part.start[:1] in (NAIVE, AWARE)]
         questions += [
-            ScanActors(name, [part.field.index for part in ranges], limit=_MOST_LACKING),
+            ScanActors(name, [*(part.field.index for part in ranges), *self._filler.unchecked], limit=_MOST_LACKING),
             ScanIndex(name, PREPARED),
             *(
                 ScanIndex(name, part.field.index, kind, after(kind), limit=1, with_records=False)
@@ -193,8 +235,8 @@ class PageSearch:
         pages = cast("list[ActorPage]", await self._records.read(questions, is_fresh=True))
         lacking, prepared, *kinds = pages[len(walks) :]
         if lacking.actors:
-            self._fill()
-        if lacking.has_more:
+            self._filler.wake()
+        if lacking.has_more or any(self._indexes.lasting(one.state) != one.state for one in lacking.actors):
             fields = ", ".join(part.field.name for part in ranges)
             raise IndexNotReady(f"the index of {name} on {fields} is still being filled")
         if prepared.has_more:
@@ -224,16 +266,17 @@ class PageSearch:
     def _needs_no_state(self, walk: _Walk) -> bool:
         """Return whether everything that the walk reads matches, and comes in order."""
         return walk.is_in_order and all(
-            part is walk.range and (part.is_point or max(len(part.start), len(part.end)) <= WHOLE)
+            part is walk.range and not part.without and (part.is_point or max(len(part.start), len(part.end)) <= WHOLE)
             for part in self._ranges
         )
 
     # ------------------------------------------------------------ matches
 
-    def _take(self, walk: _Walk, page: ActorPage, others: Iterable[SavedActor]) -> None:
+    def _take(self, walk: _Walk, page: ActorPage, others: Sequence[SavedActor]) -> None:
         """Add the matches of one read to a walk."""
         is_exact = self._needs_no_state(walk)
         found = {position[1]: (position, saved) for position, saved in walk.hits}
+        earlier, examined = {*found}, {actor_to_text(saved.actor) for saved in others}
         for saved in others:
             if (position := self._examine(walk, saved)) is not None:
                 found.setdefault(position[1], (position, saved))
@@ -242,17 +285,22 @@ class PageSearch:
             is_placed = walk.is_in_order and (self._is_stored_order(saved.key) or not saved.state)
             if is_placed:
                 walk.settled = stored
+            if stored[1] in examined:  # its key in the index may be outdated
+                continue
             is_match = is_exact and is_placed and prepared_state(saved.state) is None
             position = stored if is_match else self._examine(walk, saved)
             if position is not None:
                 found.setdefault(stored[1], (stored if is_placed else position, saved))
         hits = [hit for hit in found.values() if self._from is None or self._precedes(self._from, hit[0])]
-        hits.sort(key=lambda hit: hit[0], reverse=self._search.is_descending)
+        hits.sort(key=lambda hit: self._rank(hit[0]), reverse=self._search.is_descending)
+        if (order := walk.order) is not None:
+            new = [position for position, _ in hits if position[1] not in earlier]
+            order.add([one for one in new if order.end is None or self._precedes(one, order.end)], self._sort)
         sizes = accumulate([len(saved.state) for _, saved in hits[: self._wanted]], initial=0)
         walk.hits = [hit for hit, before in zip(hits[: self._wanted], sizes, strict=False) if before < self._room]
         walk.has_dropped |= len(walk.hits) < len(hits)
 
-    def _examine(self, walk: _Walk, saved: SavedActor) -> _Position | None:
+    def _examine(self, walk: _Walk, saved: SavedActor) -> Position | None:
         """Return the position of an actor by its record; None if it does not match."""
         if (prepared := prepared_state(saved.state)) is not None:
             if self._match(saved, prepared.before) is None and self._match(saved, prepared.after) is None:
@@ -271,41 +319,68 @@ class PageSearch:
         except BadState as error:
             raise BadState(f"{quote(str(saved.actor))} may match, but {error.message}") from error
         keys = {field.name: key for field, key in zip(self._fields, found, strict=True)}
-        return keys if all(part.start <= keys[part.field.name] < part.end for part in self._ranges) else None
+        return keys if all(part.has(keys[part.field.name]) for part in self._ranges) else None
 
-    def _precedes(self, one: _Position, other: _Position) -> bool:
+    def _rank(self, position: Position) -> tuple[bytes, Any]:
+        """Return what sorts like the position does in the store."""
+        return (position[0], key_of(position[1])) if self._is_by_id else position
+
+    def _precedes(self, one: Position, other: Position) -> bool:
+        one, other = self._rank(one), self._rank(other)
         return one > other if self._search.is_descending else one < other
 
-    def _settled(self, walk: _Walk) -> list[tuple[_Position, SavedActor]]:
+    def _sort(self, positions: list[Position]) -> None:
+        positions.sort(key=self._rank, reverse=self._search.is_descending)
+
+    def _settled(self, walk: _Walk) -> list[tuple[Position, SavedActor]]:
         """Return the hits before which the walk cannot find more."""
         return [hit for hit in walk.hits if walk.settled is not None and not self._precedes(walk.settled, hit[0])]
 
-    def _is_full(self, hits: Sequence[tuple[_Position, SavedActor]]) -> bool:
+    def _is_full(self, hits: Sequence[tuple[Position, SavedActor]]) -> bool:
         return len(hits) == self._wanted or sum(len(saved.state) for _, saved in hits) >= self._room
 
     # ------------------------------------------------------------ cursors
 
-    def _result(
-        self, walk: _Walk, hits: Sequence[tuple[_Position, SavedActor]], *, has_more: bool
-    ) -> tuple[Sequence[SavedActor], str]:
+    def _result(self, walk: _Walk, hits: Sequence[tuple[Position, SavedActor]], *, has_more: bool) -> _Result:
         last = hits[-1][0] if self._is_full(hits) else walk.settled
-        if not has_more or last is None:
-            return [saved for _, saved in hits], ""
-        parts = [*self._kind(walk.by), last[0].hex(), last[1]]
-        return [saved for _, saved in hits], urlsafe_b64encode(json.dumps(parts).encode()).decode()
+        return walk, [saved for _, saved in hits], last if has_more else None
+
+    def _remember(self, order: Sorted) -> None:
+        if self._id == self._digest:  # no other run of the query may use it: that must see newer actors
+            self._id += as_spaces(secrets.token_bytes(6))
+        self._sort(order.positions)
+        order.is_by_id = self._is_by_id
+        self._orders.keep(self._id, order)
+
+    async def _recall(self) -> _Result | None:
+        """Return the page by a remembered order, if there is one. Only the order is old, not the states."""
+        if (start := self._from) is None or (order := self._orders.take(self._id)) is None:
+            return None
+        self._is_by_id = order.is_by_id
+        first = bisect_left(order.positions, True, key=lambda position: self._precedes(start, position))
+        if self._precedes(start, order.start) or not (positions := order.positions[first : first + self._wanted + 1]):
+            return None
+        question = GetActors([actor_from_text(actor) for _, actor in positions])
+        [page] = cast("list[ActorPage]", await self._records.read([question], is_fresh=True))
+        walk = _Walk(None, self._by, settled=positions[len(page.actors) - 1])
+        self._take(walk, ActorPage(()), [saved for saved in page.actors if saved.version])
+        if has_more := walk.has_dropped or walk.settled != order.positions[-1] or order.end is not None:
+            self._orders.keep(self._id, order)
+        return self._result(walk, self._settled(walk), has_more=has_more)
 
     def _kind(self, by: Field | None) -> list[Any]:
         """Return what a cursor must share with its query."""
         return [self._order is not None, self._search.is_descending, by and by.name, by and by.keys.shape]
 
-    def _read_cursor(self, cursor: str) -> tuple[Field | None, _Position]:
+    def _read_cursor(self, cursor: str) -> tuple[Field | None, Position]:
         with suppress(ValueError, TypeError, AttributeError, RecursionError, ParseError):
-            *kind, key, text = json.loads(b64decode(cursor, b"-_", validate=True))
-            actor = actor_from_text(text)
+            spaces, (*kind, key, text) = read_cursor(cursor)
+            self._id, actor = spaces[:64] or self._digest, actor_from_text(text)
+            is_own = self._id.startswith(self._digest) and actor.addressable_type == self._search.actor_type
             for by in [self._order] if self._order is not None else [None, *self._fields]:
-                if kind == self._kind(by) and actor.addressable_type == self._search.actor_type:
+                if is_own and kind == self._kind(by):
                     return by, (bytes.fromhex(key), actor_to_text(actor))
-        raise InvalidQuery("the cursor is damaged, or belongs to another query")
+        raise InvalidQuery("the cursor is damaged, or belongs to another query: conditions and order must stay")
 
 
 def _ranges(indexes: Indexes, conditions: Sequence[Condition]) -> list[_Range]:
@@ -318,13 +393,16 @@ def _ranges(indexes: Indexes, conditions: Sequence[Condition]) -> list[_Range]:
         if comparison not in COMPARISONS:
             raise InvalidQuery(f"there is no comparison {quote(comparison)!r}; there are {', '.join(COMPARISONS)}")
         key = _key_of(field, condition)
-        if key == NONE and comparison != "eq":
+        if key == NONE and comparison not in ("eq", "ne"):
             raise InvalidQuery(f"{field.name} can equal None, but nothing is less or greater than None")
+        known = ranges.get(field.name, _Range(field, b"", b"\xff"))
+        if comparison == "ne":
+            ranges[field.name] = known._replace(without=tuple(sorted({*known.without, key})))
+            continue
         start = {"lt": key[:1], "lte": key[:1], "gt": after(key)}.get(comparison, key)
         end = {"lt": key, "gt": after(key[:1]), "gte": after(key[:1])}.get(comparison, after(key))
-        known = ranges.get(field.name, _Range(field, start, end))
         is_point = known.is_point or comparison == "eq"
-        ranges[field.name] = _Range(field, max(start, known.start), min(end, known.end), is_point)
+        ranges[field.name] = _Range(field, max(start, known.start), min(end, known.end), is_point, known.without)
     return list(ranges.values())
 
 
@@ -343,10 +421,19 @@ def _key_of(field: Field, condition: Condition) -> bytes:
         for value in values:
             try:
                 if is_prefix:
-                    return field.keys.prefix(tuple(value) if isinstance(value, list) else value)
+                    return field.keys.prefix(_prefix_from_json(field, value))
                 return key_for(field, "eq", conversion_of(field.annotation).load(value, Run(ARGUMENT)))
             except Misfit as error:
                 errors.append(error)
         raise errors[0] if errors else Misfit("is missing, or is not JSON")
     except Misfit as error:
         raise InvalidQuery(refused(f"the value for {field.name}", error).message) from error
+
+
+def _prefix_from_json(field: Field, value: Any) -> Any:
+    """Return the start of a text, of bytes or of a tuple. Raises Misfit."""
+    if isinstance(value, list):
+        pairs = zip(item_hints(field.annotation, len(value)) or (), value, strict=False)
+        items = [conversion_of(hint).load(item, Run(ARGUMENT)) for hint, item in pairs]
+        return (*items, *value[len(items) :])
+    return conversion_of(bytes).load(value, Run(ARGUMENT)) if field.keys.shape == "bytes" else value

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from types import CodeType, FrameType
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.at_once import AtOnce
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._runtime.internals import context_of_callback, run_handle
+
+_T = TypeVar("_T")
 
 _HOOKS = (Cell._activate.__code__, Cell._deactivate.__code__)
 
@@ -34,16 +37,18 @@ def culprit_of(frame: FrameType | None, base: CodeType | None) -> Culprit | None
 def _call_of(frame: FrameType) -> ActorCall | None:
     """Return the call that a frame of the library runs. The frame may end at any time, and lose its variables."""
     code = frame.f_code
-    try:
-        if code is Cell.run_turn.__code__ or code in _HOOKS:
-            call: ActorCall | None = frame.f_locals["hook" if code in _HOOKS else "call"]
-        elif code is run_handle.__code__:  # a task that a method has started; uvloop has no such frame
+    call: ActorCall | None = None
+    if code is Cell.run_turn.__code__ or code in _HOOKS:
+        call = _first(frame, ActorCall, code.co_argcount if code in _HOOKS else 0)  # a hook makes its own call
+    elif code is run_handle.__code__:  # a task that a method has started; uvloop has no such frame
+        with suppress(KeyError, AttributeError):
             call = context_of_callback(frame).get(current_call)
-        elif code is AtOnce.run.__code__:
-            cell = frame.f_locals["cell"]
-            call = ActorCall(cell.around.caller, cell.reference, frame.f_locals["name"])
-        else:
-            return None
-    except KeyError:
-        return None
+    elif code is AtOnce.run.__code__ and (cell := _first(frame, Cell)) is not None:
+        call = ActorCall(cell.around.caller, cell.reference, _first(frame, str) or "")
     return call if call is not None and call.method else None  # all calls of `AtOnce` share one without a name
+
+
+def _first(frame: FrameType, cls: type[_T], skipped: int = 0) -> _T | None:
+    """Return a frame's first argument or variable of this class, whatever its name is, after `skipped` ones."""
+    values = map(frame.f_locals.get, frame.f_code.co_varnames[skipped:] + frame.f_code.co_cellvars)
+    return next((value for value in values if issubclass(type(value), cls)), None)

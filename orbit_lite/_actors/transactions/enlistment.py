@@ -17,13 +17,15 @@ from orbit_lite._actors.transactions.driver import LocalRun, Transactions
 from orbit_lite._actors.transactions.running import Run, run_transaction
 from orbit_lite._actors.turns.working_state import Savepoint
 from orbit_lite._actors.turns.writers import Turn
-from orbit_lite.errors import TransactionAborted
+from orbit_lite.errors import IndexNotReady, TransactionAborted
 from orbit_lite.model import AddressableReference, Held, Outcome
 
 _Result = TypeVar("_Result")
 
 #: Attempts while calls wait for the actor, if the method has taken effect, or may not hear of its task's error.
 _LAST_ATTEMPTS = 4
+#: Seconds before a method runs again whose transaction needs an index that is not ready.
+_FOR_INDEX = 0.2
 
 
 async def transact_in(
@@ -81,6 +83,9 @@ async def transact_in(
     except TransactionAborted as error:
         if turn.instance is not None and last is not None:
             turn.aborted += (error,)
+            if must_yield and error.__cause__ and isinstance(error.__cause__.__cause__, IndexNotReady):
+                must_yield = clock() + 3 * _FOR_INDEX < call.deadline  # else a timeout would hide the cause
+                await asyncio.sleep(_FOR_INDEX * must_yield)
             error.retryable = must_yield  # one that ran out of time must not make the method run again
             if must_yield and id is not None and first is not None:
                 call.begun = {**(call.begun or {}), id: first}

@@ -61,6 +61,8 @@ class DurableTurn:
         self.turns = host.instance.context.recorder = Turns(host, state, state.activation, records)
         if state.must_save:
             self._activation.keep(state.written())
+            if self._activation.keys is not None and claimed.state is not None:  # as in a fill, it takes no value
+                self._activation.keys.accept(self._activation.state)
             self.turns.commit(self._activation.change())
 
     # ------------------------------------------------------------ turns

@@ -16,15 +16,15 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Awaitable, Sequence
-from contextlib import suppress
 from contextvars import Context, ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.queries.indexes import PATIENCE
 from orbit_lite._actors.state import BadState
 from orbit_lite._actors.subscriptions.events import EVENTS, Head, tag_with
 from orbit_lite._actors.subscriptions.feed import Feed
@@ -63,8 +63,8 @@ RUNS = "workflow runs"
 
 #: Seconds between two comparisons of the state, at first and at most, and in addition for each byte of it.
 _FIRST_PAUSE, _LONGEST_PAUSE, _PER_BYTE = 0.05, 1.0, 1e-5
-#: Seconds between the attempts of a commit that waits for a unique index.
-_WHILE_FILLING = (0.05, 0.1, 0.2, 0.4, 0.75, 1.5, 2.0)
+#: Seconds for which a hook waits for a unique index.
+_HOOK_PATIENCE = 5.0
 _NOT_IN_WORKFLOW = (
     "a workflow can use its actor's state, collections, signals, events and scheduled calls only in a step that is a "
     "method of the actor: write `await self.context.step(name, self.method, *arguments)`"
@@ -211,18 +211,22 @@ class Turns:
             self._accept(change)
 
     async def _once_ready(self, commit: Awaitable[None], change: Change) -> None:
-        """Wait for a commit, and repeat it for a while if a unique index is being filled. The method runs only once."""
-        for pause in _WHILE_FILLING:
-            with suppress(IndexNotReady):
+        """Wait for a commit, and repeat it while a unique index is being filled. The method runs only once."""
+        now, keys, pause = self.host.loop.time, self.activation.keys, _FIRST_PAUSE
+        left = [PATIENCE * (turn.call.deadline - now()) for turn in self.running if turn.method is not None]
+        deadline = now() + min(left, default=_HOOK_PATIENCE)
+        while keys is not None:
+            try:
                 return await commit
-            self._note_refusal()
+            except IndexNotReady as error:
+                keys.note_refusal()
+                problem = keys.filler.problem and f". Filling it has stopped at this: {keys.filler.problem}"
+                if now() + pause >= deadline or (problem and pause == _LONGEST_PAUSE) or not self.running:
+                    raise IndexNotReady(error.message + problem) from None
             await asyncio.sleep(pause)
-            commit = self.records.commit(ChangeSet((change,)))
+            pause = min(2 * pause, _LONGEST_PAUSE)
+            commit = self.records.commit(ChangeSet((replace(change, index_keys=keys.marked(change.index_keys)),)))
         return await commit
-
-    def _note_refusal(self) -> None:
-        if self.activation.keys is not None:
-            self.activation.keys.note_refusal()
 
     def _accept(self, change: Change) -> None:
         if self.feed is not None:
@@ -237,6 +241,8 @@ class Turns:
         if self.last_commit is commit:
             self.last_commit = None
         if (error := commit.exception()) is not None:
+            if self.activation.keys is not None:
+                self.activation.keys.note_refusal()
             self.lose(f"a change was not saved: {error}")
 
     def lose(self, reason: str) -> None:
@@ -258,8 +264,8 @@ class Turns:
     def decide(self, change: Change | None) -> bool:
         """Build on what a transaction or an undecided commit has saved; None: roll it back. Return `is_alive`."""
         activation, enlistment = self.activation, self.enlistment
-        if change is None:
-            self._note_refusal()
+        if change is None and activation.keys is not None:
+            activation.keys.note_refusal()
         if not self.is_alive:
             pass
         elif change is None and not self.records.is_alive(activation.actor, activation.epoch):

@@ -181,6 +181,9 @@ class Editor:
     def _with_keys(self, edit: Edit) -> Edit:
         if (size := len(edit.state or b"")) > LARGEST_STATE:
             raise ParseError(f"the state has {size:,} bytes, which is past the limit of {LARGEST_STATE:,}")
+        indexes = self.registry._indexes.get(edit.actor.addressable_type)
+        if edit.state and indexes and indexes.fields and (state := indexes.lasting(edit.state)) != edit.state:
+            edit = replace(edit, state=state, index_keys=None)
         if edit.state is None or edit.index_keys is not None:
             return edit
         return replace(edit, index_keys=self.index_keys(edit.actor.addressable_type, edit.state))

@@ -20,7 +20,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from orbit_lite._store.index_entries import IndexEntries, reservations_of
 from orbit_lite._store.layers import StoredSpace, Tables
-from orbit_lite._store.postgres.keys import PLAIN, entry_rows, guard_of, key_of, past, stored_entries
+from orbit_lite._store.postgres.keys import entry_rows, guard_of, past, stored_entries
 from orbit_lite._store.postgres.reading import scan_of_actors, scan_of_key
 from orbit_lite._store.postgres.scans import Scan
 from orbit_lite._store.postgres.schema import (
@@ -41,6 +41,7 @@ from orbit_lite._store.postgres.schema import (
 from orbit_lite._store.postgres.seen import Seen, SeenRecords
 from orbit_lite._store.rows import pack_spaces, unpack_spaces
 from orbit_lite._store.rules import SPAN_MS, Answer, Head, Recent, Record, RecordsState, Result, StoredCall
+from orbit_lite.model._actor_text import PLAIN, key_of
 from orbit_lite.model._rows import ScanActors
 from orbit_proto.orbit import lite
 

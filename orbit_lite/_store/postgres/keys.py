@@ -12,17 +12,10 @@ from functools import lru_cache
 from typing import Final
 
 from orbit_lite._store.index_entries import entries_of, reservations_of, signatures_of
+from orbit_lite.model._actor_text import key_of
 
-#: Bytes of a text that are stored unhashed.
-PLAIN: Final = 1024
 #: Bytes of the digest of a name, and of the id of a space.
 DIGEST: Final = 16
-
-
-def key_of(text: str) -> bytes:
-    """Return the id for a text. A long one ends with a digest."""
-    key = text.encode(errors="surrogatepass")
-    return key if len(key) <= PLAIN else key[:PLAIN] + hashlib.sha256(key).digest()
 
 
 @lru_cache(1024)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from orbit_lite._store.postgres.keys import digest, digests, key_of, past, position
+from orbit_lite._store.postgres.keys import digest, digests, past, position
 from orbit_lite._store.postgres.scans import Hit, Scan
 from orbit_lite._store.postgres.seen import SeenRecords
 from orbit_lite._store.rows import NO_SPACE, unpack_spaces
 from orbit_lite.converters.records import actor_from_text, actor_to_text, unpack_index_keys
 from orbit_lite.errors import CommitRefused, quote
+from orbit_lite.model._actor_text import key_of
 from orbit_lite.model._rows import (
     PAGE_ITEMS,
     ActorPage,
@@ -84,7 +85,8 @@ class ActorRead:
         """Take the hits of the scans."""
         question, hits = self._question, next(found)
         if not isinstance(question, GetActors):
-            return ActorPage([_saved(hit, question.with_records, question.with_keys) for hit in hits], _has_more(hits))
+            actors = [_saved(hit, question.with_records, question.with_keys) for hit in hits]
+            return ActorPage(actors, _has_more(hits), is_by_id=True)
         pairs = zip(question.actors, _by_range(hits, len(question.actors)), strict=False)
         actors = [SavedActor(actor) if hit is None else _saved(hit, True, True) for actor, hit in pairs]
         return ActorPage(actors, len(actors) < len(question.actors))

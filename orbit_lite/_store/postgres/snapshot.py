@@ -9,10 +9,11 @@ from typing import Any, Final
 from orbit_lite._store.dump import Choice, Snapshot, StoredActor
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.postgres.connection import Connection
-from orbit_lite._store.postgres.keys import PLAIN, key_of, past
+from orbit_lite._store.postgres.keys import past
 from orbit_lite._store.postgres.schema import SAVED, identify
 from orbit_lite._store.rows import unpack_spaces
 from orbit_lite.errors import ConfigurationError
+from orbit_lite.model._actor_text import PLAIN, key_of
 from orbit_proto.orbit import lite
 
 #: The first rows of a query, up to a few megabytes. The server knows a value's size without loading it.

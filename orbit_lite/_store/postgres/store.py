@@ -29,7 +29,6 @@ from orbit_lite._store.ports import Counts
 from orbit_lite._store.postgres.connection import Conflict
 from orbit_lite._store.postgres.database import Database
 from orbit_lite._store.postgres.excerpt import SCANS, Excerpt
-from orbit_lite._store.postgres.keys import key_of
 from orbit_lite._store.postgres.reading import ActorRead, RowRead
 from orbit_lite._store.postgres.scans import Hit
 from orbit_lite._store.postgres.schema import MAX_SKEW_MS, NOW_MS, Writes, entry_statement
@@ -39,6 +38,7 @@ from orbit_lite._store.rules import SPAN_MS, RecordsState, StoredCall
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError, StateUnavailable
 from orbit_lite.model import TransactionEnd
+from orbit_lite.model._actor_text import key_of
 from orbit_lite.model._rows import GetRows, Page, Question, ScanRows
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite

@@ -85,7 +85,7 @@ async def outcome(me, line, content):
     try:
         exec(re.sub(r"\b([xy])\b", r"self.\1", line), names)  # noqa: S102
         result = await names["r"] if inspect.isawaitable(names["r"]) else names["r"]
-    except Exception as error:  # noqa: BLE001
+    except Exception as error:
         if re.search(ADVICE, str(error)):
             raise
         result = type(error)

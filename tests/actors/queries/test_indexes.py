@@ -2,9 +2,9 @@
 
 import asyncio
 import logging
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from typing import Annotated
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import pytest
 
@@ -14,6 +14,7 @@ from orbit_lite import (
     Indexed,
     IndexNotReady,
     OrbitClient,
+    OrbitError,
     OrbitNode,
     SerializationError,
     Unique,
@@ -22,6 +23,7 @@ from orbit_lite import (
 )
 from orbit_lite._actors.queries import filler as _filler
 from orbit_lite._actors.queries import search as _search
+from orbit_lite._actors.queries.indexes import Indexes
 from orbit_lite._store.prepared import PREPARED
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import TransactionOperation
@@ -333,3 +335,117 @@ async def test_a_class_that_is_registered_late_gets_its_index_filled(tmp_path):
         await until_ready(node)
         with pytest.raises(UniqueViolation):
             await node.actor(Chat, "b").open("a")
+
+
+# ---------------------------------------------------------------- keys that come from code
+
+
+@pytest.mark.parametrize("count", [2, 9])
+@virtual_time
+async def test_an_index_follows_a_corrected_upgrade_from_the_first_moment(orbit_node, small_pieces, count):
+    async def claim(key):
+        await orbit_node.actor(cls, key).open(last.upper())
+
+    await save_plain(orbit_node, names := "abcdefghi"[:count])
+    await deploy(orbit_node, chat(upgrades=[lambda fields: fields.update(slug=fields["slug"] + "?")]))
+    await until_ready(orbit_node)
+    last, fill, go_on = names[-1], _filler.Filler._fill, asyncio.Event()
+
+    async def slow_fill(*arguments):
+        await go_on.wait()
+        return await fill(*arguments)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(_filler.Filler, "_fill", slow_fill)
+        await deploy(orbit_node, cls := chat(upgrades=[shout]))
+        assert not (await orbit_node.indexes(cls))[0].is_ready
+        asyncio.get_running_loop().call_later(2, go_on.set)
+        *found, call, transaction = await asyncio.gather(
+            *(orbit_node.find(cls, slug=slug).count() for slug in (last.upper(), last + "?")),
+            orbit_node.actor(cls, "free").open("z"),
+            claim("call"),
+            orbit_node.transact(claim, "transaction"),
+            return_exceptions=True,
+        )
+    assert (found, type(call), type(transaction)) == ([1, 0, None], UniqueViolation, UniqueViolation)
+
+
+def with_id(default, **options):
+    state = make_dataclass("Room", [("slug", str | None, None), ("id", Annotated[str | float, Unique], default)])
+
+    async def id_of(self):
+        return self.state.id
+
+    return actor("Chat", **options)(type("Chat", (), {"__annotations__": {"state": state}, "id_of": id_of}))
+
+
+def random_id(**options):
+    return with_id(field(default_factory=lambda: uuid4().hex), **options)
+
+
+@pytest.mark.parametrize("is_old_fill", [False, True])
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda _: random_id(),
+        lambda _: random_id(upgrades=[shout]),
+        lambda _: with_id("", upgrades=[lambda fields: fields.update(id=uuid4().hex)]),
+        lambda number: with_id(field(default_factory=lambda: str(number))),
+        lambda number: with_id(number + 0.5),
+    ],
+)
+@virtual_time
+async def test_a_ready_index_has_the_value_that_the_actor_shows(orbit_node, small_pieces, make, is_old_fill):
+    await save_plain(orbit_node, "abcd")
+    with pytest.MonkeyPatch.context() as patch:
+        if is_old_fill:  # 0.2.0 saved no value and no mark
+            patch.setattr(Indexes, "lasting", lambda _, record: record)
+            patch.setattr(Indexes, "is_upgraded", lambda *_: False)
+        await deploy(orbit_node, make(0))
+        await until_ready(orbit_node)
+    await deploy(orbit_node, cls := make(1))
+    early = await orbit_node.actor(cls, 3).id_of()
+    await until_ready(orbit_node)
+    ids = {key: state.id for key, state in await orbit_node.find(cls)}
+    assert ids[3] == early
+    for key, value in ids.items():
+        assert key in dict(await orbit_node.find(cls, id=value))
+        assert await orbit_node.actor(cls, key).id_of() == value
+
+
+@virtual_time
+async def test_saving_a_default_for_an_index_leaves_the_way_back_from_an_upgrade(orbit_node):
+    await save_plain(orbit_node, "a")
+    await deploy(orbit_node, random_id(upgrades=[shout]))
+    await until_ready(orbit_node)
+    await deploy(orbit_node, Plain)
+    assert [state.slug for _, state in await orbit_node.find(Plain)] == ["a"]
+
+
+@pytest.mark.parametrize("timeout", [0.5, 3])
+@virtual_time
+async def test_whatever_waits_for_an_index_names_it(orbit_node, timeout):
+    await save_plain(orbit_node, "a")
+    await deploy(orbit_node, cls := chat(Annotated[int | None, Unique]))
+    room = orbit_node.actor(cls, "new", timeout=timeout)
+    RUNS.clear()
+    with pytest.raises(IndexNotReady, match=r"index 'slug.*Chat:0.*must be int"):
+        await room.open(1)
+    assert RUNS == [1]
+    for attempt in (
+        lambda: orbit_node.transact(room.open, 1, timeout=timeout),
+        lambda: room.open_other("other", 1),
+        lambda: room.open_both("other", 1),
+    ):
+        with pytest.raises(OrbitError, match="index 'slug"):
+            await attempt()
+    await deploy(orbit_node, cls := chat(Annotated[int, Unique], default=field(default_factory=lambda: uuid4().int)))
+    with pytest.raises(OrbitError, match="index 'slug"):
+        await orbit_node.actor(cls, "new", timeout=timeout).say()
+
+
+@virtual_time
+async def test_a_new_actor_with_a_generated_unique_value_waits_for_the_index(orbit_node, small_pieces):
+    await save_plain(orbit_node, "abcdefghij")
+    await deploy(orbit_node, cls := random_id())
+    assert dict(await orbit_node.find(cls, id=await orbit_node.actor(cls, "new").id_of())).keys() == {"new"}

@@ -3,7 +3,7 @@
 import asyncio
 import operator
 from dataclasses import dataclass, field, make_dataclass
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Generic, NamedTuple, NewType, TypeVar
@@ -98,11 +98,11 @@ OWNERS = st.sampled_from(["", "a", "ab", "b", LONG[:985], LONG, LONG + "a", LONG
 TOTALS = st.integers(-2, 3)
 NOTES = st.sampled_from("mn")
 SALES = st.builds(Sale, OWNERS, TOTALS | st.none(), st.sampled_from(Stage), NOTES)
-RANGES = st.sampled_from(["eq", "lt", "lte", "gt", "gte"])
+RANGES = st.sampled_from(["eq", "ne", "lt", "lte", "gt", "gte"])
 CONDITIONS = st.one_of(
     st.tuples(st.just("owner"), RANGES | st.just("startswith"), OWNERS),
     st.tuples(st.just("total"), RANGES, TOTALS),
-    st.just(("total", "eq", None)),
+    st.sampled_from([("total", "eq", None), ("total", "ne", None)]),
     st.tuples(st.just("stage"), st.just("eq"), st.sampled_from(Stage)),
     st.tuples(st.just("note"), RANGES, NOTES),
 )
@@ -113,12 +113,13 @@ QUERIES = st.tuples(
     st.sampled_from([None, 1, 2, 5]),
 )
 HOLDS = {"eq": operator.eq, "lt": operator.lt, "lte": operator.le, "gt": operator.gt, "gte": operator.ge}
-HOLDS["startswith"] = str.startswith
+HOLDS |= {"ne": operator.ne, "startswith": str.startswith}
 
 
 def matches(sale, conditions):
     return all(
-        (comparison == "eq" or getattr(sale, name) is not None) and HOLDS[comparison](getattr(sale, name), value)
+        (comparison in ("eq", "ne") or getattr(sale, name) is not None)
+        and HOLDS[comparison](getattr(sale, name), value)
         for name, comparison, value in conditions
     )
 
@@ -142,6 +143,7 @@ def test_queries_answer_like_a_filter_and_a_sort_however_small_the_pages_are(sav
             while page.cursor is not None:
                 assert len(page) == limit
                 found = [*found, *(page := await query.limit(limit).after(page.cursor))]
+                assert page
             assert sorted(found) == expected
             assert await query.count() == len(expected)
             assert await query.limit(2).count() == min(2, len(expected))
@@ -325,6 +327,27 @@ async def test_fields_may_be_named_like_options_and_comparisons(orbit_node):
     cls = orbit_node.register(box(state))
     await orbit_node.actor(cls, "a").put(state(1, 2, 3, 4, 5))
     assert await keys(orbit_node.find(cls, limit=1, order_by=2, actor=3, self___lt=5, size__lt=5).limit(1)) == ["a"]
+
+
+@pytest.mark.parametrize("use", [bool, len, list, lambda query: query[0], lambda query: query == []])
+def test_a_query_without_await_says_so(use):
+    with pytest.raises(TypeError, match="write `await find"):
+        use(MemoryNode(actors=[Order]).find(Order))
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "prefix"),
+    [
+        (tuple[date, int], (date(2030, 1, 1), 4), ["2030-01-01"]),
+        (tuple[tuple[Stage, Decimal], ...], ((Stage.OPEN, Decimal("1.5")),) * 2, [["open", "1.5"]]),
+        (bytes, b"abc", "YQ=="),
+    ],
+)
+@virtual_time
+async def test_a_prefix_has_the_same_json_as_a_whole_value(orbit_node, kind, value, prefix):
+    state = make_dataclass("Slot", [("place", Annotated[kind | None, Indexed], None)])
+    await orbit_node.actor(orbit_node.register(box(state)), "a").put(state(value))
+    assert await keys(orbit_node.find("Box", place__startswith=prefix)) == ["a"]
 
 
 @dataclass

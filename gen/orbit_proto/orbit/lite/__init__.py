@@ -2700,7 +2700,7 @@ class FindRequest(_orbit.Message):
 class FindCondition(_orbit.Message):
     field: str = _orbit.field(1, 'string')
     comparison: str = _orbit.field(2, 'string')
-    """eq, lt, lte, gt, gte or startswith. Empty means eq."""
+    """eq, ne, lt, lte, gt, gte or startswith. Empty means eq."""
 
     json: str = _orbit.field(3, 'string', group='value')
     """As in the arguments of a call."""
