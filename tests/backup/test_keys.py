@@ -1,6 +1,8 @@
 """The keys that a backup keeps."""
 
 import json
+import subprocess
+import tempfile
 
 import pytest
 
@@ -41,3 +43,21 @@ def test_nobody_adds_a_trusted_authority_without_the_passphrase(keys):
 def test_keys_of_a_newer_release_are_named_as_such():
     with pytest.raises(ConfigurationError, match="use a newer one"):
         Keys.parse('{"format": 2}', str)
+
+
+@pytest.mark.skipif(signing._openssl() is None, reason="needs openssl")
+def test_no_temporary_file_holds_a_plain_key_or_its_password(tmp_path, monkeypatch, request):
+    seen, run = [], subprocess.run
+
+    def look_after(*arguments, **options):
+        done = run(*arguments, **options)
+        seen.extend(path.read_text() for path in tmp_path.rglob("*") if path.is_file())
+        assert "BEGIN PRIVATE KEY" not in "".join(seen)
+        assert options["env"][signing._PASSWORD] not in "".join(seen)
+        return done
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(subprocess, "run", look_after)
+    keys = request.getfixturevalue("keys")
+    assert Keys.parse(keys.dump("secret"), lambda: "secret") == keys
+    assert "BEGIN ENCRYPTED PRIVATE KEY" in "".join(seen)

@@ -1,17 +1,19 @@
 """Generates keys and signs certificates with the `openssl` program or the `cryptography` package.
 
 Pure Python would leak the key through timing. All functions block for some milliseconds. Certificates are backdated by
-an hour to allow for clock skew.
+an hour to allow for clock skew. A key reaches the program through a pipe, or in a file under a password that is
+used once and never saved.
 """
 
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import subprocess
 import tempfile
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
@@ -25,6 +27,7 @@ __all__ = ["BACKDATED", "can_sign", "sign"]
 
 BACKDATED: Final = 3600  # seconds
 _LIMIT: Final = 30.0  # seconds for the program
+_PASSWORD: Final = "ORBIT_KEY_PASSWORD"  # noqa: S105  # the variable in which the program gets one
 
 
 def can_sign() -> bool:
@@ -65,13 +68,9 @@ def with_password(key: str, *, before: str = "", after: str = "") -> str:
         from orbit_lite.security._signing.pyca import convert_key  # noqa: PLC0415  # optional
 
         return convert_key(key, before, after)
-    with tempfile.TemporaryDirectory(prefix="orbit-") as name:
-        folder = Path(name)
-        _write(folder / "key", key + "\n")
-        _write(folder / "password", before + after + "\n")
-        how = ("-v2", "aes-256-cbc", "-passout") if after else ("-nocrypt", "-passin")
-        _run(program, folder, "pkcs8", "-topk8", *how, "file:password", "-in", "key", "-out", "converted")
-        return blocks((folder / "converted").read_text(), "ENCRYPTED PRIVATE KEY" if after else "PRIVATE KEY")[0]
+    how = ("-v2", "aes-256-cbc", "-passout") if after else ("-nocrypt", "-passin")
+    converted = _run(program, "pkcs8", "-topk8", *how, f"env:{_PASSWORD}", password=before + after, given=key + "\n")
+    return blocks(converted, "ENCRYPTED PRIVATE KEY" if after else "PRIVATE KEY")[0]
 
 
 # ---------------------------------------------------------------- the program
@@ -126,20 +125,20 @@ def _by_program(program: str, subject: Subject, begins: int, issuer: Pair | None
         _write(folder / "config", _CONFIG.format(name=subject.name, extensions=_extensions(subject)))
         _write(folder / "index.txt", "")
         _write(folder / "serial", f"{subject.serial:040x}\n")
-        made = ["-newkey", "ec", *_CURVE, "-nodes", "-keyout", "key"]
+        password, unlock = secrets.token_hex(32), ("-passin", f"env:{_PASSWORD}")
+        run = partial(_run, program, folder=folder, password=password)
+        request = ("req", "-new", "-config", "config", "-out", "request")
         if key:
-            _write(folder / "key", key)
-            made = ["-key", "key"]
-        _run(program, folder, "req", "-new", "-config", "config", *made, "-out", "request")
-        signer = ["-selfsign", "-keyfile", "key"]
-        if issuer is not None:
-            _write(folder / "issuer", issuer.key + "\n" + issuer.certificate)
-            signer = ["-cert", "issuer", "-keyfile", "issuer"]
+            _write(folder / "key", with_password(key, after=password) + "\n")
+            run(*request, "-key", "key", *unlock)
+        else:
+            key = blocks(run(*request, "-newkey", "ec", *_CURVE, "-nodes"), "PRIVATE KEY")[0]
+        locked = with_password(issuer.key if issuer else key, after=password)
+        _write(folder / "signer", f"{locked}\n{issuer.certificate if issuer else ''}")
+        signer = ["-keyfile", "signer", *(("-cert", "signer") if issuer else ("-selfsign",))]
         times = ("-startdate", _moment(begins), "-enddate", _moment(subject.expires))
         options = ("-config", "config", "-extensions", "extensions", "-batch", "-notext", "-in", "request")
-        _run(program, folder, "ca", *options, *times, *signer, "-out", "certificate")
-        certificate = blocks((folder / "certificate").read_text(), "CERTIFICATE")[0]
-        return Pair(key or blocks((folder / "key").read_text(), "PRIVATE KEY")[0], certificate)
+        return Pair(key, blocks(run("ca", *options, *times, *signer, *unlock), "CERTIFICATE")[0])
 
 
 def _extensions(subject: Subject) -> str:
@@ -159,14 +158,22 @@ def _write(path: Path, text: str) -> None:
         file.write(text)
 
 
-def _run(program: str, folder: Path, *arguments: str) -> None:
-    environ = {name: value for name, value in os.environ.items() if name != "OPENSSL_CONF"}
+def _run(program: str, *arguments: str, password: str, folder: Path | None = None, given: str = "") -> str:
+    """Return the output of the program. given: its input."""
+    environ = {name: value for name, value in os.environ.items() if name != "OPENSSL_CONF"} | {_PASSWORD: password}
     try:
         done = subprocess.run(  # noqa: S603  # the arguments are our own; what comes from peers is in the files
-            (program, *arguments), cwd=folder, env=environ, capture_output=True, timeout=_LIMIT, check=False
+            (program, *arguments),
+            cwd=folder,
+            env=environ,
+            input=given.encode(),
+            capture_output=True,
+            timeout=_LIMIT,
+            check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise IoError(f"{program} {arguments[0]}: {error}") from error
     if done.returncode:
         words = " / ".join(done.stderr.decode(errors="replace").split("\n"))
         raise IoError(f"{program} {arguments[0]} failed: {quote(words, 500)}")
+    return done.stdout.decode().replace("\r\n", "\n")
