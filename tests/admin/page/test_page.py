@@ -280,6 +280,9 @@ def _browse(url: str) -> None:
 
         assert call("sign", f'"{EVIL}"') == f'"{EVIL} by ann"'
         assert json.loads(*texts("#actor-state", 1))["text"] == EVIL
+        assert call("sign", r'"\u202e001 \u05d0"') == '"\\u202e001 \u05d0 by ann"'
+        assert "\u202e" not in visitor.run("document.body.textContent")
+        assert json.loads(*texts("#actor-state", 1))["text"] == "\u202e001 \u05d0"
         assert visitor.problems == []
         assert "write the arguments as JSON" in call("sign", "text")
         assert "did you mean sign?" in call("sing", "")

@@ -3,6 +3,20 @@
 const $ = id => document.getElementById(id);
 const whole = new Intl.NumberFormat("en");
 
+/* Characters that change the direction of text can make one key or amount look like another. */
+const DIRECTIONS = /[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
+const escaped = text => text.replace(DIRECTIONS, found => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+function escapeAll(node) {
+  const shown = node.nodeType === Node.TEXT_NODE ? "data" : "title";
+  if (node[shown] && node[shown] !== escaped(node[shown])) node[shown] = escaped(node[shown]);
+  node.childNodes.forEach(escapeAll);
+}
+
+// It runs before the browser paints, whichever script has written the text. The values of forms stay as they are.
+new MutationObserver(changes => new Set(changes.map(change => change.target)).forEach(escapeAll))
+  .observe(document, { subtree: true, childList: true, characterData: true, attributeFilter: ["title"] });
+
 function element(tag, name = "", text = "") {
   const made = document.createElement(tag);
   if (name) made.className = name;
@@ -63,7 +77,7 @@ function headline(state) {
 const unbroken = name => name.replaceAll("-", "\u2011");
 
 function say(place, text) {
-  if ($(place).textContent !== text) $(place).textContent = text;  // screen readers read each change
+  if ($(place).textContent !== escaped(`${text}`)) $(place).textContent = text;  // screen readers read each change
 }
 
 function summary(state) {
