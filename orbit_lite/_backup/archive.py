@@ -1,11 +1,13 @@
 """The folder of a backup that follows a cluster: bases, and every committed entry since the oldest of them.
 
-    archive.json            the format, the cluster, its members, and the name of the newest segment
+    archive.json            the format, the cluster, its members, the newest segment, and each file's durable size
     base-TIME-THROUGH       an ordinary backup file, which was complete at TIME (Unix ms) and ends with entry THROUGH
     changes-FIRST           a segment: batches of entries from entry FIRST on
 
 A batch has a header with its own checksum, which is keyed with the cluster, and a checksum of its entries. A reader
 skips what is damaged. That leaves a gap in the indices, as does a missing segment, and no restore crosses a gap.
+Only the sizes tell a file that was cut from the end of a write that was killed. Release 0.2.0 neither writes nor reads
+them.
 
 A moment is a prefix of the log. A transaction takes effect with one entry, so no moment has half of one. An entry's
 time is the one that its leader gave it, but not outside the span in which the backup saw it appear. So a leader with a
@@ -18,7 +20,9 @@ import json
 import os
 import re
 import struct
-from collections.abc import Callable, Iterator, Sequence
+import threading
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from hashlib import blake2b
 from io import BytesIO
 from itertools import islice, pairwise
@@ -88,12 +92,14 @@ class Archive:
     """Reads an archive, also while a backup writes to it. All methods raise OSError.
 
     cluster: its id and founding. members: their URLs. damage: a sentence for each flaw that reading has met so far.
+    doubts: likewise, for what may be a flaw.
     """
 
     def __init__(self, folder: Path) -> None:
         """Raises StoreCorrupt; ConfigurationError if there is no archive, or it has a newer format."""
         self.folder = folder
         self.damage: dict[str, None] = {}
+        self.doubts: dict[str, None] = {}
         if not is_archive(folder):
             raise ConfigurationError(f"{folder} has no backup from `orbit-lite backup --follow`")
         path = folder / _MANIFEST
@@ -103,6 +109,7 @@ class Archive:
             self.cluster: str = manifest["cluster"]
             self.members: list[str] = list(manifest["members"])
             self._newest: str = manifest["newest"]
+            self._sizes = {name: int(size) for name, size in manifest.get("sizes", {}).items()}
             self._key = _checksum(self.cluster.encode())
             if manifest["key"] != self._key.hex():  # else every batch would count as damaged, and be dropped
                 raise ValueError(self.cluster)
@@ -128,8 +135,22 @@ class Archive:
         for _, path in segments:
             for batch, data, _ in self._read(path, with_entries=with_entries, is_last=path == segments[-1][1]):
                 yield batch, data
-        if self._newest and not (self.folder / self._newest).exists():
-            self.damage[f"{self.folder / self._newest} is missing"] = None
+        if self._newest:
+            self._check_size(self._newest)
+
+    def check_sizes(self) -> None:
+        """Add each file that is missing or cut short to `damage`."""
+        for name in self._sizes:
+            self._check_size(name)
+
+    def _check_size(self, name: str) -> None:
+        path = self.folder / name
+        try:
+            if path.stat().st_size < self._sizes.get(name, 0):
+                self.damage[f"{path} is cut short"] = None
+        except FileNotFoundError:
+            if name == self._newest or name in Archive(self.folder)._sizes:  # else it has just expired
+                self.damage[f"{path} is missing"] = None
 
     def _read(self, path: Path, *, with_entries: bool, is_last: bool) -> Iterator[tuple[Batch, bytes, int]]:
         """Yield each intact batch of a segment, its entries, and where it ends."""
@@ -151,6 +172,8 @@ class Archive:
                     self.damage[f"{path} is damaged"] = None
             if at < size and not is_last:  # the last one may be in the middle of a write, or was when it was killed
                 self.damage[f"{path} is cut short"] = None
+            elif at < size and self._newest and not self._sizes:
+                self.doubts[f"{path} ends in the middle of a change: its backup was killed, or it is cut short"] = None
 
     def ranges(
         self, bases: Sequence[Base], *, with_entries: bool, read: Callable[[int], object] = int
@@ -219,6 +242,7 @@ class ArchiveWriter(Archive):
         self.tip: Batch | None = None
         self._first = self._size = 0  # of the newest segment
         self._newest = ""
+        self._changing = threading.RLock()  # another thread adds and deletes bases
         for path in folder.iterdir():
             if _DRAFT.fullmatch(path.name):
                 path.unlink()
@@ -234,27 +258,33 @@ class ArchiveWriter(Archive):
     @staticmethod
     def create(folder: Path, cluster: str) -> None:
         """Begin an archive in a folder. Raises OSError."""
-        _save(folder, cluster, [], "")
+        _save(folder, cluster, [], "", {})
 
-    def save(self) -> None:
-        """Write `members` to the archive."""
-        _save(self.folder, self.cluster, self.members, self._newest)
+    def save(self, *, without: Collection[Path] = ()) -> None:
+        """Write `members` and the sizes of the files to the archive. without: files that are about to be deleted."""
+        with self._changing:
+            sizes = {}
+            for *_, path in (*self.bases(), *self.segments()):
+                if path not in without:
+                    with suppress(FileNotFoundError):  # somebody makes room
+                        sizes[path.name] = path.stat().st_size
+            _save(self.folder, self.cluster, self.members, self._newest, sizes)
 
     def append(self, batch: Batch, data: bytes, *, begins_segment: bool = False) -> None:
         """Add a batch and its entries, durably. After an error, open the archive again."""
         is_due = begins_segment or self._size >= _SEGMENT_BYTES or self.tip is None or batch.after != self.tip.last
         is_new = is_due and batch.after + 1 > self._first
-        if is_new:
-            self._first, self._size, self._newest = batch.after + 1, 0, f"changes-{batch.after + 1:020}"
         header = _HEADER.pack(_MAGIC, *batch, len(data), _checksum(data))
         # Not created anew if it is gone: then somebody has deleted or unmounted the archive.
         flags = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0) | (os.O_CREAT if is_new else 0)
-        with open(os.open(self.folder / self._newest, flags, 0o600), "ab") as file:
-            self._size += file.write(header + _checksum(header, self._key) + data)
-            file.flush()
-            sync(file.fileno())
-        if is_new:
-            self.save()  # which also makes the segment's name durable
+        with self._changing:
+            if is_new:
+                self._first, self._size, self._newest = batch.after + 1, 0, f"changes-{batch.after + 1:020}"
+            with open(os.open(self.folder / self._newest, flags, 0o600), "ab") as file:
+                self._size += file.write(header + _checksum(header, self._key) + data)
+                file.flush()
+                sync(file.fileno())
+            self.save()  # which also makes a new segment's name durable
         self.tip = batch
 
     @property
@@ -266,6 +296,7 @@ class ArchiveWriter(Archive):
         """Make the durable file at `draft` a base."""
         path = self.draft.replace(self.folder / f"base-{taken_ms}-{through}")
         sync_directory(self.folder)
+        self.save()
         return Base(through, taken_ms, path)
 
     def prune(self, since_ms: int, is_intact: Callable[[Base], bool]) -> None:
@@ -274,16 +305,24 @@ class ArchiveWriter(Archive):
         oldest = next((base for base in reversed(bases[1:]) if base.taken_ms <= since_ms and is_intact(base)), None)
         if oldest is None:
             return
-        for (_, path), (following, _) in pairwise(self.segments()):
-            if following <= oldest.through + 1:
+        expired = [path for (_, path), (following, _) in pairwise(self.segments()) if following <= oldest.through + 1]
+        expired += [base.path for base in bases[: bases.index(oldest)]]
+        with self._changing:
+            self.save(without=expired)
+            for path in expired:
                 path.unlink()
-        for base in bases[: bases.index(oldest)]:
-            base.path.unlink()
 
 
-def _save(folder: Path, cluster: str, members: Sequence[str], newest: str) -> None:
+def _save(folder: Path, cluster: str, members: Sequence[str], newest: str, sizes: Mapping[str, int]) -> None:
     key = _checksum(cluster.encode()).hex()
-    manifest = {"format": _VERSION, "cluster": cluster, "key": key, "members": members, "newest": newest}
+    manifest = {
+        "format": _VERSION,
+        "cluster": cluster,
+        "key": key,
+        "members": members,
+        "newest": newest,
+        "sizes": sizes,
+    }
     with replacing(folder / _MANIFEST) as file:
         file.write(json.dumps(manifest).encode())
 

@@ -41,6 +41,8 @@ _CHANGES_BYTES: Final = 128 << 20
 _DAY_MS: Final = 86_400_000
 #: A clock that differs more from this machine's gets a warning.
 _SKEW_MS: Final = 2_000
+#: Answers that no retry changes.
+_REFUSALS: Final = (Status.FAILED_PRECONDITION, Status.PERMISSION_DENIED, Status.UNAUTHENTICATED)
 _NO_KEYS: Final = "without --passphrase-file or --keys, all clients need new cluster files after a restore"
 
 
@@ -71,6 +73,7 @@ class Follower:
         self._members: set[str] = set()  # the URLs to poll
         self._polled: set[str] = set()
         self._oldest: dict[str, float] = {}  # each member's first entry; infinite while it does not answer
+        self._errors: dict[str, OrbitError] = {}  # of the members whose last poll has failed
         self._offsets: dict[str, int] = {}  # how far each member's clock is ahead of ours
         self._problems = {"behind"}  # the subjects of warnings, until they are over
         self._source = ""  # the member that sends entries
@@ -86,7 +89,7 @@ class Follower:
     async def run(self) -> NoReturn:
         """Follow the cluster until cancelled.
 
-        Raises OrbitError if it cannot begin, or cannot write entries. Other failures are warnings.
+        Raises OrbitError if it cannot begin, cannot write entries, or is refused. Other failures are warnings.
         """
         with as_io_error(self.folder, "Mend that, and start the backup again"):
             if not (known := is_archive(self.folder)) and self.folder.exists() and _has_others(self.folder):
@@ -115,7 +118,7 @@ class Follower:
                     raise ConfigurationError(f"{url} is too old for a backup that follows: upgrade the nodes") from None
         except OrbitError as error:
             is_down = isinstance(error, NetworkError | TimeoutError) or error.code is Status.UNAVAILABLE
-            if archive is None or not is_down:
+            if archive is None or not is_down or _is_refusal(error):
                 raise
             return archive.cluster
         return response.cluster
@@ -167,14 +170,21 @@ class Follower:
             except _Unwritable as error:
                 raise error.__cause__ or error from None
             except OrbitError as error:
-                self._oldest[url] = math.inf
-                self._warn(url, f"{url}: {error}")
-                if self._source == url:
-                    self._source = ""
-                if all(self._oldest.get(member) == math.inf for member in self._members):
-                    self._warn("behind", "no member answers, so the backup falls behind")
+                self._note_failure(url, error)
                 await asyncio.sleep(_POLL)
         self._polled.remove(url)
+
+    def _note_failure(self, url: str, error: OrbitError) -> None:
+        """Tell each new kind of failure. Raise a refusal once no other member serves the backup."""
+        before, self._errors[url], self._oldest[url] = self._errors.get(url), error, math.inf
+        if before is None or _is_refusal(before) != _is_refusal(error):
+            self.tell(f"{url}: {error}", True)
+        if self._source == url:
+            self._source = ""
+        if self._members <= self._errors.keys():
+            if _is_refusal(error):
+                raise error
+            self._warn("behind", "no member answers, so the backup falls behind")
 
     async def _poll(self, url: str, stub: lite.LogFeedStub) -> bool:
         """Call a member once, and save what it sends. Return whether to pause."""
@@ -196,7 +206,7 @@ class Follower:
         took_ms = max(0, unix_ms() - sent_ms)
         self._note_clock(url, sorted((response.now_ms - sent_ms - took_ms, 0, response.now_ms - sent_ms))[1])
         now_ms = self._now()
-        if self._is_over(url):
+        if self._errors.pop(url, None) is not None:
             self.tell(f"{url} answers again", False)
         self._oldest[url] = response.oldest
         async with self._appending:
@@ -323,6 +333,14 @@ class Follower:
 
 class _Unwritable(Exception):
     """The archive cannot be written, which is no fault of a member."""
+
+
+def _is_refusal(error: OrbitError) -> bool:
+    """Return whether a node has refused the backup, or belongs to a CA that the backup does not trust."""
+    cause: BaseException | None = error
+    while cause is not None and type(cause).__name__ != "SSLCertVerificationError":  # a host may lack `ssl`
+        cause = cause.__cause__
+    return cause is not None or error.code in _REFUSALS
 
 
 def _has_others(folder: Path) -> bool:

@@ -2,76 +2,19 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import chain
 from pathlib import Path
 
 from orbit_lite._backup.archive import Archive, Base, NotKept
 from orbit_lite._backup.file import Backup, Progress, time_of
 from orbit_lite._backup.past import Past
-from orbit_lite.errors import ConfigurationError, IoError, OrbitError, ParseError, quote
+from orbit_lite._backup.until import Until
+from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.raft import StoreCorrupt
 from orbit_lite.security import SecurityRecord
-
-_EPOCH = datetime.fromtimestamp(0, UTC)
-_MS = timedelta(milliseconds=1)
-#: `fromisoformat` takes more, and reads 13:59.30 as 13:59:00.30.
-_TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d([.,]\d+)?)?\s*(UTC|Z|[+-]\d\d(:?\d\d)?)?")
-
-
-@dataclass(frozen=True, slots=True)
-class Until:
-    """A time that an operator has written, in Unix milliseconds; None: the latest. zone: None if it named none."""
-
-    unix_ms: int | None = None
-    zone: tzinfo | None = None
-
-    @classmethod
-    def parse(cls, text: str) -> Until:
-        """Read ISO 8601; without a zone, this machine's. Raises ParseError, also if that zone has it twice or never."""
-        try:
-            if not _TIME.fullmatch(text.strip()):
-                raise ValueError(text)
-            written = datetime.fromisoformat(re.sub(r"\s*(UTC|Z)$", "+00:00", re.sub(r"\s+(?=[+-])", "", text.strip())))
-            earlier, later = (written.replace(fold=fold).astimezone() for fold in (0, 1))
-        except (ValueError, OverflowError, OSError):
-            raise ParseError(
-                f'--until {quote(text)!r}: write a date and a time, such as "2026-12-26 13:59" or '
-                '"2026-12-26 13:59:30 +01:00"'
-            ) from None
-        if earlier != later:
-            raise ParseError(
-                f"--until {quote(text)!r}: the clocks of this machine's time zone changed then. Add the offset that "
-                f"you mean: {_offset(earlier)} or {_offset(later)}"
-            )
-        return cls((earlier - _EPOCH) // _MS, written.tzinfo)
-
-    def show(self, unix_ms: int) -> str:
-        """Return a time in the operator's zone, as `parse` reads it."""
-        local = (_EPOCH + unix_ms * _MS).astimezone(self.zone)
-        fraction = f".{unix_ms % 1000:03}" if unix_ms % 1000 else ""
-        return f"{local:%Y-%m-%d %H:%M:%S}{fraction} {_offset(local)}"
-
-    def describe(self, unix_ms: int) -> str:
-        """Return a time, and the zone that was assumed for it."""
-        if self.unix_ms is None:
-            return f"{self.show(unix_ms)} (the latest)"
-        name = (_EPOCH + unix_ms * _MS).astimezone().tzname()
-        return self.show(unix_ms) + ("" if self.zone else f" (assuming this machine's time zone, {name})")
-
-    def spans(self, ranges: list[tuple[int, int]]) -> Iterator[str]:
-        """Yield each range of moments as text, in whole seconds if it has any."""
-        for first, last in ranges:
-            seconds = -(-first // 1000) * 1000, last // 1000 * 1000
-            yield "from {} to {}".format(*map(self.show, seconds if seconds[0] <= seconds[1] else (first, last)))
-
-
-def _offset(time: datetime) -> str:
-    return f"{time:%z}"[:3] + ":" + f"{time:%z}"[3:5]
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +78,7 @@ def _find(folder: Path, until: Until, progress: Progress) -> Moment:
             warnings = [f"{problem}. An older base takes its place" for problem in damage]
             backup = Backup(base.path, progress)
             backup.extend(entries, unix_ms)
-            return Moment(backup, until.describe(unix_ms), archive, warnings)
+            return Moment(backup, until.describe(unix_ms), archive, [*warnings, *archive.doubts])
         is_damaged = bool(damage or archive.damage)
         kept = " and ".join(until.spans(archive.ranges(bases, with_entries=is_damaged)))
     wanted = "the latest moment" if until.unix_ms is None else until.describe(until.unix_ms)

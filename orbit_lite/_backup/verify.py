@@ -35,6 +35,7 @@ class CheckedArchive(NamedTuple):
     ranges: list[tuple[int, int]]
     keys: str
     damage: list[str]
+    doubts: list[str]
 
 
 def verify_file(file: Path, sources: KeySources, progress: Progress) -> Checked:
@@ -56,9 +57,10 @@ def verify_archive(folder: Path, sources: KeySources, progress: Progress) -> Che
     """Check the folder of a following backup. Raises OrbitError if it cannot be read at all."""
     with reading(folder):
         archive = Archive(folder)
+        archive.check_sizes()
         bases = archive.bases()
         intact = [base for base in bases if is_intact(base, progress)]
         ranges = archive.ranges(intact, with_entries=True, read=lambda size: progress("checking the changes", size))
         keys = verify_file(intact[-1].path, sources, progress).keys if intact else ""
     damage = [f"{base.path} is damaged" for base in bases if base not in intact]
-    return CheckedArchive(len(intact), ranges, keys, [*damage, *archive.damage])
+    return CheckedArchive(len(intact), ranges, keys, [*damage, *archive.damage], [*archive.doubts])

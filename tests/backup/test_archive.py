@@ -112,9 +112,37 @@ def test_damage_never_gives_a_wrong_moment(number, kind, where):
                 assert not any(since <= until_ms <= until for since, until in kept)
             else:
                 assert found == list(range(11, until_ms // 100 + 1))
-        if number < 2 or kind in ("flip", "delete"):  # else it may be the end of a write that was killed
-            with pytest.raises(NotKept, match=f"{path.name}|entries .* are missing"):
-                indices(folder, None)
+        with pytest.raises(NotKept, match=f"{path.name}|entries .* are missing"):
+            indices(folder, None)
+
+
+def damage(folder):
+    (archive := Archive(folder)).check_sizes()
+    archive.ranges(archive.bases(), with_entries=True)
+    return [*archive.damage], [*archive.doubts]
+
+
+def test_a_copy_that_lacks_a_file_or_whole_batches_is_damaged(tmp_path):
+    writer = filled(tmp_path)
+    first, middle, last = (path for _, path in writer.segments())
+    size = last.stat().st_size
+    poll(writer, 8000, 7500)
+    assert damage(tmp_path) == ([], [])
+    last.write_bytes(last.read_bytes()[:size])
+    middle.unlink()
+    first.write_bytes(b"")
+    assert damage(tmp_path) == ([f"{first} is cut short", f"{middle} is missing", f"{last} is cut short"], [])
+
+
+def test_a_killed_write_is_no_damage_and_a_doubt_where_no_sizes_were_saved(tmp_path):
+    _, last = filled(tmp_path).segments()[-1]
+    last.write_bytes(last.read_bytes() + last.read_bytes()[:20])
+    assert damage(tmp_path) == ([], [])
+    manifest = json.loads((tmp_path / "archive.json").read_text())
+    del manifest["sizes"]
+    (tmp_path / "archive.json").write_text(json.dumps(manifest))
+    assert "its backup was killed, or it is cut short" in damage(tmp_path)[1][0]
+    assert indices(tmp_path, None) == list(range(11, 71))
 
 
 @pytest.mark.parametrize("end", [b"", b"\0" * 300])
@@ -139,6 +167,7 @@ def test_pruning_keeps_what_the_moments_since_need(tmp_path):
     writer.prune(6000, lambda base: base == middle)  # a damaged base replaces no older one
     assert ranges(tmp_path) == [(3600, 7000)]
     assert len(writer.segments()) == 2
+    assert damage(tmp_path) == ([], [])
     assert indices(tmp_path, 4000) == [36, 37, 38, 39, 40]
 
 

@@ -15,14 +15,17 @@ from orbit_lite._backup import follower as _follower
 from orbit_lite._backup import online
 from orbit_lite._backup.archive import Archive
 from orbit_lite._backup.follower import Follower
-from orbit_lite._backup.moments import Until, open_moment
+from orbit_lite._backup.moments import open_moment
 from orbit_lite._backup.take import KeyPlace
-from orbit_lite.cli._asking import remote
+from orbit_lite._backup.until import Until
 from orbit_lite.cli._telling import Meter
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError
 from orbit_lite.raft import RaftConfig, StoreCorrupt, StoreLocked
 from orbit_lite.raft.driver import unix_ms
+from orbit_lite.rpc import Channel
+from orbit_lite.security.clusters import credentials_of
+from orbit_lite.services._remote import Remote
 
 QUIET = Meter(as_json=True)
 
@@ -47,11 +50,12 @@ class Backup:
     """Follows a node into a folder, and reads that as `restore` does."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder, self.told = folder, []
+        self.folder, self.told, self.credentials = folder, [], None
 
     def run(self, node, keep=3600.0):
         tell = lambda text, _: self.told.append(text)  # noqa: E731
-        return Follower(self.folder, remote(node.url, 50), KeyPlace(), keep=keep, tell=tell, meter=lambda: QUIET).run()
+        asked = Remote(node.url, 50, lambda url, _: Channel.from_url(url, ssl=self.credentials))
+        return Follower(self.folder, asked, KeyPlace(), keep=keep, tell=tell, meter=lambda: QUIET).run()
 
     @asynccontextmanager
     async def following(self, node, **options):
@@ -191,11 +195,23 @@ async def test_a_cluster_on_older_copies_of_its_disks_is_not_followed_into_the_s
     async with new_node(tmp_path / "copy") as node:
         for _ in range(20):
             await credit(node)
-        backup.task = asyncio.create_task(backup.run(node))
-        await backup.until(lambda: any("older copies of its disks" in text for text in backup.told))
-        backup.task.cancel()
-        await asyncio.wait([backup.task])
+        with pytest.raises(OrbitError, match="older copies of its disks"):
+            await backup.run(node)
     assert backup.cents(None) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("secure", "problem"), [(False, "its own folder"), (True, "certificate")])
+async def test_a_backup_ends_when_another_cluster_answers(tmp_path, backup, reserve_port, *, secure, problem):
+    settings = {"node_id": "n1", "port": reserve_port(), "new_cluster": True, "secure": secure}
+    async with OrbitNode(data_dir=tmp_path / "old", **settings) as node:
+        backup.credentials = credentials_of(tmp_path / "old" / "cluster.pem")[1] if secure else None
+        backup.task = asyncio.create_task(backup.run(node))
+        await backup.until(lambda: "up to date" in backup.told)
+    await backup.until(lambda: "no member answers" in backup.told[-1])
+    async with OrbitNode(data_dir=tmp_path / "new", **settings):
+        with pytest.raises(OrbitError, match=problem):
+            await backup.task
 
 
 async def test_a_cluster_with_its_state_in_postgresql_is_refused(tmp_path, backup, database_url):

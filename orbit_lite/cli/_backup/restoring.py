@@ -32,8 +32,8 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Identity, NodeId
 
 if TYPE_CHECKING:
-    from orbit_lite._backup.moments import Until
     from orbit_lite._backup.restore import Beginning
+    from orbit_lite._backup.until import Until
     from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite
 
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 @click.option("--cluster-id", metavar="ID", help="Name of the cluster. Default: the old one, if it has its own CA.")
 @key_options
 @paused_option
-@click.option("--until", metavar="TIME", help='The moment, such as "2026-12-26 13:59". Default: the latest.')
+@click.option("--until", metavar="TIME", help='Such as "2026-12-26 13:59", or 10m (ago). Default: the latest.')
 @click.option("--actor", "actors", multiple=True, metavar="TYPE:KEY", help="Take only this actor. May be repeated.")
 @click.option("--type", "types", multiple=True, metavar="TYPE", help="Take only this type's actors. May be repeated.")
 @key_kind_option
@@ -71,7 +71,7 @@ def restore(
     FILE may be the folder of `backup --follow`. Without a zone, --until is in local time. With --actor or --type,
     those actors replace the ones in the running cluster instead, and no directory is created.
     """
-    from orbit_lite._backup.moments import Until
+    from orbit_lite._backup.until import Until
 
     context, chosen = click.get_current_context(), chosen_actors(types, actors, key_kind)
     if (types or actors) and any(value not in (None, False) for value in options.values()):

@@ -195,12 +195,13 @@ def print_backup(
 
 def _verify_archive(folder: Path, sources: KeySources, *, as_json: bool) -> None:
     """Check every byte of an archive, and its newest keys, and print its moments. Raises StoreCorrupt for damage."""
-    from orbit_lite._backup.moments import Until
+    from orbit_lite._backup.until import Until
     from orbit_lite._backup.verify import verify_archive
     from orbit_lite.raft import StoreCorrupt
 
     with Meter(as_json=as_json) as meter:
-        bases, ranges, keys, damage = verify_archive(folder, sources, meter)
+        bases, ranges, keys, damage, doubts = verify_archive(folder, sources, meter)
+    warn(*doubts)
     if as_json:
         moments = [{"from_ms": first, "to_ms": last} for first, last in ranges]
         print_json(

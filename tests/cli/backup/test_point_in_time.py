@@ -7,13 +7,15 @@ import json
 import random
 import shlex
 import shutil
+import subprocess
+import sys
 import time
 from datetime import UTC, datetime
 
 import pytest
 
 from orbit_lite import OrbitClient
-from orbit_lite._backup.moments import Until
+from orbit_lite._backup.until import Until
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ParseError
 from orbit_lite.security._signing.tools import can_sign
@@ -52,14 +54,32 @@ def test_a_time_says_which_zone_was_assumed(in_berlin, text, utc, shown):
     assert Until.parse(until.show(until.unix_ms)).unix_ms == until.unix_ms
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs GNU date")
+@pytest.mark.parametrize("seconds", [1_798_289_940, 1_798_240_000, 1_780_654_000, 1_792_888_200, 1_792_891_800])
+def test_the_output_of_date_is_read(in_berlin, seconds):
+    """The last two have the same local time."""
+    english = ("+%a %b %e %r %Z %Y", "+%a %d %b %Y %r %Z", "+%a %e %b %T %Z %Y")
+    for form in ("--", "-u", "-R", "-Ins", "--rfc-3339=s", "+%s", "+%F %T %Z", *english):
+        text = subprocess.check_output(["env", "LC_ALL=C", "date", f"-d@{seconds}", form], text=True)
+        assert Until.parse(text).unix_ms == Until.parse(text.lower()).unix_ms == seconds * 1000, text
+
+
+@pytest.mark.parametrize("text", ["10m", "-10m", "10 minutes ago", "9m60s"])
+def test_a_duration_means_so_long_ago(text):
+    before = int(time.time() * 1000)
+    assert before <= Until.parse(text).unix_ms + 600_000 <= time.time() * 1000
+
+
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
         ("2026-10-25 02:30", r"offset that you mean: \+02:00 or \+01:00"),
+        ("2026-12-26 13:59 IST", "IST was not this machine's time zone"),
+        ("2026-07-01 13:59 CET", "CET was not this machine's time zone"),
         ("2026-03-29 02:30", "offset that you mean"),
         *(
             (text, "write a date and a time")
-            for text in ("13:59", "2026-12-26", "2026-13-01 10:00", "2026-12-26 13:59 CET")
+            for text in ("13:59", "2026-12-26", "2026-13-01 10:00", "10", "10M", "Sat Dez 26 13:59:00 CET 2026")
         ),
         *((f"2026-12-26 {text}", "write a date and a time") for text in ("13:59.30", "01:59P+01:00", "13:59:30:5")),
     ],

@@ -1,0 +1,108 @@
+"""The time of `restore --until`, as operators write it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, tzinfo
+from email.utils import parsedate
+
+from orbit_lite._text import trim
+from orbit_lite.config import seconds_of
+from orbit_lite.errors import ConfigurationError, ParseError, quote
+
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_MS = timedelta(milliseconds=1)
+_ZONE = r"(?P<zone>[+-]\d\d(:?\d\d)?|[A-Z]{3,5}|Z)"
+#: `fromisoformat` takes more, and reads 13:59.30 as 13:59:00.30.
+_ISO = re.compile(rf"(?P<time>\d{{4}}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d([.,]\d+)?)?) ?{_ZONE}?")
+#: What `date` prints in English, and `date -R`: the day or the month comes first, and the year in the middle or last.
+_DATE = re.compile(
+    r"[A-Z]{3},? (?P<day>[A-Z]{3} \d\d?|\d\d? [A-Z]{3}) (?P<year>\d{4} )?(?P<clock>\d\d?:\d\d:\d\d)( (?P<half>[AP]M))?"
+    rf"( {_ZONE})?(?(year)| (?P<last>\d{{4}}))"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Until:
+    """A time that an operator has written, in Unix milliseconds; None: the latest. zone: None if it named none."""
+
+    unix_ms: int | None = None
+    zone: tzinfo | None = None
+
+    @classmethod
+    def parse(cls, text: str) -> Until:
+        """Read ISO 8601, the output of `date`, or how long ago; without a zone, this machine's.
+
+        Raises ParseError, also if that zone has the time twice or never.
+        """
+        try:
+            written = _read(" ".join(trim(text).split()))
+            earlier, later = (written.replace(fold=fold).astimezone() for fold in (0, 1))
+        except (ValueError, OverflowError, OSError):
+            raise ParseError(
+                f'--until {quote(text)!r}: write a date and a time, such as "2026-12-26 13:59" or '
+                '"2026-12-26 13:59:30 +01:00", or how long ago, such as 10m'
+            ) from None
+        if earlier != later:
+            raise ParseError(
+                f"--until {quote(text)!r}: the clocks of this machine's time zone changed then. Add the offset that "
+                f"you mean: {_offset(earlier)} or {_offset(later)}"
+            )
+        return cls((earlier - _EPOCH) // _MS, written.tzinfo)
+
+    def show(self, unix_ms: int) -> str:
+        """Return a time in the operator's zone, as `parse` reads it."""
+        local = (_EPOCH + unix_ms * _MS).astimezone(self.zone)
+        fraction = f".{unix_ms % 1000:03}" if unix_ms % 1000 else ""
+        return f"{local:%Y-%m-%d %H:%M:%S}{fraction} {_offset(local)}"
+
+    def describe(self, unix_ms: int) -> str:
+        """Return a time, and the zone that was assumed for it."""
+        if self.unix_ms is None:
+            return f"{self.show(unix_ms)} (the latest)"
+        name = (_EPOCH + unix_ms * _MS).astimezone().tzname()
+        return self.show(unix_ms) + ("" if self.zone else f" (assuming this machine's time zone, {name})")
+
+    def spans(self, ranges: list[tuple[int, int]]) -> Iterator[str]:
+        """Yield each range of moments as text, in whole seconds if it has any."""
+        for first, last in ranges:
+            seconds = -(-first // 1000) * 1000, last // 1000 * 1000
+            yield "from {} to {}".format(*map(self.show, seconds if seconds[0] <= seconds[1] else (first, last)))
+
+
+def _offset(time: datetime) -> str:
+    return f"{time:%z}"[:3] + ":" + f"{time:%z}"[3:5]
+
+
+def _read(text: str) -> datetime:
+    """Return a time, which has no zone if the text has none. Raises ValueError, ParseError."""
+    if found := _ISO.fullmatch(text.upper()):
+        return _in_zone(datetime.fromisoformat(found["time"]), found["zone"])
+    if (found := _DATE.fullmatch(text.upper())) and (
+        parts := parsedate(f"{found['day']} {found['year'] or found['last']} {found['clock']}")
+    ):
+        hour = parts[3] % 12 + 12 * (found["half"] == "PM") if found["half"] and parts[3] <= 12 else parts[3]
+        return _in_zone(datetime(*parts[:3], hour, *parts[4:6]), found["zone"])  # noqa: DTZ001
+    if re.fullmatch(r"@?[0-9]{10}(\.[0-9]+)?", text):  # `date +%s`
+        return datetime.fromtimestamp(float(text.removeprefix("@")), UTC)
+    if (duration := text.removeprefix("-").removesuffix(" ago"))[-1:].isalpha():
+        with suppress(ConfigurationError):
+            return (datetime.now(UTC) - timedelta(seconds=seconds_of(duration, ""))).astimezone()
+    raise ValueError(text)
+
+
+def _in_zone(time: datetime, zone: str | None) -> datetime:
+    """Give a time its zone. A name such as IST has several meanings, so only this machine's counts."""
+    if zone is None:
+        return time
+    if zone in ("UTC", "GMT", "Z"):
+        return time.replace(tzinfo=UTC)
+    if zone[0] in "+-":
+        return datetime.fromisoformat(time.isoformat() + zone)
+    for local in (time.replace(fold=fold).astimezone() for fold in (0, 1)):
+        if local.tzname() == zone:
+            return time.replace(tzinfo=local.tzinfo)
+    raise ParseError(f"--until: {zone} was not this machine's time zone then: write its offset, such as +01:00")
