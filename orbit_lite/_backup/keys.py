@@ -166,7 +166,7 @@ class KeySources:
                     later.append(Past.of_node(path).certificates)
                 except (StoreCorrupt, StoreFailed, StoreLocked, ConfigurationError) as error:
                     self.warn(f"the revocations in {path} are not restored: {error.message}")
-            elif is_backup(path):
+            elif not path.is_fifo() and is_backup(path):  # a pipe can be read only once
                 with Backup(path) as other:
                     sources.append(partial(self._of_backup, path, other.keys))
                     later.append(Past.of_backup(other).certificates)

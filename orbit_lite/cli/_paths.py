@@ -1,24 +1,114 @@
-"""The type of options and arguments that name a file or a folder."""
+"""Options and arguments that name a file or a folder, and the streams that may stand for a file."""
 
 from __future__ import annotations
 
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, redirect_stdout
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import click
 
-from orbit_lite._text import path_of
-from orbit_lite.errors import quote
+from orbit_lite._text import path_of, trim
+from orbit_lite.cli.output import is_terminal
+from orbit_lite.errors import IoError, ParseError, quote
+
+#: Stands for stdin or stdout.
+STANDARD = Path("-")
 
 
 class UserPath(click.Path):
-    """A path that may begin with `~`, which no shell expands in `--option=~/x` or in a file of variables."""
+    """A path that may begin with `~`, which no shell expands in `--option=~/x` or in a file of variables.
 
-    def __init__(self, *, exists: bool = False, file_okay: bool = True) -> None:
-        super().__init__(exists=exists, file_okay=file_okay, path_type=Path)
+    allow_dash: the verb knows `STANDARD`. No verb takes that for the name of a file.
+    """
+
+    def __init__(self, *, exists: bool = False, file_okay: bool = True, allow_dash: bool = False) -> None:
+        super().__init__(exists=exists, file_okay=file_okay, allow_dash=allow_dash, path_type=Path)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         try:
-            return super().convert(path_of(value), param, ctx)
+            path = path_of(value)
+            if path == STANDARD and trim(str(value)) != "-":
+                path = path.absolute()
+            if path == STANDARD and not self.allow_dash:
+                raise ValueError("a path here, not stdin or stdout")
+            return super().convert(path, param, ctx)
         except ValueError as error:
             self.fail(f"{quote(str(value))!r} must be {error}", param, ctx)
+
+
+class DataDir(UserPath):
+    """The folder of a stopped node. What the verb creates in it goes to the folder's owner."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        from orbit_lite.storage.files import keeping_owner
+
+        folder = super().convert(value, param, ctx)
+        if ctx is not None and not ctx.resilient_parsing:
+            ctx.with_resource(keeping_owner(folder))
+        return folder
+
+
+def is_stdout(file: Path) -> bool:
+    """Return whether a path stands for stdout, as /dev/stdout does."""
+    try:
+        return file == STANDARD or os.path.samestat(file.stat(), os.fstat(1))
+    except OSError:
+        return False
+
+
+def is_stream(file: Path) -> bool:
+    """Return whether a path can be read or written only once, from start to end."""
+    return is_stdout(file) or (os.path.exists(file) and not (file.is_file() or file.is_dir()))
+
+
+@contextmanager
+def writing(file: Path) -> Iterator[IO[bytes]]:
+    """Open stdout, or a file that appears when it is whole. With stdout, the verb prints to stderr from then on."""
+    from orbit_lite.storage.files import as_io_error, replacing
+
+    with as_io_error(f"cannot write {file}"):
+        if is_stdout(file):
+            stream = sys.stdout.buffer
+            click.get_current_context().with_resource(redirect_stdout(sys.stderr))
+            yield stream
+            stream.flush()
+        else:
+            with replacing(file) as out:
+                yield out
+
+
+def opened(file: Path) -> IO[bytes]:
+    """Open stdin or a file, without a buffer, whose lock a thread that waits for a silent pipe would keep."""
+    if file == STANDARD and is_terminal(sys.stdin):
+        raise ParseError("stdin is a terminal: name a file, or pipe one in")
+    try:
+        return getattr(sys.stdin.buffer, "raw", sys.stdin.buffer) if file == STANDARD else file.open("rb", 0)
+    except OSError as error:
+        raise IoError(f"cannot read {file}: {error.strerror}") from error
+
+
+@contextmanager
+def seekable(file: Path, *, is_output: bool = False) -> Iterator[Path]:
+    """Yield the path itself; for a stream, a temporary file that comes from it, or goes to it at the end."""
+    if not is_stream(file):
+        yield file
+        return
+    import shutil
+    import tempfile
+
+    from orbit_lite.storage.files import as_io_error
+
+    if is_output and is_stdout(file) and is_terminal():
+        raise ParseError("stdout is a terminal: name a file, or a pipe")
+    with as_io_error(tempfile.gettempdir(), "TMPDIR names another folder"), ExitStack() as stack:
+        copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="orbit-")), "pipe")
+        if not is_output:
+            with opened(file) as source, copy.open("wb") as out:
+                shutil.copyfileobj(source, out)
+        yield copy
+        if is_output:
+            shutil.copyfileobj(stack.enter_context(copy.open("rb")), stack.enter_context(writing(file)))

@@ -7,29 +7,26 @@ import getpass
 import heapq
 import threading
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import (
     aclosing,
     asynccontextmanager,
     closing,
-    contextmanager,
     suppress,
 )
-from pathlib import Path
 from typing import IO, Any
 
 from orbit_lite._admin.data.checking import Check
 from orbit_lite._admin.data.lines import read_line
 from orbit_lite._text import as_utf8
 from orbit_lite.converters.records import change_from_proto
-from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, ParseError, TimeoutError
+from orbit_lite.errors import ConfigurationError, NetworkError, OrbitError, ParseError, TimeoutError
 from orbit_lite.model import AddressableReference, Change
 from orbit_lite.model._limits import rows_in
 from orbit_lite.rpc import Channel
 from orbit_lite.rpc.wire.errors import Unimplemented
 from orbit_lite.services._remote import Remote
-from orbit_lite.storage.files import as_io_error, replacing
 from orbit_proto.orbit import lite
 
 #: Seconds for a whole export or import.
@@ -56,16 +53,6 @@ async def download(
         async with aclosing(chunks):
             async for chunk in chunks:
                 take(chunk)
-
-
-@contextmanager
-def writing(file: Path) -> Iterator[Callable[[bytes], object]]:
-    """Yield the function that writes an export to a file, which appears only when it is whole."""
-    with as_io_error(f"cannot write {file}"):
-        if file.exists() and not file.is_file():
-            raise IoError(f"{file} is no regular file: name one, or leave it out for stdout")
-        with replacing(file) as out:
-            yield out.write
 
 
 def absent_in(chunk: lite.ExportChunk) -> list[AddressableReference]:

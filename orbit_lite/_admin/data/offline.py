@@ -63,7 +63,7 @@ def in_database(url: str) -> AbstractContextManager[Snapshot]:
         from orbit_lite._store.postgres.schema import schema_of  # noqa: PLC0415
         from orbit_lite._store.postgres.snapshot import reading  # noqa: PLC0415
 
-        address = Address.parse(url, os.environ)
+        address = Address.parse(url, os.environ, only_reads=True)
     except ImportError as error:
         raise ConfigurationError('--state needs the driver: pip install "orbit-lite[postgres]"') from error
     except ValueError as error:

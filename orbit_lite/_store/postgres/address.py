@@ -52,8 +52,8 @@ _VARIABLES: Final = {
     "ssl_min_protocol_version": "PGSSLMINPROTOCOLVERSION",
     "ssl_max_protocol_version": "PGSSLMAXPROTOCOLVERSION",
     "schema": "",
-    # These are only checked.
     "target_session_attrs": "",
+    # These are only checked.
     "gssencmode": "PGGSSENCMODE",
     "min_protocol_version": "PGMINPROTOCOLVERSION",
     "replication": "",
@@ -83,6 +83,13 @@ _CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
     "replication": ("false", "off", "no", "0"),
     **dict.fromkeys(("requirepeer", "service", "scram_client_key", "scram_server_key"), ()),
 }
+#: For each `target_session_attrs`, the servers that an export tries in turn: do they accept writes? A standby may lag.
+_FOR_READING: Final = {
+    "any": (True, False),
+    "prefer-standby": (False, True),
+    **dict.fromkeys(("read-write", "primary"), (True,)),
+    **dict.fromkeys(("read-only", "standby"), (False,)),
+}
 _METHODS: Final = ("none", "password", "md5", "scram-sha-256", "gss", "sspi", "oauth")
 _LONGEST_TIMEOUT: Final = 86_400
 
@@ -92,7 +99,8 @@ class Address:
     """The parameters that a node obeys, by libpq's names. Empty texts and 0: not set.
 
     hosts: (host, port) pairs; a host that begins with "/" is a Unix socket's folder. hostaddr: for each host, the
-    address to dial instead of its name. require_auth: the ways in which the server may ask for a login.
+    address to dial instead of its name. require_auth: the ways in which the server may ask for a login. writable: the
+    kinds of server to try, the best first.
     """
 
     hosts: tuple[tuple[str, int], ...]
@@ -120,16 +128,17 @@ class Address:
     ssl_min_protocol_version: str = ""
     ssl_max_protocol_version: str = ""
     schema: str = ""
+    writable: tuple[bool, ...] = (True,)
 
     @classmethod
-    def parse(cls, url: str, environ: Mapping[str, str]) -> Address:
+    def parse(cls, url: str, environ: Mapping[str, str], *, only_reads: bool = False) -> Address:
         """Parse a URL. Raises ValueError, which states the expected form and quotes no value."""
         said = {  # the variables may come from a file with CRLF
             name: value for name, variable in _VARIABLES.items() if (value := environ.get(variable, "").rstrip("\r\n"))
         }
         default_ports = said.pop("port", "")
         said |= _parameters(url)
-        for name, choices in _CHOICES.items():
+        for name, choices in {**_CHOICES, **({"target_session_attrs": _FOR_READING} if only_reads else {})}.items():
             if name in said and said[name] not in choices:
                 wanted = f"whose {name} is one of {', '.join(choices)}"
                 raise ValueError(f"a URL {wanted if choices else f'without {name}, which nodes do not support'}")
@@ -143,6 +152,7 @@ class Address:
         return cls(
             hosts=_hosts(said.pop("host", ""), hostaddr, said.pop("port", ""), default_ports),
             hostaddr=hostaddr,
+            writable=_FOR_READING[said.get("target_session_attrs", "any") if only_reads else "primary"],
             require_auth=_methods(said.pop("require_auth", "")),
             connect_timeout=_seconds(said.pop("connect_timeout", "0")),
             **{name: value for name, value in said.items() if name in cls.__dataclass_fields__},

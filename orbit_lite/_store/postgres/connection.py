@@ -139,15 +139,16 @@ class Connection:
         return server, rows
 
     def _connect(self) -> Driver:
-        """Connect to the first host that accepts writes."""
+        """Connect to the first host of the wanted kind: for a node, one that accepts writes."""
         if self.failure is not None and (self._is_closed or time.monotonic() < self._next_dial):
             raise type(self.failure)(self.failure.message)
         problems: list[OrbitError] = []
-        for _ in range(len(self._hosts)):
+        for is_writable in [kind for kind in self.address.writable for _ in self._hosts]:
             try:
                 driver = self._driver = self._log_in(self._hosts[0])
-                if not driver.survey(self.timeout * 0.8):  # the server gives up first
-                    raise StateUnavailable(f"the database at {self.address} is read-only")
+                if driver.survey(self.timeout * 0.8) != is_writable:  # the server gives up first
+                    kind = "read-only" if is_writable else "no standby"
+                    raise StateUnavailable(f"the database at {self.address} is {kind}")
                 self.check(partial(self._run_text, driver))
                 return driver
             except Exception as error:  # noqa: BLE001  # as in `_run`; one of them is raised

@@ -42,6 +42,12 @@ _SETTINGS: Final = {
 }
 _ASKED: Final = (*_SETTINGS, "statement_timeout", "fsync", "transaction_read_only", "default_transaction_isolation")
 _SURVEY: Final = f"SELECT name, setting FROM pg_settings WHERE name IN {_ASKED} UNION ALL SELECT 'version', version()"
+#: As for pg_dump: no limit of the server ends a slow export, and a policy that would hide rows is an error.
+_SNAPSHOT: Final = """
+BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
+SELECT set_config(name, '0', true) FROM pg_settings
+WHERE name IN ('idle_in_transaction_session_timeout', 'transaction_timeout', 'lock_timeout', 'row_security')
+"""
 _START: Final = "concat(extract(epoch FROM pg_postmaster_start_time()), pg_is_in_recovery())"
 
 
@@ -138,8 +144,7 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
 
     def begin_snapshot(self) -> None:
         """Let all later statements be part of one read-only transaction with repeatable reads."""
-        begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
-        self._exchange(_message(b"Q", begin.encode(), b"\0"), core.Context(begin))
+        self._exchange(_message(b"Q", _SNAPSHOT.encode(), b"\0"), core.Context(_SNAPSHOT))
         self._opening = self._opening[-1:]
 
     def transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:

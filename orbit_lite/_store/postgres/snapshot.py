@@ -40,6 +40,11 @@ def reading(connect: Callable[[], Connection], schema: str) -> Iterator[Snapshot
         version, identity = identify(run, schema)
         if not identity:
             raise ConfigurationError(f"schema {schema} has no records of actors: name the right one by ?schema=NAME")
+        if not run("SELECT 1 FROM $schema.store WHERE is_open"):
+            raise ConfigurationError(
+                f"the nodes have not finished moving their records to schema {schema}: start them with --state, and "
+                "export when they are ready"
+            )
         yield _PostgresSnapshot(run, version)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Sequence
 from functools import partial
@@ -22,7 +23,7 @@ from orbit_lite.cli._backup.shared import (
     store_of,
 )
 from orbit_lite.cli._data.transfer import chosen_actors, import_file, warn_unchecked
-from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._paths import UserPath, seekable
 from orbit_lite.cli._telling import Meter, confirm, print_result, warn
 from orbit_lite.cli.options import ended_by_sigterm, key_kind_option, run
 from orbit_lite.cli.output import print_json, print_pairs
@@ -39,8 +40,10 @@ if TYPE_CHECKING:
 
 
 @click.command(short_help="Create a cluster's first node from a backup.")
-@click.argument("file", type=UserPath())
-@click.option("--data-dir", type=UserPath(), metavar="DIR", help="Folder to create. Default: NODE-ID.orbit.")
+@click.argument("file", type=UserPath(allow_dash=True))
+@click.option(
+    "--data-dir", type=UserPath(), metavar="DIR", help="Folder to create. Default: $ORBIT_DATA_DIR, or NODE-ID.orbit."
+)
 @click.option("-n", "--node-id", metavar="[NS:]KEY", help="The node that will use it. Default: the first old voter.")
 @click.option("--cluster-id", metavar="ID", help="Name of the cluster. Default: the old one, if it has its own CA.")
 @key_options
@@ -105,8 +108,10 @@ def restore_node(
     from orbit_lite.node import NodeConfig, load_config
     from orbit_lite.node.settings.naming import identified
     from orbit_lite.node.settings.values import derived_seed_id
+    from orbit_lite.storage.files import keeping_owner
 
-    config = load_config(environ={}, overrides=said, search=()).config
+    environ = {name: os.environ[name] for name in ("ORBIT_DATA_DIR", "ORBIT_NODE_ID") if name in os.environ}
+    config = load_config(environ=environ, overrides=said, search=()).config
     for seed, url in config.seed_nodes.items():
         if seed == derived_seed_id(url):
             raise ConfigurationError(
@@ -114,12 +119,13 @@ def restore_node(
             )
     sources = key_sources(keys, passphrase_file, without_keys=without_keys, may_ask=True)
     cluster_id = None if said["cluster_id"] is None else config.cluster_id
-    with Meter(as_json=as_json) as meter, open_moment(file, until, meter) as at:
+    with seekable(file) as source, Meter(as_json=as_json) as meter, open_moment(source, until, meter) as at:
         report, former = at.backup.report, at.backup.report.configuration
         node_id = config.node_id or min(former.voters if former else (), default=NodeId("node-1"))
         data_dir = config.data_dir or identified(NodeConfig(node_id=node_id)).data_dir or Path()
         others = config.seed_nodes.keys() - {node_id}
-        beginning = restore(at, sources, data_dir, node_id, cluster_id=cluster_id, others=others, is_paused=paused)
+        with keeping_owner(data_dir):
+            beginning = restore(at, sources, data_dir, node_id, cluster_id=cluster_id, others=others, is_paused=paused)
     configuration = beginning.configuration
     if as_json:
         print_json(
@@ -204,7 +210,7 @@ def _restore_actors(
             raise ConfigurationError(f"neither the backup nor the cluster has {actor}; {KEY_HINT}. Nothing was changed")
 
     with offline.scratch_file() as lines:
-        with Meter(as_json=as_json) as meter, open_moment(file, until, meter) as moment:
+        with seekable(file) as source, Meter(as_json=as_json) as meter, open_moment(source, until, meter) as moment:
             time, absent = moment.text, offline.export_moment(moment, types, actors, lines, meter)
         if absent:
             run(client.download(node, (), [*map(actor_to_text, absent)], refuse_absent))

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
 from orbit_lite._text import decode, trim
-from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._paths import UserPath, opened
 from orbit_lite.cli._telling import warn
 from orbit_lite.cli.output import is_terminal
 from orbit_lite.errors import ConfigurationError, IoError
@@ -33,7 +34,12 @@ def key_options(function: _Function) -> _Function:
     for option in (
         click.option("--without-keys", is_flag=True, help="Use no keys. The node makes a new CA."),
         click.option("--keys", type=UserPath(), metavar="PATH", help=keys),
-        click.option("--passphrase-file", type=UserPath(), metavar="FILE", help="Holds the passphrase of the keys."),
+        click.option(
+            "--passphrase-file",
+            type=UserPath(allow_dash=True),
+            metavar="FILE",
+            help="Holds the passphrase of the keys.",
+        ),
     ):
         function = option(function)
     return function
@@ -45,6 +51,7 @@ def key_sources(
     """Return what the `key_options` say. may_ask: for the passphrase, at a terminal."""
     from orbit_lite._backup.keys import KeySources, NoPassphrase
 
+    @cache  # a pipe gives it once
     def passphrase() -> str:
         if passphrase_file is not None:
             return read_passphrase(passphrase_file)
@@ -58,7 +65,8 @@ def key_sources(
 def read_passphrase(file: Path) -> str:
     """Return the first line of a file. Raises ConfigurationError, IoError."""
     try:
-        passphrase = trim(decode(file.read_bytes()).partition("\n")[0])
+        with opened(file) as source:
+            passphrase = trim(decode(source.read()).partition("\n")[0])
     except OSError as error:
         raise IoError(f"{file}: {error.strerror or error}") from error
     except ValueError as error:

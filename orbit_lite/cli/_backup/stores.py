@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from orbit_lite.cli._backup.restoring import print_next, restore_node
 from orbit_lite.cli._backup.shared import (
@@ -18,7 +19,7 @@ from orbit_lite.cli._backup.shared import (
     store_of,
 )
 from orbit_lite.cli._backup.taking import print_backup, take, verify_backup
-from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._paths import DataDir, UserPath
 from orbit_lite.cli._telling import confirm
 from orbit_lite.cli.options import json_option
 from orbit_lite.cli.output import print_json, print_pairs, print_table
@@ -33,7 +34,9 @@ __all__ = ["backup", "inspect", "lower_term", "print_backup", "recover", "restor
 _data_dir = click.option(
     "--data-dir",
     required=True,
-    type=UserPath(),
+    type=DataDir(),
+    envvar="ORBIT_DATA_DIR",
+    show_envvar=True,
     metavar="DIR",
     help="The node's server.data_dir. The node must not be running.",
 )
@@ -43,14 +46,17 @@ _data_dir = click.option(
 
 
 @click.command(short_help="Check a store or a backup, and show what is in it.")
-@click.option("--data-dir", type=UserPath(), metavar="DIR", help="The data_dir of a stopped node.")
-@click.option("--backup", "file", type=UserPath(), metavar="FILE", help="File from `snapshot --out`.")
+@click.option(
+    "--data-dir", type=DataDir(), envvar="ORBIT_DATA_DIR", metavar="DIR", help="The data_dir of a stopped node."
+)
+@click.option("--backup", "file", type=UserPath(allow_dash=True), metavar="FILE", help="File from `snapshot --out`.")
 @json_option
 def inspect(*, data_dir: Path | None, file: Path | None, as_json: bool) -> None:
     """Check every byte of a node's store, or of a backup, and show what is in it. Changes nothing."""
     from orbit_lite.storage import describe
 
-    if (data_dir is None) == (file is None):
+    is_named = click.get_current_context().get_parameter_source("data_dir") is ParameterSource.COMMANDLINE
+    if data_dir is None if file is None else is_named:
         raise click.UsageError("give either --data-dir or --backup")
     if file is not None:
         verify_backup(file, key_sources(), as_json=as_json)
@@ -119,7 +125,7 @@ def backup(data_dir: Path, file: Path, *, everything: bool, as_json: bool) -> in
 
 
 @click.command(short_help="Create a node's store from a backup.")
-@click.argument("file", type=UserPath())
+@click.argument("file", type=UserPath(allow_dash=True))
 @_data_dir
 @click.option("-n", "--node-id", required=True, metavar="[NS:]KEY", help="The node that will use the store.")
 @click.option("-s", "--seed-nodes", metavar="ID@URL,...", help="The other founders of the new cluster. Default: none.")

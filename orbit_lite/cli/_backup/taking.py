@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,7 +18,7 @@ from orbit_lite._text import moment
 from orbit_lite.background import create_task
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli._backup.shared import key_sources, members_document, names, read_passphrase, span
-from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._paths import DataDir, UserPath, is_stdout, is_stream, seekable
 from orbit_lite.cli._telling import Meter, warn
 from orbit_lite.cli.options import ended_by_sigterm, run
 from orbit_lite.cli.output import print_json, print_pairs
@@ -45,11 +45,13 @@ _NO_KEYS = (
 
 
 @click.command(short_help="Write a backup of a cluster, or verify one.")
-@click.argument("file", type=UserPath())
-@click.option("--passphrase-file", type=UserPath(), metavar="FILE", help="Include the keys, under this passphrase.")
+@click.argument("file", type=UserPath(allow_dash=True))
+@click.option(
+    "--passphrase-file", type=UserPath(allow_dash=True), metavar="FILE", help="Include the keys, under this passphrase."
+)
 @click.option("--keys", type=UserPath(), metavar="FILE", help="Write the keys to this file, not into the backup.")
 @click.option("--replace", is_flag=True, help="Replace existing files once the new backup is complete.")
-@click.option("--data-dir", type=UserPath(), metavar="DIR", help="Back up a node that is not running.")
+@click.option("--data-dir", type=DataDir(), metavar="DIR", help="Back up a node that is not running.")
 @click.option("--all", "everything", is_flag=True, help="With --data-dir: include entries that may be uncommitted.")
 @click.option("--follow", is_flag=True, help="Keep running, and keep every committed change in the folder FILE.")
 @click.option(
@@ -74,14 +76,18 @@ def backup(
     """Write everything that the cluster has acknowledged to FILE: states, rows, scheduled calls and runs.
 
     With the keys of the cluster's CA, its clients keep working after a restore. --passphrase-file or --keys includes
-    them. State in PostgreSQL is in no backup of this kind.
+    them. State in PostgreSQL is in no backup of this kind. FILE may be a pipe, or "-".
 
     With --follow, FILE is a folder from which `restore --until` gives any moment. Start it again to go on.
     """
+    from orbit_lite._backup.archive import is_archive
     from orbit_lite._backup.take import KeyPlace
+    from orbit_lite.storage.files import keeping_owner
 
     if follow and (verify or replace or data_dir is not None):
         raise click.UsageError("--follow takes none of --verify, --replace and --data-dir")
+    if follow and is_stream(file):
+        raise click.UsageError("--follow needs a folder")
     if keep is not None and not follow:
         raise click.UsageError("--keep needs --follow")
     if everything and data_dir is None:
@@ -91,11 +97,12 @@ def backup(
             raise click.UsageError("--verify takes neither --replace nor --data-dir")
         (_verify_archive if file.is_dir() else verify_backup)(file, key_sources(keys, passphrase_file), as_json=as_json)
         return 0
-    if keys is not None and keys.resolve() == file.resolve():
-        raise click.UsageError("--keys must name another file than the backup")
+    if keys is not None and (keys.resolve() == file.resolve() or is_stdout(keys)):
+        raise click.UsageError("--keys must name another file than the backup, and not stdout")
     place = KeyPlace(keys, None if passphrase_file is None else read_passphrase(passphrase_file))
     if follow:
-        run(_follow(file, place, DEFAULT_KEEP if keep is None else keep, node, as_json=as_json))
+        with keeping_owner(file) if is_archive(file) else nullcontext():
+            run(_follow(file, place, DEFAULT_KEEP if keep is None else keep, node, as_json=as_json))
         return 0
     return take(data_dir or node, file, place, replace=replace, everything=everything, as_json=as_json)
 
@@ -109,55 +116,57 @@ def take(
 
     place = place or KeyPlace()
     for path in filter(None, (file, place.file)):
-        if os.path.exists(path) and not replace:
+        if os.path.exists(path) and not replace and not is_stream(path):
             raise IoError(f"{path} exists: name another file, or let --replace replace it")
     try:
-        with Meter(as_json=as_json) as meter:
+        with seekable(file, is_output=True) as out, Meter(as_json=as_json) as meter:
             if isinstance(source, Path):
-                taken = copy_store(source, file, place, everything=everything, progress=meter)
+                taken = copy_store(source, out, place, everything=everything, progress=meter)
             else:
-                taken = run(download(source, file, place, meter))
+                taken = run(download(source, out, place, meter))
+            size = out.stat().st_size
     except ConfigurationError as error:
         return Problem.of(error).show(as_json=as_json)
     except OrbitError as error:
         if error.code is not Status.UNIMPLEMENTED:
             raise
         return dataclasses.replace(Problem.of(error), hint=_NO_LOG).show(as_json=as_json)
-    _print_checked(taken, file, as_json=as_json)
+    _print_checked(taken, file, size, as_json=as_json)
     if place.is_wanted and not taken.keys:
         warn("no keys were written, since the cluster has no CA of its own")
     return 0
 
 
+@ended_by_sigterm()
 def verify_backup(file: Path, sources: KeySources, *, as_json: bool) -> None:
     """Check a backup file, and print what it holds."""
     from orbit_lite._backup.verify import verify_file
 
-    with Meter(as_json=as_json) as meter:
-        checked = verify_file(file, sources, meter)
-    _print_checked(checked, file, as_json=as_json)
+    with seekable(file) as source, Meter(as_json=as_json) as meter:
+        checked, size = verify_file(source, sources, meter), source.stat().st_size
+    _print_checked(checked, file, size, as_json=as_json)
 
 
-def _print_checked(checked: Checked, file: Path, *, as_json: bool) -> None:
-    print_backup(checked.report, file, left_out=checked.left_out, keys=checked.keys, as_json=as_json)
+def _print_checked(checked: Checked, file: Path, size: int, *, as_json: bool) -> None:
+    print_backup(checked.report, file, left_out=checked.left_out, keys=checked.keys, size=size, as_json=as_json)
     if checked.has_authority and not checked.keys:
         warn(_NO_KEYS)
 
 
 def print_backup(
-    report: BackupReport, file: Path, *, left_out: range = range(0), keys: str = "", as_json: bool
+    report: BackupReport, file: Path, *, left_out: range = range(0), keys: str = "", size: int = 0, as_json: bool
 ) -> None:
     """Print the contents of a backup. left_out: entries that only the store has. keys: where they are, if anywhere."""
     from orbit_lite._backup.file import IN_DATABASE, time_of
 
-    snapshot, configuration = report.snapshot, report.configuration
+    snapshot, configuration, size = report.snapshot, report.configuration, size or file.stat().st_size
     if report.is_in_database:
         warn(IN_DATABASE)
     if as_json:
         print_json(
             {
                 "file": str(file),
-                "bytes": file.stat().st_size,
+                "bytes": size,
                 "taken_ms": report.taken_ms or None,
                 "is_in_database": report.is_in_database,
                 "has_keys": bool(keys),
@@ -174,7 +183,7 @@ def print_backup(
         return
     entries = f"{report.entries} {'entry' if report.entries == 1 else 'entries'}"
     pairs: list[tuple[str, object]] = [
-        ("backup", f"{file}, {file.stat().st_size} bytes"),
+        ("backup", f"{file}, {size} bytes"),
         ("time", time_of(report)),
         ("through", f"entry {report.through} of term {report.last_term}"),
         ("holds", f"a snapshot up to {snapshot.index}, and {entries}" if snapshot else entries),

@@ -10,7 +10,7 @@ import click
 
 from orbit_lite._text import duration, moment
 from orbit_lite.cli._asking import ask, asks_node
-from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._paths import UserPath, is_stdout, is_stream, writing
 from orbit_lite.cli._telling import print_result
 from orbit_lite.cli.options import Duration, json_option, run
 from orbit_lite.cli.output import print_json, print_table
@@ -122,7 +122,7 @@ def _left(expires: int, now: float) -> str:
 
 
 @cert.command(short_help="Write a cluster file for another program.")
-@click.argument("file", type=UserPath())
+@click.argument("file", type=UserPath(allow_dash=True))
 @click.option("--role", type=_ROLES, default="client", show_default=True, help="What its owner may do.")
 @click.option("--name", help="Name of its owner. Default: the name of FILE.")
 @click.option("--ca", is_flag=True, help="Write only the CA's public certificate, for clients with a bearer token.")
@@ -133,13 +133,14 @@ def export(*, file: Path, role: str, name: str | None, ca: bool, node: Remote, a
     Give it to `--cluster-file`, or to OrbitClient and OrbitNode as cluster_file. Keep it secret: it holds the key.
     """
     from orbit_lite._admin.rounds import ask_signer
-    from orbit_lite.security.cluster_file import write_private
     from orbit_lite.security.registrar import INVITED
 
     if ca:
-        write_private(file, "".join(f"{root}\n" for root in ask(node, lambda its: its.enrolment.roots())))
+        _save(file, "".join(f"{root}\n" for root in ask(node, lambda its: its.enrolment.roots())))
         print_result({"file": str(file)}, f"{file} holds the certificate of the cluster's CA", as_json=as_json)
         return
+    if not name and is_stream(file):
+        raise click.UsageError("a pipe has no name for the certificate's owner: add --name")
     name = name or file.stem
     made = run(ask_signer(node, lambda its: its.enrolment.issue(name, INVITED[role])))
     _write(made, file, as_json=as_json)
@@ -147,7 +148,7 @@ def export(*, file: Path, role: str, name: str | None, ca: bool, node: Remote, a
 
 @cert.command(short_help="Get a cluster file with an invitation.")
 @click.argument("token", metavar="TOKEN@HOST:PORT")
-@click.option("--out", "file", type=UserPath(), help="File to write. Default: HOST.pem.")
+@click.option("--out", "file", type=UserPath(allow_dash=True), help="File to write. Default: HOST.pem.")
 @click.option("--name", help="Name of its owner. Default: USER@HOSTNAME.")
 @json_option
 def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> None:
@@ -167,7 +168,8 @@ def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> N
     made = run(enrolment.join(contact.token, [contact], name))
     file = file or Path(f"{Endpoint.parse(contact).host}.pem")
     _write(made, file, as_json=as_json)
-    remember(file)
+    if not is_stream(file):
+        remember(file)
 
 
 @cert.command(short_help="Renew the certificate in a cluster file.")
@@ -186,8 +188,18 @@ def renew(*, node: Remote, as_json: bool) -> None:
     _write(made, file, as_json=as_json)
 
 
+def _save(file: Path, text: str) -> None:
+    from orbit_lite.security.cluster_file import write_private
+
+    if is_stdout(file):
+        with writing(file) as out:
+            out.write(text.encode())
+    else:
+        write_private(file, text)
+
+
 def _write(made: ClusterFile, file: Path, *, as_json: bool) -> None:
-    made.write(file)
+    _save(file, made.text)
     text = f"{file} is for {made.identity} of cluster {made._cluster_id}, until {moment(made.expires * 1000)}"
     print_result({"file": str(file), "identity": made.identity.uri, "expires": made.expires}, text, as_json=as_json)
 

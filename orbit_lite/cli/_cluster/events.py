@@ -12,7 +12,7 @@ import click
 
 from orbit_lite._text import decode
 from orbit_lite.cli._asking import ask, asks_node
-from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._paths import UserPath, is_stdout, opened
 from orbit_lite.cli._telling import print_result, tell_cut
 from orbit_lite.cli.options import WholeNumber, run
 from orbit_lite.cli.output import print_json, print_table
@@ -26,7 +26,7 @@ __all__ = ["dump", "timeline"]
 
 
 @click.command(short_help="Save the recent events of a node.")
-@click.option("--out", type=UserPath(), metavar="FILE", help="Write to this file instead of stdout.")
+@click.option("--out", type=UserPath(allow_dash=True), metavar="FILE", help="Write to this file instead of stdout.")
 @asks_node
 def dump(*, out: Path | None, node: Remote, as_json: bool) -> None:
     """Write the recent events of a node as JSON Lines: elections, members, warnings and errors.
@@ -35,7 +35,7 @@ def dump(*, out: Path | None, node: Remote, as_json: bool) -> None:
     """
     name, events = ask(node, lambda its: its.diagnosis.events())
     lines = "".join(json.dumps(_document(name, event), ensure_ascii=False) + "\n" for event in events)
-    if out is None:
+    if out is None or is_stdout(out):
         print(lines, end="")
         return
     try:
@@ -51,7 +51,7 @@ def _document(name: str, event: Event) -> dict[str, object]:
 
 
 @click.command(short_help="Show what happened in a cluster, in order.")
-@click.argument("files", nargs=-1, type=UserPath(), metavar="[FILE]...")
+@click.argument("files", nargs=-1, type=UserPath(allow_dash=True), metavar="[FILE]...")
 @click.option("--last", type=WholeNumber(1), default=50, show_default=True, help="How many events to show.")
 @asks_node
 def timeline(*, files: tuple[Path, ...], last: int, node: Remote, as_json: bool) -> None:
@@ -90,7 +90,8 @@ def _read(files: Iterable[Path]) -> dict[str, Sequence[Event]]:
     found: dict[str, list[Event]] = {}
     for file in files:
         try:
-            lines = decode(file.read_bytes()).split("\n")
+            with opened(file) as source:
+                lines = decode(source.read()).split("\n")
         except (OSError, ValueError) as error:
             raise IoError(f"{file}: {getattr(error, 'strerror', None) or error}") from error
         for number, line in enumerate(lines, 1):

@@ -12,7 +12,7 @@ from orbit_lite import _compat
 from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._backup import stores
 from orbit_lite.cli._backup.taking import take
-from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._paths import DataDir, UserPath
 from orbit_lite.cli._telling import print_result, warn
 from orbit_lite.cli.options import run
 from orbit_lite.cli.output import print_json, print_pairs, print_table
@@ -183,9 +183,9 @@ def remove(*, member: str, force: bool, node: Remote, as_json: bool) -> None:
 
 
 @raft.command(short_help="Take a snapshot or a backup.")
-@click.option("--out", type=UserPath(), metavar="FILE", help="Write a backup to this file instead.")
+@click.option("--out", type=UserPath(allow_dash=True), metavar="FILE", help="Write a backup to this file instead.")
 @click.option("--replace", is_flag=True, help="With --out: replace an existing FILE once the new backup is complete.")
-@click.option("--data-dir", type=UserPath(), metavar="DIR", help="With --out: back up a node that is not running.")
+@click.option("--data-dir", type=DataDir(), metavar="DIR", help="With --out: back up a node that is not running.")
 @click.option("--all", "everything", is_flag=True, help="With --data-dir: include entries that may be uncommitted.")
 @asks_node
 def snapshot(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from typing import TYPE_CHECKING
 
 import click
@@ -21,7 +20,7 @@ from orbit_lite.errors import ClusterError, quote
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from orbit_lite._actors.queries.query import Condition, Found, IndexStatus, Search
+    from orbit_lite._actors.queries.query import Found, IndexStatus, Search
     from orbit_lite._admin.clients import Clients
     from orbit_lite._admin.status.reports import ActorReport
     from orbit_lite.actors import ActorView
@@ -33,7 +32,6 @@ __all__ = ["actors"]
 _SHOWN = 100
 #: Saved actors in one answer. With the longest keys, they still fit into a message.
 _PAGE = 500
-_SIGNS = {"=": "eq", "<": "lt", "<=": "lte", ">": "gt", ">=": "gte", "^=": "startswith"}
 
 
 class _Actors(click.Group):
@@ -162,15 +160,17 @@ def find(
 ) -> None:
     """Show the saved actors of TYPE that meet all CONDITIONs, with their states. It activates none.
 
-    A CONDITION is a field, one of = < <= > >= ^= (begins with), and a value, such as owner=ann or 'total>=100'. The
-    value is text if the field takes text, and else JSON. After := it is always JSON, as in slug:=null.
+    A CONDITION is a field, one of = <> < <= > >= ^= (begins with), and a value, such as owner=ann or 'total >= 100'.
+    The value is text if the field takes text, and else JSON. Quotes keep blanks at its ends. After := it is always
+    JSON, as in slug:=null.
     """
     from orbit_lite._actors.queries.query import Search
+    from orbit_lite.cli._data.conditions import parse_conditions
 
     if descending and not order_by:
         raise click.UsageError("--descending needs --order-by, too")
     limit = limit or (None if count else _SHOWN)
-    search = Search(actor_type, [*map(_condition, conditions)], order_by, descending, limit, after, scan, count)
+    search = Search(actor_type, parse_conditions(conditions), order_by, descending, limit, after, scan, count)
     pages = run(_search(search, node))
     matches, cursor = [match for page in pages for match in page.matches], pages[-1].cursor
     if count:
@@ -190,19 +190,6 @@ def find(
             print(f"… more may follow: raise --limit, or add --after {cursor}")
         elif not matches:
             print("no actor")
-
-
-def _condition(text: str) -> Condition:
-    from orbit_lite._actors.queries.query import Condition
-
-    if (parts := re.fullmatch(r"\s*(\w+)\s*(:=|\^=|<=|>=|<|>|=)(.*)", text, re.DOTALL)) is None:
-        problem = f"{quote(text)!r} is no condition: write a field, one of = < <= > >= ^= :=, and a value"
-        raise click.UsageError(problem)
-    field, sign, value = parts.groups()
-    if sign == "=" and value.startswith("="):
-        problem = f'write {field}=VALUE; for a text that begins with "=", write it as JSON after :='
-        raise click.UsageError(problem)
-    return Condition(field, json=value) if sign == ":=" else Condition(field, _SIGNS[sign], text=value)
 
 
 async def _search(search: Search, node: Remote) -> list[Found]:

@@ -8,25 +8,24 @@ import sys
 from collections.abc import Sequence
 from contextlib import closing, nullcontext
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from orbit_lite._text import moment
 from orbit_lite.cli._asking import asks_node
-from orbit_lite.cli._paths import UserPath
+from orbit_lite.cli._paths import STANDARD, DataDir, UserPath, is_stdout, opened, writing
 from orbit_lite.cli._telling import Meter, counted, print_result, warn
 from orbit_lite.cli.options import WholeNumber, actor_of, ended_by_sigterm, key_kind_option, run
-from orbit_lite.cli.output import is_terminal, print_json, print_table, unescaped
+from orbit_lite.cli.output import print_json, print_table, unescaped
 from orbit_lite.cli.problems import KEY_HINT
-from orbit_lite.errors import IoError, ParseError, quote
+from orbit_lite.errors import IoError, quote
 
 if TYPE_CHECKING:
     from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite
 
 
-_STANDARD = Path("-")
 _NOT_ASCII = re.compile(r"[^\0-~]+")
 _GOES_ON = "The node goes on with the import unless it has stopped, too: `orbit-lite actors audit` shows how far it is"
 
@@ -35,11 +34,11 @@ _GOES_ON = "The node goes on with the import unless it has stopped, too: `orbit-
 
 
 @click.command(short_help="Write saved actors as JSON Lines.")
-@click.argument("file", type=UserPath(), default="-")
+@click.argument("file", type=UserPath(allow_dash=True), default="-")
 @click.option("--type", "types", multiple=True, metavar="TYPE", help="Only actors of this type. May be repeated.")
 @click.option("--actor", "actors", multiple=True, metavar="TYPE:KEY", help="Only this actor. May be repeated.")
 @key_kind_option
-@click.option("--data-dir", type=UserPath(), metavar="DIR", help="Read the data_dir of a stopped node instead.")
+@click.option("--data-dir", type=DataDir(), metavar="DIR", help="Read the data_dir of a stopped node instead.")
 @click.option("--state", metavar="URL", help="Read a PostgreSQL database instead, without any node.")
 @asks_node
 def export(
@@ -63,12 +62,12 @@ def export(
         raise click.UsageError("give either --data-dir or --state")
     names = chosen_actors(types, actors, key_kind)
     count = 0
-    output = nullcontext(_print_lines) if file == _STANDARD else client.writing(file)
-    with ended_by_sigterm(), output as write, Meter(as_json=as_json) as progress:
+    output = nullcontext() if is_stdout(file) else writing(file)
+    with ended_by_sigterm(), output as out, Meter(as_json=as_json) as progress:
 
         def take(chunk: lite.ExportChunk) -> None:
             nonlocal count
-            write(chunk.data)
+            (_print_lines if out is None else out.write)(chunk.data)
             count = chunk.actors
             for actor in client.absent_in(chunk) if names else ():
                 warn(f"nothing is saved of {actor}, so its line deletes it; {KEY_HINT}")
@@ -81,7 +80,7 @@ def export(
             with closing(exporting.chunks_of(opening, types, names)) as chunks:
                 for chunk in chunks:
                     take(chunk)
-    if file != _STANDARD:
+    if out is not None:
         print_result(
             {"file": str(file), "actors": count}, f"exported {counted(count, 'actor')} to {file}", as_json=as_json
         )
@@ -105,14 +104,14 @@ def _print_lines(data: bytes) -> None:
     except BrokenPipeError:
         raise  # click ends quietly, as `| head` expects
     except OSError as error:
-        raise IoError(f"cannot write {_STANDARD}: {error.strerror or error}") from error
+        raise IoError(f"cannot write {STANDARD}: {error.strerror or error}") from error
 
 
 # ---------------------------------------------------------------- import
 
 
 @click.command("import", short_help="Read actors from JSON Lines.")
-@click.argument("file", type=UserPath())
+@click.argument("file", type=UserPath(allow_dash=True))
 @click.option("--replace", is_flag=True, help="Replace actors that exist: state, rows, scheduled calls and runs.")
 @click.option("--force", is_flag=True, help="Import what the classes cannot load, and duplicates in unique fields.")
 @click.option("--dry-run", is_flag=True, help="Only check the file, and say what would happen.")
@@ -161,19 +160,9 @@ async def import_file(
             meter.clear()
             print(_GOES_ON, file=sys.stderr)
 
-    source = quote(source or ("stdin" if file == _STANDARD else str(file)), 200)
+    source = quote(source or ("stdin" if file == STANDARD else str(file)), 200)
     with Meter(as_json=is_quiet) as meter:
-        return await upload(node, _opened(file), lite.ImportRequest(source=source, **flags), tell, on_left)
-
-
-def _opened(file: Path) -> IO[bytes]:
-    if file == _STANDARD and is_terminal(sys.stdin):
-        raise ParseError("stdin is a terminal: name a file, or pipe one in")
-    try:
-        # Without a buffer, whose lock a thread that waits for a silent pipe would keep.
-        return getattr(sys.stdin.buffer, "raw", sys.stdin.buffer) if file == _STANDARD else file.open("rb", 0)
-    except OSError as error:
-        raise IoError(f"cannot read {file}: {error.strerror}") from error
+        return await upload(node, opened(file), lite.ImportRequest(source=source, **flags), tell, on_left)
 
 
 # ---------------------------------------------------------------- audit

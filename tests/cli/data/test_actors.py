@@ -161,6 +161,7 @@ def test_find_takes_values_by_their_field_and_shows_states_whole(orbit: Orbit, b
     assert (find("floor>=1", "--count").out, find("note=", "--scan").out) == ("2\n", "no actor\n")
     for mistake, problem in {"flor=1": "did you mean", "floor=x": "must be int", "note=": "no index"}.items():
         assert problem in find(mistake).err
-    assert find("floor==1").status == find("floor").status == 2
+    assert find("floor=>1").status == find("floor").status == 2
+    assert (find("code = '123'", "--count").out, find("code", "<>", '"123"', "--count").out) == ("1\n", "2\n")
     assert orbit("actors", "indexes", "Flat", "-e", bank).out.split("\n")[1].split() == ["code", "yes", "yes"]
     assert orbit("actors", "indexes", "Flat", "-e", bank, "--duplicates", "--json").document[0]["duplicates"] == []

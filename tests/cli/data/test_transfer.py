@@ -18,6 +18,7 @@ import pytest
 from orbit_lite import BlockingClient, OrbitError, OrbitNode, actor
 from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data import transfer as _transfer
+from orbit_lite.testing.postgres import LocalPostgres
 
 LINES = (
     '{"type":"Note","key":"é 🦊","version":3,"state":{"text":"a\u2028b"}}\n'
@@ -117,7 +118,7 @@ async def test_the_late_read_of_an_import_that_has_ended_takes_nothing_from_anot
             super().close()
             is_closed.set()
 
-    monkeypatch.setattr(_transfer, "_opened", Paused)
+    monkeypatch.setattr(_transfer, "opened", Paused)
     async with OrbitNode(port=0) as node:
         importing = asyncio.ensure_future(_transfer.import_file(file, remote(node.url, 10), is_quiet=True))
         await asyncio.to_thread(is_reading.wait, 30)
@@ -240,3 +241,29 @@ def test_no_kept_answer_confirms_what_a_replacement_has_undone(orbit, tmp_path, 
                 repeat()
         for _ in range(2):
             assert [add("a", "2"), add("b", "1"), client.transact(add, "a", id="2")] == [2, 1, 3]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("postgres")
+def test_a_reader_exports_a_standby_whole_or_not_at_all(orbit, file):
+    with LocalPostgres(fsync="off") as server:
+        with running(state=server.url) as endpoint:
+            orbit("actors", "import", file, endpoint)
+        server.sql("CREATE USER reader IN ROLE pg_read_all_data")
+        url = server.url.replace("postgres@", "reader@")
+        for statement, on, off, problem in (
+            ("UPDATE orbit_default.store SET is_open = {}", "false", "true", "have not finished moving"),
+            ("ALTER TABLE orbit_default.records {} ROW LEVEL SECURITY", "ENABLE", "DISABLE", "row-level security"),
+        ):
+            server.sql(statement.format(on))
+            assert problem in orbit("actors", "export", file, "--state", url).err
+            assert file.read_text(encoding="utf-8") == LINES
+            server.sql(statement.format(off))
+        assert "is no standby" in orbit("actors", "export", "--state", f"{url}?target_session_attrs=standby").err
+        server.sql("CHECKPOINT")
+        server.kill()
+        (server.folder / "data" / "standby.signal").touch()
+        server.start()
+        for query in ("", "?target_session_attrs=standby"):
+            assert actors_in(orbit("actors", "export", "--state", url + query).out) == actors_in(LINES)
+        assert "is read-only" in orbit("actors", "export", "--state", f"{url}?target_session_attrs=primary").err

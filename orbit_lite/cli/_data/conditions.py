@@ -1,0 +1,60 @@
+"""The conditions of `actors find`, as people write them who know SQL, Python or a shell."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+
+import click
+
+from orbit_lite._actors.queries.query import Condition
+from orbit_lite._text import trim
+from orbit_lite.errors import quote
+
+_SIGNS = {"<>": "ne", "!=": "ne", "<=": "lte", ">=": "gte", "^=": "startswith", "==": "eq", ":=": "eq"}
+_SIGNS |= {"=": "eq", "<": "lt", ">": "gt"}
+_SIGN = "|".join(map(re.escape, _SIGNS))
+_CONDITION = re.compile(rf"(\w+)\s*({_SIGN})(.*)", re.DOTALL)
+#: As in JSON; as in SQL; as a word processor changes them.
+_QUOTED = re.compile(r""""(?:[^"\\]|\\.)*"|'(?:[^']|'')*'|\u201c[^\u201d]*\u201d|\u2018[^\u2019]*\u2019""")
+#: A value without quotes that may as well be a slip: another sign, an open quote, a further condition.
+_UNCLEAR = re.compile(rf"""^[=<>"'\u201c\u2018]|(\s(and|or)\s|&&|\|\|)\s*\w+\s*({_SIGN})""", re.IGNORECASE)
+
+
+def parse_conditions(words: Sequence[str]) -> list[Condition]:
+    """Return the conditions in the arguments, of which the shell may have split one in three. Raises UsageError."""
+    conditions, rest = [], list(words)
+    while rest:
+        text = rest.pop(0)
+        if len(rest) >= 2 and rest[0] in _SIGNS and text.isidentifier():
+            text += f" {rest.pop(0)} {rest.pop(0)}"
+        if not (conditions and rest and text.lower() == "and"):
+            conditions.append(_condition(text))
+    return conditions
+
+
+def _condition(text: str) -> Condition:
+    if (parts := _CONDITION.fullmatch(trim(text))) is None:
+        problem = f"{quote(text)!r} is no condition: write a field, one of = <> < <= > >= ^= :=, and a value"
+        raise click.UsageError(problem)
+    field, sign, value = parts[1], parts[2], trim(parts[3])
+    if sign == ":=":
+        return Condition(field, json=value)
+    if _QUOTED.fullmatch(value):
+        value = _unquoted(value)
+    elif _UNCLEAR.search(value):
+        raise click.UsageError(
+            f"{quote(text)!r} is unclear: give each condition as an argument of its own, with one sign. If all of it "
+            f"is the value, write {field}{sign}{quote(json.dumps(value, ensure_ascii=False))}"
+        )
+    return Condition(field, _SIGNS[sign], text=value)
+
+
+def _unquoted(value: str) -> str:
+    if value[0] != '"':
+        return value[1:-1].replace("''", "'") if value[0] == "'" else value[1:-1]
+    try:
+        return str(json.loads(value, strict=False))
+    except ValueError:
+        raise click.UsageError(f"{quote(value)} is no text of JSON: write each backslash twice") from None
