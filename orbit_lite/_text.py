@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 import ipaddress
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
@@ -64,6 +64,19 @@ def trim(text: str) -> str:
     """Return a value without the blanks around it; the same object if there are none."""
     trimmed = text.strip(_UNSEEN)
     return text if len(trimmed) == len(text) else trimmed
+
+
+def meant_by(word: str, known: Iterable[str]) -> str:
+    """Return the known name that a word is a slip of: in its case, its `_` or `-`, or one letter. Empty: none."""
+
+    def forms(name: str) -> set[str]:
+        plain = re.sub(r"[\s_-]", "", name[:100].casefold())
+        return {
+            plain,
+            *(plain[:at] + plain[at + 1 :] for at, one in enumerate(plain) if len(plain) > 3 and one.isalpha()),
+        }
+
+    return min((name for name in known if name != word and forms(name) & forms(word)), default="")
 
 
 def path_of(written: str | Path) -> Path:

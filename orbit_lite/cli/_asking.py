@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import wraps
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -17,6 +17,7 @@ from orbit_lite.cli.options import (
     run,
     timeout_option,
 )
+from orbit_lite.errors import quote
 
 if TYPE_CHECKING:
     from orbit_lite._admin.clients import Clients
@@ -48,6 +49,20 @@ def ask(node: Remote, question: Callable[[Clients], Awaitable[_T]], *, leader: b
     from orbit_lite._admin import clients
 
     return run((clients.ask_leader if leader else clients.ask)(node, question))
+
+
+def hosted_types(node: Remote) -> set[str]:
+    """Return the actor types of all members. Raises OrbitError."""
+    views = ask(node, lambda its: its.admin.nodes())
+    return {name for view in views for name in view.node.capabilities.addressable_types}
+
+
+def unknown_types(node: Remote, types: Collection[str]) -> list[str]:
+    """Return a sentence for each of these types that no member hosts. Raises OrbitError."""
+    from orbit_lite.config import suggestion
+
+    known = hosted_types(node) if types else ()
+    return [f"no node has the type {quote(name)}{suggestion(name, known)}" for name in types if name not in known]
 
 
 def names_actor(*further: str) -> Callable[[Callable[..., _T]], Callable[..., _T]]:

@@ -78,6 +78,11 @@ def line_of(part: Part) -> bytes:
     return _line(fields)
 
 
+def has_type(lines: bytes, name: str) -> bool:
+    """Return whether lines from `line_of` have an actor of this type."""
+    return b"\n" + _line({"type": name}).removesuffix(b"}\n") in b"\n" + lines
+
+
 def _line(fields: Mapping[str, object]) -> bytes:
     return f"{write_json(fields)}\n".encode()
 

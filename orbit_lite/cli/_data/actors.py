@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite._text import duration, moment
-from orbit_lite.cli._asking import ask, asks_node, names_actor
+from orbit_lite.cli._asking import ask, asks_node, names_actor, unknown_types
 from orbit_lite.cli._data import repair as _repair
 from orbit_lite.cli._data import transfer as _transfer
-from orbit_lite.cli._telling import actor_document, print_result, shown_of, tell_cut, tell_more
+from orbit_lite.cli._telling import actor_document, print_result, shown_of, tell_cut, tell_more, warn
 from orbit_lite.cli.options import WholeNumber, run
 from orbit_lite.cli.output import json_text, print_json, print_pairs, print_table
 from orbit_lite.cli.problems import KEY_HINT, Problem
@@ -66,6 +66,7 @@ def list_(
         raise click.UsageError("--saved needs --type, too")
     if prefix and not saved:
         raise click.UsageError("--prefix needs --saved, too")
+    types = [] if actor_type is None else [actor_type]
     if parked:
         shown = shown_of(limit)
         found: Sequence[AddressableReference] = ask(node, lambda its: its.admin.find(limit=shown + 1, parked=True))
@@ -76,10 +77,12 @@ def list_(
     if saved:
         found, note = ask(node, lambda its: _saved(its, actor_type or "", prefix, limit))
         _print_actors(found, as_json=as_json)
+        warn(*unknown_types(node, [] if found else types))
         if note:
             tell_cut(note, as_json=as_json)
         return
     listing = ask(node, lambda its: its.admin.actors(actor_type, limit=limit))
+    warn(*unknown_types(node, [] if listing.total else types))
     if as_json:
         print_json({"total": listing.total, "actors": [_document(view) for view in listing.actors]})
         return

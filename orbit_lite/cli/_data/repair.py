@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from orbit_lite.cli._asking import asks_node, names_actor
+from orbit_lite._text import meant_by
+from orbit_lite.cli._asking import asks_node, hosted_types, names_actor, unknown_types
 from orbit_lite.cli._data.transactions import operator_name
-from orbit_lite.cli._telling import Meter, actor_document, confirm, counted, tell_cut
+from orbit_lite.cli._telling import Meter, actor_document, confirm, counted, tell_cut, warn
 from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option, run
 from orbit_lite.cli.output import json_text, print_json, print_table
 from orbit_lite.cli.problems import FAILED, Problem
-from orbit_lite.errors import OrbitError, quote
+from orbit_lite.errors import ConfigurationError, OrbitError, quote
 
 if TYPE_CHECKING:
     from orbit_lite._admin.data.checking import Finding
@@ -43,6 +44,7 @@ def largest(*, types: tuple[str, ...], limit: int, node: Remote, as_json: bool) 
 
     with Meter(as_json=as_json) as meter:
         found, total = run(largest_actors(node, types, limit, meter))
+    warn(*unknown_types(node, sorted({*types} - {actor.addressable_type for actor, _ in found})))
     if as_json:
         listed = [actor_document(actor) | dict(sizes) for actor, sizes in found]
         print_json({"actors": listed, "total": total["actors"], "total_bytes": total["bytes"]})
@@ -189,6 +191,11 @@ def rename(*, old: str, new: str, yes: bool, node: Remote, as_json: bool) -> int
     """
     from orbit_proto.orbit import lite
 
+    if new not in (hosted := hosted_types(node)):
+        if meant := meant_by(new, hosted - {old}):
+            raise ConfigurationError(f"nothing has changed: no node has the type {quote(new)} (did you mean {meant}?)")
+        if not as_json:
+            warn(f"no node has the type {quote(new)}, so calls reach these actors only once it is deployed")
     what = f"{quote(old)} to {quote(new)}"
     return _confirmed(lite.RenameTypeRequest(old, new), "rename", what, node, yes=yes, as_json=as_json)
 

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from orbit_lite._text import moment
-from orbit_lite.cli._asking import asks_node
+from orbit_lite.cli._asking import asks_node, unknown_types
 from orbit_lite.cli._paths import STANDARD, DataDir, UserPath, is_stdout, opened, writing
 from orbit_lite.cli._telling import Meter, counted, print_result, warn
 from orbit_lite.cli.options import WholeNumber, actor_of, ended_by_sigterm, key_kind_option, run
 from orbit_lite.cli.output import print_json, print_table, unescaped
 from orbit_lite.cli.problems import KEY_HINT
-from orbit_lite.errors import IoError, quote
+from orbit_lite.errors import ConfigurationError, IoError, quote
 
 if TYPE_CHECKING:
     from orbit_lite.services._remote import Remote
@@ -56,12 +56,12 @@ def export(
 
     FILE appears only when it is whole.
     """
-    from orbit_lite._admin.data import client, exporting, offline
+    from orbit_lite._admin.data import client, exporting, lines, offline
 
     if data_dir is not None and state is not None:
         raise click.UsageError("give either --data-dir or --state")
     names = chosen_actors(types, actors, key_kind)
-    count = 0
+    count, unseen = 0, set(types)
     output = nullcontext() if is_stdout(file) else writing(file)
     with ended_by_sigterm(), output as out, Meter(as_json=as_json) as progress:
 
@@ -69,17 +69,22 @@ def export(
             nonlocal count
             (_print_lines if out is None else out.write)(chunk.data)
             count = chunk.actors
+            unseen.difference_update([name for name in unseen if lines.has_type(chunk.data, name)])
             for actor in client.absent_in(chunk) if names else ():
                 warn(f"nothing is saved of {actor}, so its line deletes it; {KEY_HINT}")
             progress(f"exported {counted(count, 'actor')} so far")
 
         if data_dir is None and state is None:
             run(client.download(node, types, names, take))
+            problems = [f"{text}, and nothing is saved of it" for text in unknown_types(node, sorted(unseen))]
         else:
             opening = offline.in_database(state or "") if data_dir is None else offline.in_data_dir(data_dir, warn)
             with closing(exporting.chunks_of(opening, types, names)) as chunks:
                 for chunk in chunks:
                     take(chunk)
+            problems = [f"nothing is saved of the type {quote(name)}" for name in sorted(unseen)]
+        if problems:
+            raise ConfigurationError("; ".join(problems))
     if out is not None:
         print_result(
             {"file": str(file), "actors": count}, f"exported {counted(count, 'actor')} to {file}", as_json=as_json

@@ -18,6 +18,7 @@ import pytest
 from orbit_lite import BlockingClient, OrbitError, OrbitNode, actor
 from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data import transfer as _transfer
+from orbit_lite.cli.demo.bank import Account
 from orbit_lite.testing.postgres import LocalPostgres
 
 LINES = (
@@ -267,3 +268,20 @@ def test_a_reader_exports_a_standby_whole_or_not_at_all(orbit, file):
         for query in ("", "?target_session_attrs=standby"):
             assert actors_in(orbit("actors", "export", "--state", url + query).out) == actors_in(LINES)
         assert "is read-only" in orbit("actors", "export", "--state", f"{url}?target_session_attrs=primary").err
+
+
+def test_a_misspelt_type_is_named_and_replaces_nothing(orbit, file):
+    with running(actors=[Account]) as endpoint:
+        orbit("actors", "import", file, endpoint)
+        for status, *words in (
+            (1, "export", file, "--type", "Note", "--type"),
+            (1, "rename", "--yes", "Note"),
+            (0, "list", "--type"),
+            (0, "list", "--saved", "--type"),
+            (0, "largest", "--type"),
+        ):
+            told = orbit("actors", *words, "Acount", endpoint)
+            assert (told.status, "type Acount (did you mean Account?)" in told.err) == (status, True)
+        assert file.read_text(encoding="utf-8") == LINES
+        told = orbit("actors", "export", "--type", "Account", "--type", "Note", endpoint)
+        assert (told.status, actors_in(told.out)) == (0, actors_in(LINES))
