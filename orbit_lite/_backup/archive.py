@@ -264,7 +264,7 @@ class ArchiveWriter(Archive):
         """Write `members` and the sizes of the files to the archive. without: files that are about to be deleted."""
         with self._changing:
             sizes = {}
-            for *_, path in (*self.bases(), *self.segments()):
+            for path in [base.path for base in self.bases()] + [path for _, path in self.segments()]:
                 if path not in without:
                     with suppress(FileNotFoundError):  # somebody makes room
                         sizes[path.name] = path.stat().st_size

@@ -24,7 +24,7 @@ _UNCLEAR = re.compile(rf"""^[=<>"'\u201c\u2018]|(\s(and|or)\s|&&|\|\|)\s*\w+\s*(
 
 def parse_conditions(words: Sequence[str]) -> list[Condition]:
     """Return the conditions in the arguments, of which the shell may have split one in three. Raises UsageError."""
-    conditions, rest = [], list(words)
+    conditions, rest = list[Condition](), list(words)
     while rest:
         text = rest.pop(0)
         if len(rest) >= 2 and rest[0] in _SIGNS and text.isidentifier():
