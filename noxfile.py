@@ -82,6 +82,9 @@ PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "converters", *CALLS, "services", "etcd", "client")]
 PLAIN += ["tests/actors/workflows/test_steps.py"]
 PLAIN += ["tests/admin/status/test_activity.py", "tests/admin/status/test_service.py"]
+#: Where the tasks of users meet ours, for `asyncio.eager_task_factory`.
+EAGER = [f"tests/{name}" for name in ("rpc/server", "rpc/client/test_call.py", "actors", "services", "client")]
+EAGER += ["tests/node/test_node.py", "tests/node/test_tasks.py"]
 #: Clients and nodes, for uvloop; and the tests that replace Python's resolver, or measure asyncio's own loop.
 UVLOOP = [f"tests/{name}" for name in ("rpc/client", "rpc/link", "rpc/server", "runtime", "services", "node")]
 UVLOOP += ["tests/admin", "tests/client", "tests/backup", "tests/two_phase/test_cluster.py"]
@@ -156,6 +159,7 @@ def newest(session: nox.Session) -> None:
     run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
     if not session.posargs:
         session.run("pytest", "-n", "auto", "-m", SLOW, *SUBCLASSED.values())
+        session.run("pytest", "--eager-tasks", "-n", "auto", "-m", f"{QUICK} and not hypothesis", *EAGER)
 
 
 @nox.session

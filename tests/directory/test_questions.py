@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from orbit_lite.background import create_task
 from orbit_lite.directory.questions import Questions
 from orbit_lite.errors import DrainingError, NodeNotFound
 
@@ -69,7 +70,7 @@ async def test_a_question_ends_with_the_last_caller_that_waits_for_it() -> None:
     await settle()
     assert oracle.cancelled == []
     second.cancel()
-    late = asyncio.create_task(questions.ask("a"))
+    late = create_task(questions.ask("a"))
     await settle()
     assert oracle.cancelled == ["a"]
     oracle.speaks.set()

@@ -9,6 +9,7 @@ from uuid import uuid4
 import pytest
 
 from orbit_lite import DurableList, Unique, UniqueViolation, actor
+from orbit_lite.background import create_task
 from orbit_lite.errors import CommitRefused, Executed, TimeoutError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing import MemoryNode, virtual_time
@@ -55,7 +56,7 @@ class Chat:
 
     async def open_and_tell(self, slug: str) -> None:
         await self.open(slug)
-        self.tasks.append(asyncio.create_task(self.context.actor(Chat, "owner").say()))
+        self.tasks.append(create_task(self.context.actor(Chat, "owner").say()))
 
     async def open_soon(self, slug: str) -> None:
         async def soon():

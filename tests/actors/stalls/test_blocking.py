@@ -10,6 +10,7 @@ import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, blocking, read_only
 from orbit_lite.actors import ActorConfig
+from orbit_lite.background import create_task
 from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, TimeoutError
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
@@ -267,7 +268,7 @@ async def test_a_task_that_outlives_its_method_may_block_without_keeping_the_act
 
     async def leave_task(self):
         self.state.cents = 1
-        tasks.append(asyncio.create_task(self.run("slow")))
+        tasks.append(create_task(self.run("slow")))
 
     alice = hosting(orbit_node, slow, leave_task).actor(Account, "alice")
     await alice.wait("leave_task")

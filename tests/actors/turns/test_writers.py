@@ -14,6 +14,7 @@ import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, TransactionAborted, actor, read_only
 from orbit_lite._actors.turns.frozen import freeze, thaw
+from orbit_lite.background import create_task
 from orbit_lite.errors import CommitRefused
 from orbit_lite.model.messages import PREPARE
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
@@ -280,7 +281,7 @@ async def test_the_tasks_of_a_method_leave_its_transaction_while_its_reply_waits
     tasks = []
 
     async def method(me):
-        tasks.append(asyncio.create_task(me.context.actor(Account, "bob").add(10)))
+        tasks.append(create_task(me.context.actor(Account, "bob").add(10)))
 
     async def function():
         await bank.run(method)

@@ -788,7 +788,7 @@ async def test_a_request_on_a_stream_that_ends_may_have_run(stack: AsyncExitStac
     transport = speak(f"127.0.0.1:{server.port}")
     assert await open_stream(transport)
     if end == "silence":
-        transport._stream_to(OTHER, Purpose.CONSENSUS)._timeout = 0.01
+        transport._stream_to(OTHER, Purpose.CONSENSUS).timeout = 0.01
     outcome = post(transport)
     if end == "drain":
         await arrived(node, 1)
