@@ -22,6 +22,7 @@ from orbit_lite.errors import ConfigurationError
 __all__ = ["Tasks", "in_forked_child", "report_failure", "share_gil", "spawn", "start_thread"]
 
 _T = TypeVar("_T")
+_HAS_EAGER_TASKS = sys.version_info >= (3, 12)
 
 #: Seconds for which a thread may keep the GIL while `share_gil` asks for it. Python's default is 5 ms.
 _SHORT_TURN = 0.0002
@@ -41,7 +42,7 @@ def create_task(
     So the caller can store the task, and finish its own change, before the work sees either.
     """
     loop = loop or asyncio.get_running_loop()
-    if sys.version_info < (3, 12) or loop.get_task_factory() is None:
+    if not _HAS_EAGER_TASKS or loop.get_task_factory() is None:
         return loop.create_task(work, name=name, context=context)
     return _create_with_factory(work, name, context, loop)
 

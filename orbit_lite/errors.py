@@ -119,6 +119,13 @@ class Status(enum.IntEnum):
     DATA_LOSS = 15
     UNAUTHENTICATED = 16
 
+    def __eq__(self, other: Any) -> bool:
+        """A status also equals grpclib's, which `RpcError.status` is."""
+        return int.__eq__(self, getattr(other, "value", None) if type(other).__module__ == "grpclib.const" else other)
+
+    __ne__ = object.__ne__
+    __hash__ = int.__hash__
+
 
 class Executed(enum.Enum):
     """Whether the peer may have executed a call that failed.

@@ -154,5 +154,8 @@ else:
 
 def tls_credentials(given: TlsLike | None) -> TlsCredentials:
     """Convert an `ssl` argument to credentials."""
+    if isinstance(paths := cast(Any, given), tuple):  # grpclib takes the result of `ssl.get_default_verify_paths`
+        given = ssl.create_default_context(cafile=paths[0], capath=paths[1])
+        restrict_to_http2(given)
     # Not `isinstance`: gevent and truststore replace the class SSLContext, perhaps after the context was made.
     return FixedCredentials(cast(Any, given)) if given is None or hasattr(given, "wrap_bio") else given

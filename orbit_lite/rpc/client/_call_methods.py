@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from orbit_lite.config import Duration, limit_of
@@ -49,7 +49,8 @@ class CallMethods:
         if timeout is None and deadline is None and method.is_unary:
             timeout = self.target.request_timeout
         effective = call_deadline(timeout, deadline)
-        return ClientCall(self._caller_of(method, effective), method, as_metadata(metadata), effective)
+        make: Callable[..., ClientCall[Q, R]] = self.target.make_call or ClientCall
+        return make(self._caller_of(method, effective), method, as_metadata(metadata), effective)
 
     def unary_unary(
         self,

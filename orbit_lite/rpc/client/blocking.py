@@ -33,6 +33,7 @@ from types import MethodType, TracebackType
 from typing import Any, Concatenate, Generic, TypeVar, cast, overload
 
 from orbit_lite.background import start_thread
+from orbit_lite.codec import ServiceStub
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConfigurationError, Executed
 from orbit_lite.rpc.client._loop_thread import LoopThread, refuse_coroutines, refuse_fork, result_of
@@ -42,10 +43,12 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.handover import FromThread, ToThread
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
+from orbit_lite.rpc.method import Cardinality
 from orbit_lite.rpc.rpc_config import TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.wire.errors import Cancelled
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike
+from orbit_lite.rpc.wire.serialization import Coded
 
 __all__ = ["BlockingChannel", "BlockingStub", "Replies"]
 
@@ -77,6 +80,7 @@ class BlockingChannel:
         wait_for_ready: bool = False,
         interceptors: Sequence[Interceptor] = (),
         proxy: str | bool | None = None,
+        server_hostname: str | None = None,
     ) -> None:
         self._channel = Channel(
             host,
@@ -89,6 +93,7 @@ class BlockingChannel:
             wait_for_ready=wait_for_ready,
             interceptors=interceptors,
             proxy=proxy,
+            server_hostname=server_hostname,
         )
         self._loop = LoopThread(self._channel, "channel", self._channel.endpoint.url, _INSTEAD)
 
@@ -180,10 +185,42 @@ class BlockingChannel:
             metadata=stub.metadata,
         )
         begin = functools.partial(getattr(twin, method.__name__), timeout=timeout, deadline=deadline, metadata=metadata)
+        sides = isinstance(request, Iterable), inspect.isasyncgenfunction(method)
+        shape = next(one for one in Cardinality if one == sides)
+        return self._run(shape, begin, request, watched)
+
+    def _method(
+        self,
+        shape: Cardinality,
+        method: str,
+        request_serializer: Callable[[Any], bytes] | None = None,
+        response_deserializer: Callable[[bytes], Any] | None = None,
+        **options: object,
+    ) -> Callable[..., Any]:
+        """Return a function that calls a method, as a channel of grpcio does. Synchronous stubs use this."""
+        if "deadline" in options:  # an asynchronous stub takes this for `Channel.unary_unary`
+            self.request()
+        coded = Coded(request_serializer or bytes, response_deserializer or bytes)
+        types = (bytes, coded) if shape.client_streaming else (coded,)
+
+        def call(request: Any, timeout: float | None = None, metadata: MetadataLike | None = None) -> object:
+            watched = _Watched(self._channel)
+            begin = getattr(ServiceStub(watched, timeout=timeout, metadata=metadata), f"_{shape.name.lower()}")
+            data = map(coded.write, request) if shape.client_streaming else coded.write(request)
+            return self._run(shape, lambda sent: begin(method, sent, *types), data, watched)
+
+        return call
+
+    unary_unary = functools.partialmethod(_method, Cardinality.UNARY_UNARY)
+    unary_stream = functools.partialmethod(_method, Cardinality.UNARY_STREAM)
+    stream_unary = functools.partialmethod(_method, Cardinality.STREAM_UNARY)
+    stream_stream = functools.partialmethod(_method, Cardinality.STREAM_STREAM)
+
+    def _run(self, shape: Cardinality, begin: Callable[..., Any], request: Any, watched: _Watched) -> object:
         loop = self._loop.ready()
-        if inspect.isasyncgenfunction(method):
-            return self._call_for_many(loop, begin, request, watched)
-        if isinstance(request, Iterable):
+        if shape.server_streaming:
+            return self._call_for_many(loop, begin, request, watched, sends_many=shape.client_streaming)
+        if shape.client_streaming:
             return self._send_many(loop, begin, request)
         return result_of(self._loop.submit(lambda: begin(request)), _closed)
 
@@ -207,9 +244,11 @@ class BlockingChannel:
         begin: Callable[..., AsyncGenerator[R, None]],
         request: object,
         watched: _Watched,
+        *,
+        sends_many: bool,
     ) -> Replies[R]:
         outbox: ToThread[R] = ToThread(loop)
-        inbox: FromThread[object] | None = FromThread(loop) if isinstance(request, Iterable) else None
+        inbox: FromThread[object] | None = FromThread(loop) if sends_many else None
         future = self._loop.submit(lambda: _pump(begin(request if inbox is None else inbox), outbox, watched))
 
         def done(future: concurrent.futures.Future[None]) -> None:

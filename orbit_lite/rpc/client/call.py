@@ -16,7 +16,7 @@ from functools import cached_property
 from math import inf
 from time import monotonic
 from types import TracebackType
-from typing import Generic, NoReturn, Protocol, TypeVar, cast
+from typing import Any, Generic, NoReturn, Protocol, TypeVar, cast
 
 from orbit_lite import _compat
 from orbit_lite.backoff import Backoff
@@ -42,6 +42,7 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.timers import Timer
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.compression import IDENTITY
+from orbit_lite.rpc.wire.details import decoded
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, rpc_error
 from orbit_lite.rpc.wire.framing import MessageReader, frame_message, framer
 from orbit_lite.rpc.wire.headers import Outcome, encoding_of, read_outcome, read_response
@@ -83,7 +84,8 @@ class Caller(Protocol):
         """Note the end of a call. status: None = the caller left before its end. stream: None = it was not sent."""
 
 
-async def _each(messages: Iterable[Q]) -> AsyncIterator[Q]:
+async def each(messages: Iterable[Q]) -> AsyncIterator[Q]:
+    """Yield the messages of a plain iterable."""
     for message in messages:
         yield message
 
@@ -216,7 +218,7 @@ class ClientCall(Generic[Q, R]):
         """
         self._watch_sender()
         frame = self._framer
-        async for message in messages if isinstance(messages, AsyncIterable) else _each(messages):
+        async for message in messages if isinstance(messages, AsyncIterable) else each(messages):
             try:
                 framed = frame(message)
             except OrbitError as error:
@@ -615,10 +617,12 @@ class ClientCall(Generic[Q, R]):
         if outcome.status is Status.CANCELLED and TONIC_TIMEOUT in outcome.message and self._is_late():
             self._failure = self._here(deadline_passed(Executed.MAYBE))
         else:
-            self._failure = self._here(
-                rpc_error(outcome.status, outcome.message, details=outcome.details, metadata=outcome.metadata)
-            )
+            self._failure = self._here(rpc_error(outcome.status, outcome.message, metadata=outcome.metadata))
+            self._failure.details = self._details_of(outcome)
         raise self._failure
+
+    def _details_of(self, outcome: Outcome) -> Any:
+        return decoded(outcome.details, self.method.reply_type)
 
     def _expire(self) -> None:
         complete = self._stream is not None and self._stream.receive_ended

@@ -12,8 +12,9 @@ import random
 import warnings
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context
+from functools import partial
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from orbit_lite import _compat
 from orbit_lite.background import create_task
@@ -36,6 +37,10 @@ from orbit_lite.rpc.rpc_config import TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.metadata import Headers, Metadata, MetadataLike
+
+if TYPE_CHECKING:
+    from grpclib.config import Configuration
+    from grpclib.encoding.base import CodecBase, StatusDetailsCodecBase
 
 __all__ = ["Channel"]
 
@@ -62,6 +67,8 @@ class Channel(CallMethods):
     tracing: makes spans for the calls; None = there are none.
     proxy: an HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. None = that of the variable `grpc_proxy`; True = else
     that of `https_proxy` or `http_proxy`; False = none. Hosts in `no_grpc_proxy`, or else `no_proxy`, need none.
+    server_hostname: the name that the server's certificate must have, if that is not `host`.
+    codec, status_details_codec: as in grpclib, whose `Configuration` may also stand for `config`.
     """
 
     def __init__(
@@ -72,18 +79,28 @@ class Channel(CallMethods):
         path: str | None = None,
         ssl: TlsLike | bool | None = None,
         metadata: MetadataLike | Metadata | None = None,
-        config: TransportConfig | None = None,
+        config: TransportConfig | Configuration | None = None,
         compression: str | None = None,
         wait_for_ready: bool = False,
         interceptors: Sequence[Interceptor] = (),
         redial_initial: float = 1.0,
         tracing: CallTracing | None = None,
         proxy: str | bool | None = None,
+        server_hostname: str | None = None,
+        codec: CodecBase | None = None,
+        status_details_codec: StatusDetailsCodecBase | None = None,
     ) -> None:
         if path is not None and (host is not None or port is not None):
             raise ValueError("path: a channel has either a path or a host and port")
         if host is not None and "://" in host:
             raise ValueError(f"host: {host!r} is a URL; use Channel.from_url")
+        if server_hostname is not None and not ssl:
+            raise ValueError("server_hostname: only a channel with `ssl` verifies a name")
+        if config is not None and not isinstance(config, TransportConfig):
+            from orbit_lite.rpc._extensions import settings_of  # noqa: PLC0415  # see `_extend`
+
+            server_hostname = server_hostname or getattr(config, "ssl_target_name_override", None)
+            config = TransportConfig(**settings_of(config))
         self._config = config or _DEFAULT
         if path is not None:
             self.endpoint = Endpoint(None, None, path=path, tls=bool(ssl))
@@ -91,6 +108,7 @@ class Channel(CallMethods):
             self.endpoint = Endpoint(host or "127.0.0.1", 50051 if port is None else port, tls=bool(ssl))
         credentials = Credentials(None if isinstance(ssl, bool) else ssl, metadata, proxy)
         self.dialer = Dialer(self.endpoint, self.config, credentials)
+        self.dialer.server_hostname = server_hostname
         self._connection: Connection | None = None  # the connection for new calls
         #: Number of connections made. While it stays the same, all answers come from the same peer.
         self.connections_made = 0
@@ -110,6 +128,23 @@ class Channel(CallMethods):
             tracing=tracing,
         )
         """Data about the server that all calls share."""
+        self._events: Any = None
+        if codec is not None or status_details_codec is not None:
+            self._extend(codec, status_details_codec)
+
+    def _extend(self, codec: object, details_codec: object) -> None:
+        from orbit_lite.rpc._extensions import Extensions  # noqa: PLC0415  # few programs need grpclib's events
+        from orbit_lite.rpc.client._grpclib.call import ExtendedCall  # noqa: PLC0415
+
+        extensions = Extensions(codec, details_codec, is_server=False)
+        self._events, self.target.make_call = extensions.events, partial(ExtendedCall, extensions)
+
+    @property
+    def __dispatch__(self) -> Any:
+        """Where `grpclib.events.listen` adds a listener."""
+        if self._events is None:
+            self._extend(None, None)
+        return self._events
 
     @classmethod
     def from_url(
@@ -211,6 +246,8 @@ class Channel(CallMethods):
         """Dial now unless there is an open connection. Raises ConnectError, after connect_timeout at the latest."""
         if not self.is_connected:
             await self._connect()
+
+    __connect__ = connect  # grpclib's name
 
     async def _next_connection(self) -> Connection:
         """Dial when it is time. If the server could not be reached, calls fail at once; otherwise they wait."""

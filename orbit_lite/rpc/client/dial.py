@@ -60,6 +60,8 @@ class Dialer:
         self.connections: dict[Connection, Callable[[], object]] = {}
         #: See `Connection`.
         self.on_quiet: Callable[[], None] | None = None
+        #: The name that TLS asks for and verifies, if not the endpoint's.
+        self.server_hostname: str | None = None
         self._config = config
         self._credentials = credentials
         self._proxy = credentials.proxy_for(endpoint)
@@ -97,7 +99,7 @@ class Dialer:
         if not self.endpoint.tls:
             return await self._connect_plain(make)
         endpoint, tls = self.endpoint, self._credentials.tls
-        host = endpoint.name or endpoint.host or tls.local_name
+        host = self.server_hostname or endpoint.name or endpoint.host or tls.local_name
         return await self._connect(partial(SecureTransport, tls, make, host=host, url=endpoint.url))
 
     async def _connect_plain(self, make: Callable[[], Connection]) -> Connection:

@@ -75,6 +75,8 @@ class Target:
         self.packed = check_compression(compression) is not None
         self.interceptors = tuple(interceptors)
         self.wait_for_ready = wait_for_ready
+        #: Makes the calls in place of `ClientCall`, if the channel has grpclib's listeners or codecs.
+        self.make_call: Callable[..., Any] | None = None
         scheme, shown = "https" if endpoint.tls else "http", credentials.metadata
         heads = RequestHeads(scheme, endpoint.authority, USER_AGENT, packed=self.packed, metadata=shown)
         #: Returns the headers of a request. An attribute for speed, since every call uses it.

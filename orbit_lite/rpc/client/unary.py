@@ -51,14 +51,14 @@ async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, tim
     if outer is not None and outer.at < at:
         at, left = outer.at, outer.at - now
     exchange = None
-    if FAST and left > 0.0 and not target.interceptors:
+    if FAST and left > 0.0 and not target.interceptors and target.make_call is None:
         try:
             framed = unary.frame(request)
             exchange = sender.open_at_once(target.request_headers(unary.path, left, metadata), framed, now, at)
         except OrbitError:
             pass  # the ClientCall raises it again, with the details of the call
     if exchange is None:
-        call: ClientCall[Any, Any] = ClientCall(
+        call: ClientCall[Any, Any] = (target.make_call or ClientCall)(
             sender.caller(None, unary, now, now + timeout), unary.method, metadata, Deadline(at)
         )
         async with call:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from orbit_lite.errors import ConnectionLost, Executed, OrbitError, Status, quote
+from grpclib.exceptions import StreamTerminatedError
+
+from orbit_lite import errors
+from orbit_lite.errors import Executed, OrbitError, Status, quote
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import GoAwayReceived
 from orbit_lite.rpc.wire.errors import Cancelled, DeadlineExceeded, Internal, rpc_error
@@ -85,6 +88,10 @@ def is_calm_asked(goaway: GoAwayReceived | None) -> bool:
 
 #: Why a stream ended before its peer ended it. Kept as a value; raise the result of `again`.
 Ending: TypeAlias = StreamReset | ConnectionEnded
+
+
+class ConnectionLost(errors.ConnectionLost, StreamTerminatedError):
+    """The same error, which programs written for grpclib catch, too."""
 
 
 def explain(ending: Ending, *, is_late: bool) -> OrbitError:

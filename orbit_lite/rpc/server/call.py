@@ -7,6 +7,7 @@ passes or the peer cancels. In the last two cases the server cancels the handler
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import cached_property
@@ -25,6 +26,7 @@ from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE
 from orbit_lite.rpc.server.intake import Intake
 from orbit_lite.rpc.tls import Caller
+from orbit_lite.rpc.wire.details import as_details
 from orbit_lite.rpc.wire.errors import (
     EXECUTED_METADATA,
     RETRYABLE_METADATA,
@@ -49,6 +51,8 @@ from orbit_lite.rpc.wire.status import ErrorCode
 from orbit_lite.telemetry.metrics import BATCH, Histogram, MethodStats
 
 __all__ = ["ServedMethod", "ServerCall"]
+
+log = logging.getLogger("orbit_lite.rpc")
 
 Q = TypeVar("Q")
 R = TypeVar("R")
@@ -138,6 +142,8 @@ class ServerCall(Generic[Q, R]):
         "stream",
         "task",
     )
+
+    _bare_head = RESPONSE_HEAD  # without metadata
 
     def __init__(
         self,
@@ -419,14 +425,18 @@ class ServerCall(Generic[Q, R]):
         Raises MetadataError.
         """
         pairs = as_metadata(metadata)
-        details = tuple(status_details) if isinstance(status_details, list | tuple) else ()
         code = Status(status.value)
         if code is Status.OK:
             await self.flush_reply()
         async with self._sending:
             if self.is_over:
                 raise self._over()
-            self.finish(StatusReply(code, status_message or "", details, pairs.items()))
+            reply = StatusReply(code, status_message or "", as_details(status_details), pairs.items())
+            await self._conclude(reply, status_details)
+
+    async def _conclude(self, reply: StatusReply, details: Any) -> None:
+        """Send the status. details: as the handler has given them."""
+        self.finish(reply)
 
     async def cancel(self) -> None:
         """Reset the stream. The caller learns only that the call was cancelled."""
@@ -507,17 +517,20 @@ class ServerCall(Generic[Q, R]):
         if self.is_over:
             return
         self.status = reply.status
-        headers = trailer_headers(reply) + self.closing[len(OK_TRAILERS) :]
+        headers = trailer_headers(reply, self._note_loss) + self.closing[len(OK_TRAILERS) :]
         stream = self.stream
         try:
             if self._has_initial_metadata and not self._head_sent:  # in one block it would count as trailing metadata
                 stream.send_headers(self.opening)
                 self._head_sent = True
-            stream.send_headers(headers if self._head_sent else RESPONSE_HEAD + headers, end=True)
+            stream.send_headers(headers if self._head_sent else self._bare_head + headers, end=True)
         except _BROKEN:
             return  # the peer is gone
         if not stream.receive_ended:
             stream.reset(ErrorCode.NO_ERROR)  # means: send no more of the request (RFC 9113 §8.1)
+
+    def _note_loss(self, error: OrbitError) -> None:
+        log.warning("the status of %s is sent without some of its details or metadata: %s", self.method.path, error)
 
     def finish_at_once(self) -> bool:
         """Send the kept reply and OK in one piece, or return False: use `flush_reply` and `finish` then."""

@@ -9,6 +9,7 @@ from grpclib.exceptions import GRPCError  # services raise it: those that better
 
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.rpc.context import current_call
+from orbit_lite.rpc.wire.details import as_details
 from orbit_lite.rpc.wire.errors import StatusReply, told_to_caller
 
 __all__ = ["status_of"]
@@ -25,15 +26,14 @@ def status_of(exception: BaseException) -> StatusReply:
 
     The server handles a call's deadline and cancellation elsewhere.
     """
-    if isinstance(exception, GRPCError):
-        details = exception.details if isinstance(exception.details, tuple | list) else ()
-        return StatusReply(Status(exception.status.value), exception.message or "", tuple(details))
     if isinstance(exception, OrbitError):
         told = told_to_caller(exception)
         text = exception.description if told else exception.message
         # An error with a peer comes from another server's reply; its metadata does not belong to this call.
         metadata = (*exception.metadata, *told) if exception.peer is None else ()
-        return StatusReply(exception.code, text, exception.details, metadata)
+        return StatusReply(exception.code, text, as_details(exception.details), metadata)
+    if isinstance(exception, GRPCError):
+        return StatusReply(Status(exception.status.value), exception.message or "", as_details(exception.details))
     reference = secrets.token_hex(4)
     kind = type(exception).__name__
     call = current_call()

@@ -64,6 +64,8 @@ class Listeners:
         sock: socket.socket | None,
         reuse_port: bool | None,
         make_plain: Callable[[], asyncio.BufferedProtocol] | None = None,
+        backlog: int | None = None,
+        **binding: Any,
     ) -> None:
         """Listen on another address. Raises IoError if that is impossible.
 
@@ -83,7 +85,7 @@ class Listeners:
                 listener = await loop.create_server(make, sock=sock, **options)
             else:
                 hosts = resolve_if_threadless(host) or host
-                listener = await loop.create_server(make, hosts, port, reuse_port=reuse_port, **options)
+                listener = await loop.create_server(make, hosts, port, reuse_port=reuse_port, **binding, **options)
         except OSError as error:
             where = path or f"{host or '*'}:{port}"
             raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error
@@ -91,7 +93,7 @@ class Listeners:
             raise IoError(f"cannot listen on {path}: this system has no Unix sockets: use HOST:PORT") from None
         for bound in listener.sockets:  # asyncio uses `backlog` for both numbers
             with bound.dup() as same:
-                same.listen(_WAITING)
+                same.listen(_WAITING if backlog is None else backlog)
         self._open.append(listener)
 
     def stop(self) -> None:

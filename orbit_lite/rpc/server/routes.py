@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias
@@ -51,6 +52,9 @@ def routes_of(services: Iterable[Servable], first: Guard | None, last: Guard | N
         for path, handler in handlers.items():
             if path in routes:
                 raise ConfigurationError(f"method {path} is served by two handlers")
+            if not hasattr(handler, "cardinality"):  # grpclib's health checks take such services for their names
+                logging.getLogger("orbit_lite.rpc").warning("%s is not served: `__mapping__` gives no Handler", path)
+                continue
             method = Method.of(path, handler.cardinality, handler.request_type, handler.reply_type)
             direct = wrapped_method(handler.func) if FAST and method.is_unary else None
             routes[path] = Route(method, handler.func, guards, direct)

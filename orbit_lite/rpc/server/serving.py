@@ -14,11 +14,11 @@ import contextlib
 import dataclasses
 import logging
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._runtime.eager import may_start_now, start_now
 from orbit_lite.background import create_task
@@ -58,6 +58,13 @@ from orbit_lite.rpc.wire.metadata import Headers
 from orbit_lite.telemetry.metrics import OTHER_METHOD, CallStats
 from orbit_lite.telemetry.tracing import untraced
 
+if TYPE_CHECKING:
+    from grpclib.config import Configuration
+    from grpclib.encoding.base import CodecBase, StatusDetailsCodecBase
+
+    from orbit_lite.rpc._extensions import Extensions
+    from orbit_lite.rpc.server._extended import ExtendedCall
+
 __all__ = ["DrainResult", "Server"]
 
 log = logging.getLogger("orbit_lite.rpc")
@@ -84,12 +91,14 @@ class Server:
         self,
         handlers: Iterable[Servable],
         *,
-        config: ServerConfig | None = None,
+        config: ServerConfig | Configuration | None = None,
         guard: Guard | None = None,
         interceptors: Sequence[Interceptor] = (),
         count: bool = True,
         tracing: CallTracing | None = None,
         utilization: Callable[[], float] | None = None,
+        codec: CodecBase | None = None,
+        status_details_codec: StatusDetailsCodecBase | None = None,
     ) -> None:
         """Raises ConfigurationError if two handlers serve the same method.
 
@@ -99,7 +108,12 @@ class Server:
         interceptors: run around every handler, the first one outermost.
         count: keep statistics of each method, in `stats`. tracing: makes spans for the calls; None = there are none.
         utilization: returns how busy the server is, 1 = fully, if the CPU does not show it. Implies `report_load`.
+        codec, status_details_codec: as in grpclib, whose `Configuration` may also stand for `config`.
         """
+        if config is not None and not isinstance(config, ServerConfig):
+            from orbit_lite.rpc._extensions import settings_of  # noqa: PLC0415  # see `_extend`
+
+            config = ServerConfig(**settings_of(config))
         self.config = config or ServerConfig()
         self._interceptors = tuple(interceptors)
         self._http2 = dataclasses.replace(
@@ -139,6 +153,25 @@ class Server:
         self._load = Load(self.config.max_waiting, self._overloaded)
         self._relief: asyncio.TimerHandle | None = None
         self._look: asyncio.TimerHandle | None = None
+        self._make_call: Callable[..., ServerCall[Any, Any]] = ServerCall
+        self._extensions: Extensions | None = None
+        if codec is not None or status_details_codec is not None:
+            self._extend(codec, status_details_codec)
+
+    def _extend(self, codec: object, details_codec: object) -> Extensions:
+        from orbit_lite.rpc._extensions import Extensions  # noqa: PLC0415  # few programs need grpclib's events
+        from orbit_lite.rpc.server._extended import ExtendedCall  # noqa: PLC0415
+
+        extensions = self._extensions = Extensions(codec, details_codec, is_server=True)
+        self._make_call = partial(ExtendedCall, extensions)
+        for route in self._routes.values():
+            route.method, route.shortcut = extensions.coded(route.method), None
+        return extensions
+
+    @property
+    def __dispatch__(self) -> Any:
+        """Where `grpclib.events.listen` adds a listener."""
+        return (self._extensions or self._extend(None, None)).events
 
     # ---------------------------------------------------------------- state
 
@@ -183,20 +216,25 @@ class Server:
         sock: socket.socket | None = None,
         reuse_port: bool | None = None,
         plain: Server | None = None,
+        family: int = socket.AF_UNSPEC,
+        flags: int = socket.AI_PASSIVE,
+        backlog: int | None = None,
+        reuse_address: bool | None = None,
     ) -> None:
         """Listen on host and port (None = all interfaces; 0 = a free port), on a Unix socket, or on `sock`.
 
         Call it again for more addresses. ssl: a context, which this method sets to negotiate h2, or credentials that
         can change. plain: serves plaintext clients at the same address; None = they are refused. Close it,
-        too. Raises IoError if the address is not available.
+        too. The others are those of `loop.create_server`. Raises IoError if the address is not available.
         """
         if self._closing:
             raise ConfigurationError("the server was closed; make a new one")
         make = self._make = self._make or self._maker()
         make_plain = None if plain is None else plain._maker()
+        binding: dict[str, Any] = {"family": family, "flags": flags, "backlog": backlog, "reuse_address": reuse_address}
         with untraced():  # each handler runs in a copy of this context
             await self._listeners.open(
-                make, host, port, path=path, ssl=ssl, sock=sock, reuse_port=reuse_port, make_plain=make_plain
+                make, host, port, path=path, ssl=ssl, sock=sock, reuse_port=reuse_port, make_plain=make_plain, **binding
             )
 
     def _maker(self) -> Callable[[], Connection]:
@@ -319,7 +357,8 @@ class Server:
 
     def _refuse_with(self, stream: Stream, reply: StatusReply, method: str = OTHER_METHOD) -> None:
         self.stats.method(method).failed(reply.status.name, 0.0)
-        self._refuse(stream, RESPONSE_HEAD + trailer_headers(reply))
+        head = RESPONSE_HEAD if self._extensions is None else self._extensions.labelled(RESPONSE_HEAD)
+        self._refuse(stream, head + trailer_headers(reply))
 
     def _refuse(self, stream: Stream, headers: Headers) -> None:
         try:
@@ -337,7 +376,7 @@ class Server:
             stats = self.stats.method(head.path) if self._counts else None
             largest = self.config.max_message_size
             served = route.served = ServedMethod(route.method, largest, packed=self._packed, stats=stats)
-        call: ServerCall[Any, Any] = ServerCall(stream, served, head, self._cancel_call)
+        call = self._make_call(stream, served, head, self._cancel_call)
         if self._tracing is not None and self._tracing.serves(head):
             work = self._tracing.serve(call, head, partial(self._serve, call, route, stream))
         else:
@@ -365,8 +404,10 @@ class Server:
                 guard(call)
             if stream.connection.backlog.is_full:  # this answer would wait, too; the client may retry a refused stream
                 await call.wait_for_room(ErrorCode.REFUSED_STREAM)
-            if self._interceptors:
-                await self._intercepted(call, route)
+            if type(call) is not ServerCall:
+                await cast("ExtendedCall", call).run(route.func, self._intercepted)
+            elif self._interceptors:
+                await self._intercepted(call, route.func)
             elif route.direct is not None:  # the same as `answer_with`, but without its coroutine
                 request = call.take_request()
                 reply = await route.direct(await call.recv_message() if request is None else request)
@@ -393,11 +434,11 @@ class Server:
         finally:
             self._ended(call)
 
-    async def _intercepted(self, call: ServerCall[Any, Any], route: Route) -> None:
+    async def _intercepted(self, call: ServerCall[Any, Any], handler: Callable[[Any], Awaitable[None]]) -> None:
         async with contextlib.AsyncExitStack() as around:
             for interceptor in self._interceptors:
                 await around.enter_async_context(interceptor(call))
-            await route.func(call)
+            await handler(call)
 
     def _ended(self, call: ServerCall[Any, Any]) -> None:
         if call.task is None:

@@ -1,23 +1,30 @@
 """The grpc-status-details-bin trailer: a google.rpc.Status with details of any message type.
 
-This module declares the two messages privately, since rpc imports no generated code. It does not decode the details: it
-keeps type name and bytes for callers that know the type.
+This module declares the two messages privately, since rpc imports no generated code.
+
+Our callers read a tuple of `StatusDetail`s from an error, and grpclib's a list of messages. `decoded` serves both.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 import betterproto
 
 from orbit_lite import codec
+from orbit_lite.codec.plan import CLASSES
 from orbit_lite.errors import SerializationError, Status
-from orbit_lite.rpc.wire.serialization import encode
+from orbit_lite.rpc.wire.serialization import Coded, decoder, encode
 
 __all__ = ["StatusDetail", "decode_details", "encode_details"]
 
 _TYPE_URL = "type.googleapis.com/"
+#: Where betterproto keeps the package google.protobuf.
+_WELL_KNOWN = "betterproto.lib.std."
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +40,44 @@ class StatusDetail:
         return self.type_url.rpartition("/")[2]
 
 
+class _Decoded(StatusDetail):
+    """A detail that also has the attributes of its message, equals it, and passes `isinstance` for its class."""
+
+    def __init__(self, detail: StatusDetail, message: object) -> None:
+        super().__init__(detail.type_url, detail.value)
+        vars(self).update(_detail=detail, _message=message)
+
+    @property  # type: ignore[misc]  # it cannot be set
+    def __class__(self) -> Any:
+        return type(self._message)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._message, name)
+
+    def __eq__(self, other: object) -> bool:
+        return bool(other == (self._detail if isinstance(other, StatusDetail) else self._message))
+
+    __hash__ = StatusDetail.__hash__
+
+    def __repr__(self) -> str:
+        return repr(self._message)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return StatusDetail, (self.type_url, self.value)
+
+
+class _Details(tuple[object, ...]):
+    """A tuple that also equals a list."""
+
+    __slots__ = ()
+
+    def __eq__(self, other: object) -> bool:
+        return super().__eq__(tuple(other) if isinstance(other, list) else other)
+
+    __ne__ = object.__ne__
+    __hash__ = tuple.__hash__
+
+
 @dataclass(eq=False, repr=False)
 class _Any(betterproto.Message):
     type_url: str = betterproto.string_field(1)
@@ -46,10 +91,15 @@ class _Status(betterproto.Message):
     details: list[_Any] = betterproto.message_field(3)  # noqa: RUF009  # betterproto's own form
 
 
+def as_details(given: object) -> tuple[object, ...]:
+    """Return the details that a handler has given as None, as one, or as a list."""
+    return () if given is None else tuple(given) if isinstance(given, list | tuple) else (given,)
+
+
 def encode_details(status: Status, message: str, details: Sequence[object]) -> bytes:
     """Return the bytes of a google.rpc.Status.
 
-    A detail is a StatusDetail, anything with `type_url` and `value` (google.protobuf.Any), or a google.protobuf
+    A detail is a StatusDetail, anything with `type_url` and `value` (google.protobuf.Any), or a generated
     message. Raises SerializationError for anything else.
     """
     return codec.encode(_Status(code=int(status), message=message, details=[_pack(detail) for detail in details]))
@@ -68,8 +118,47 @@ def _pack(detail: object) -> _Any:
     type_url, value = getattr(detail, "type_url", None), getattr(detail, "value", None)
     if isinstance(type_url, str) and isinstance(value, bytes):
         return _Any(type_url=type_url, value=value)
-    name = getattr(getattr(detail, "DESCRIPTOR", None), "full_name", None)
-    serialize = getattr(detail, "SerializeToString", None)
-    if isinstance(name, str) and callable(serialize):
-        return _Any(type_url=_TYPE_URL + name, value=encode(detail, type(detail)))
-    raise SerializationError(f"status detail of type {type(detail).__name__}: must be a StatusDetail or an Any")
+    return _Any(type_url=_url_of(type(detail)), value=encode(detail, type(detail)))
+
+
+def _url_of(cls: Any) -> str:
+    if (pool := _pool_of(cls)) is not None and cls in pool.type_to_url:
+        return str(pool.type_to_url[cls])
+    if name := getattr(cls, "_full_name", None) or getattr(getattr(cls, "DESCRIPTOR", None), "full_name", None):
+        return f"{_TYPE_URL}{name}"
+    if not issubclass(cls, betterproto.Message):
+        raise SerializationError(f"status detail of type {cls.__name__}: must be a generated message or a StatusDetail")
+    # betterproto's own plugin records no name, but it names modules after their packages.
+    return _TYPE_URL + f"{cls.__module__}.{cls.__name__}".removeprefix(_WELL_KNOWN)
+
+
+def _pool_of(cls: object) -> Any:
+    """Return betterproto2's registry of the messages that were generated with this one, or None."""
+    return getattr(sys.modules.get(getattr(cls, "__module__", "")), "default_message_pool", None)
+
+
+def decoded(details: Sequence[Any], reply_type: object) -> tuple[object, ...]:
+    """Let each detail whose class is imported act as its message. Classes of the reply's library go first."""
+    if isinstance(reply_type, Coded):  # a synchronous stub gives `Reply.FromString`
+        reply_type = getattr(reply_type.read, "__self__", None)
+    found = list(details)
+    for index, detail in enumerate(details):
+        if (cls := _class_of(detail, reply_type)) is not None:
+            with suppress(SerializationError):
+                found[index] = _Decoded(detail, decoder(cls)(detail.value))
+    return _Details(found)
+
+
+def _class_of(detail: StatusDetail, reply_type: object) -> Any:
+    name, google = detail.type_name, None
+    if (pool := _pool_of(reply_type)) is not None and detail.type_url in pool.url_to_type:
+        return pool.url_to_type[detail.type_url]
+    if (symbols := sys.modules.get("google.protobuf.symbol_database")) is not None:
+        with suppress(KeyError):
+            google = symbols.Default().GetSymbol(name)
+    path, _, last = name.rpartition(".")
+    module = sys.modules.get(_WELL_KNOWN + path) or sys.modules.get(path)
+    ours = CLASSES.get(name) or getattr(module, "__dict__", {}).get(last)
+    if not (isinstance(ours, type) and issubclass(ours, betterproto.Message)):
+        return google
+    return google if google and hasattr(reply_type, "DESCRIPTOR") else ours

@@ -11,7 +11,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from functools import cached_property
 from typing import NamedTuple
+
+from grpclib.const import Status as GrpclibStatus
+from grpclib.exceptions import GRPCError
 
 from orbit_lite.errors import (
     AuthenticationError,
@@ -62,16 +66,30 @@ _ORB_CODE = re.compile(r"ORB-[0-9]{4}")
 _LONGEST_TEXT = 800
 
 
-class RpcError(OrbitError):
+class _GrpclibError(GRPCError):
+    """grpclib's error without its constructor, which would take our message for a status."""
+
+    def __init__(self, *args: object) -> None:
+        super(GRPCError, self).__init__(*args)
+
+
+class RpcError(OrbitError, _GrpclibError):
     """A call ended with a status other than OK. Either the peer sent it, or the gRPC layer on this side set it.
 
     message: the peer's text as received; `str()` shortens it to one line. `executed` is YES for statuses that only a
     handler can send, since no gRPC library produces them by itself (grpc/doc/statuscodes.md).
+    It is also grpclib's `GRPCError`.
     """
 
+    message: str
     orb_code = "ORB-2002"
     executed = Executed.MAYBE
     retryable = False
+
+    @cached_property
+    def status(self) -> GrpclibStatus:  # type: ignore[override]  # it can be set all the same
+        """`code` as a member of grpclib's `Status`."""
+        return GrpclibStatus(self.code.value)
 
     def __str__(self) -> str:
         places = [

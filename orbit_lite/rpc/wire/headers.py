@@ -7,11 +7,11 @@ a repeated block is read once. Source: grpc/doc/PROTOCOL-HTTP2.md.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from functools import lru_cache
 
-from orbit_lite.errors import OrbitError, ParseError, Status, quote
+from orbit_lite.errors import OrbitError, ParseError, SerializationError, Status, quote
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.wire.compression import ACCEPTED, GZIP, IDENTITY, accepts
 from orbit_lite.rpc.wire.details import decode_details, encode_details
@@ -110,6 +110,7 @@ class Outcome:
     message: str
     details: tuple[object, ...]
     metadata: Metadata
+    encoded_details: bytes | None = field(default=None, repr=False, compare=False)
 
 
 # ---------------------------------------------------------------- the server's side
@@ -168,8 +169,8 @@ def _read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHea
     )
 
 
-def trailer_headers(reply: StatusReply) -> Headers:
-    """Return the trailers of a response. Never raises: it leaves out metadata and details that cannot be sent."""
+def trailer_headers(reply: StatusReply, on_loss: Callable[[OrbitError], None] = lambda _: None) -> Headers:
+    """Return the trailers of a response. Never raises: `on_loss` learns why metadata or details are left out."""
     if reply is OK_REPLY or reply == OK_REPLY:
         return OK_TRAILERS
     headers = [("grpc-status", str(int(reply.status)))]
@@ -178,17 +179,23 @@ def trailer_headers(reply: StatusReply) -> Headers:
     if reply.details:
         try:
             details = encode_details(reply.status, decode_message(message), reply.details)  # they repeat the message
-            value = Metadata([("details-bin", details)]).encode()[0][1]
-        except OrbitError:
-            value = ""
-        if 0 < len(value) <= DETAILS_LIMIT:
-            headers.append((DETAILS, value))
+            headers.append(details_header(details))
+        except OrbitError as error:
+            on_loss(error)
     for pair in reply.metadata:
         try:
             headers += Metadata([pair]).encode()
-        except MetadataError:
-            continue
+        except MetadataError as error:
+            on_loss(error)
     return tuple(headers)
+
+
+def details_header(details: bytes) -> tuple[str, str]:
+    """Return the trailer for encoded details. Raises SerializationError if they are too large."""
+    value = Metadata([("details-bin", details)]).encode()[0][1]
+    if len(value) > DETAILS_LIMIT:
+        raise SerializationError(f"the status details take {len(value)} bytes in base64; the limit is {DETAILS_LIMIT}")
+    return DETAILS, value
 
 
 def _cut(message: str) -> str:
@@ -335,7 +342,9 @@ def _read_outcome(block: HeaderBlock) -> Outcome:
         message = f"grpc-status {quote(text)!r} is invalid" + (f": {message}" if message else "")
         return Outcome(Status.UNKNOWN, message, (), metadata)
     details = Metadata.decode([("details-bin", fields[DETAILS])]).get("details-bin") if DETAILS in fields else None
-    return Outcome(Status(int(text)), message, decode_details(details) if isinstance(details, bytes) else (), metadata)
+    if not isinstance(details, bytes):
+        return Outcome(Status(int(text)), message, (), metadata)
+    return Outcome(Status(int(text)), message, decode_details(details), metadata, details)
 
 
 def _is_grpc(content_type: str) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import binascii
 import re
 from base64 import b64decode, b64encode
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TypeVar
 from urllib.parse import unquote_to_bytes
@@ -120,9 +121,9 @@ class Metadata:
                 headers.append((name, value.strip(" ")))
         return tuple(headers)
 
-    def getall(self, name: str) -> list[Value]:
-        """Return all values of a name in order; empty if there are none."""
-        return [value for key, value in self._pairs if key == name]
+    def getall(self, name: str, *default: _D) -> list[Value] | _D:
+        """Return all values of a name in order; if there are none, the default or an empty list."""
+        return default[0] if default and name not in self else [value for key, value in self._pairs if key == name]
 
     def get(self, name: str, default: _D | None = None) -> Value | _D | None:
         """Return the first value of a name, or `default`."""
@@ -145,6 +146,14 @@ class Metadata:
                 return value
         raise KeyError(name)
 
+    def getone(self, name: str, *default: _D) -> Value | _D:
+        """Return the first value of a name, else the default. Raises KeyError if there is neither."""
+        return default[0] if default and name not in self else self[name]
+
+    def values(self) -> list[Value]:
+        """Return all values in order."""
+        return [value for _, value in self._pairs]
+
     def __contains__(self, name: object) -> bool:
         return any(key == name for key, _ in self._pairs)
 
@@ -155,6 +164,8 @@ class Metadata:
         return len(self._pairs)
 
     def __eq__(self, other: object) -> bool:
+        if isinstance(other, Mapping):
+            return Counter(self._pairs) == Counter(other.items())
         return isinstance(other, Metadata) and self._pairs == other._pairs
 
     def __hash__(self) -> int:

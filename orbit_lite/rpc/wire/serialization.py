@@ -8,7 +8,8 @@ use it to forward messages.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
+from typing import Any, NamedTuple
 
 import betterproto
 
@@ -16,6 +17,20 @@ from orbit_lite import codec
 from orbit_lite.errors import SerializationError
 
 __all__ = ["decoder", "encode", "encoder"]
+
+
+class Coded(NamedTuple):
+    """Stands for a message type that a user's functions convert. `arguments` follow the message or its bytes."""
+
+    write: Callable[..., bytes]
+    read: Callable[..., object]
+    arguments: tuple[object, ...] = ()
+
+    def convert(self, function: Callable[..., Any], given: object) -> Any:
+        try:
+            return function(given, *self.arguments)
+        except Exception as error:  # a user's function may raise anything
+            raise SerializationError(f"the codec has failed: {type(error).__name__}: {error}") from error
 
 
 def encode(message: object, message_type: type) -> bytes:
@@ -30,8 +45,10 @@ def _same_bytes(message: object) -> bytes:
 
 
 @lru_cache(maxsize=4096)
-def encoder(message_type: type) -> Callable[[object], bytes]:
+def encoder(message_type: type | Coded) -> Callable[[object], bytes]:
     """Return a function that encodes messages of one type. It raises SerializationError if it cannot."""
+    if isinstance(message_type, Coded):
+        return partial(message_type.convert, message_type.write)
     if issubclass(message_type, betterproto.Message):
         return codec.encoder_of(message_type)
     if message_type is bytes:
@@ -51,8 +68,10 @@ def encoder(message_type: type) -> Callable[[object], bytes]:
 
 
 @lru_cache(maxsize=4096)
-def decoder(message_type: type) -> Callable[[bytes], object]:
+def decoder(message_type: type | Coded) -> Callable[[bytes], object]:
     """Return a function that decodes messages of one type. It raises SerializationError for invalid bytes."""
+    if isinstance(message_type, Coded):
+        return partial(message_type.convert, message_type.read)
     if issubclass(message_type, betterproto.Message):
         return codec.decoder_of(message_type)
     if message_type is bytes:

@@ -1,0 +1,56 @@
+"""What a program written for grpclib adds to a channel or a server: listeners, codecs and a `Configuration`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from grpclib.config import Configuration
+from grpclib.events import _DispatchChannelEvents, _DispatchServerEvents  # `listen` adds to these
+
+from orbit_lite.errors import quote
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc.method import Method
+from orbit_lite.rpc.rpc_config import SHORTEST_KEEP_ALIVE
+from orbit_lite.rpc.wire.errors import UnknownError
+from orbit_lite.rpc.wire.headers import CONTENT_TYPE
+from orbit_lite.rpc.wire.metadata import Headers
+from orbit_lite.rpc.wire.serialization import Coded
+
+
+class Extensions:
+    """codec, details_codec: a `CodecBase` and a `StatusDetailsCodecBase` of grpclib; None = protobuf."""
+
+    def __init__(self, codec: Any, details_codec: Any, *, is_server: bool) -> None:
+        self.events: Any = _DispatchServerEvents() if is_server else _DispatchChannelEvents()
+        self.details_codec = details_codec
+        self._codec = codec
+        subtype = "proto" if codec is None else codec.__content_subtype__
+        self.content_type = f"{CONTENT_TYPE}+{subtype}".removesuffix("+proto")
+
+    def coded(self, method: Method) -> Method:
+        """Return the method with messages that the codec converts."""
+        if (codec := self._codec) is None:
+            return method
+        request: Any = Coded(codec.encode, codec.decode, (method.request_type,))
+        reply: Any = Coded(codec.encode, codec.decode, (method.reply_type,))
+        return replace(method, request_type=request, reply_type=reply)
+
+    def labelled(self, headers: Headers) -> Headers:
+        """Return the headers with the codec's content-type."""
+        return tuple((name, self.content_type if name == "content-type" else value) for name, value in headers)
+
+    def check(self, head: HeaderBlock) -> str:
+        """Return the peer's content-type. Raises UnknownError, as grpclib does, if it is that of another codec."""
+        theirs = dict(head.fields)["content-type"]
+        if self._codec is not None and theirs.partition(";")[0].removesuffix("+proto") != self.content_type:
+            raise UnknownError(f"content-type {quote(theirs)!r} instead of {self.content_type}")
+        return theirs
+
+
+def settings_of(config: Configuration) -> dict[str, Any]:
+    """Return the fields for a TransportConfig or ServerConfig. Window sizes need none, since our windows adapt."""
+    if not isinstance(interval := config._keepalive_time, int | float):
+        return {}
+    timeout = max(config._keepalive_timeout, 0.1)
+    return {"keep_alive_interval": max(interval, SHORTEST_KEEP_ALIVE), "keep_alive_timeout": timeout}

@@ -1,0 +1,117 @@
+"""The call of a channel that has grpclib's listeners or codecs. It takes no fast path, since listeners may wait."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, Iterable
+from typing import Any
+
+from grpclib.const import Status as GrpclibStatus
+from multidict import MultiDict
+
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc._extensions import Extensions
+from orbit_lite.rpc.client.call import Caller, ClientCall, each
+from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.method import Method
+from orbit_lite.rpc.wire.details import decoded
+from orbit_lite.rpc.wire.headers import Outcome, read_response
+from orbit_lite.rpc.wire.metadata import Headers, Metadata
+
+
+class ExtendedCall(ClientCall[Any, Any]):
+    """Dispatches the events of `grpclib.events` in grpclib's order."""
+
+    def __init__(
+        self, extensions: Extensions, caller: Caller, method: Method, metadata: Metadata, deadline: Deadline | None
+    ) -> None:
+        super().__init__(caller, extensions.coded(method), metadata, deadline)
+        self._extensions, self._events, self._reply_type = extensions, extensions.events, method.reply_type
+        self._told_request = self._told_head = self._told_outcome = False
+
+    async def _open(self, *, end: bool = False) -> None:
+        if not self._told_request:
+            (self.metadata,) = await self._events.send_request(
+                MultiDict(self.metadata.items()),
+                method_name=self.method.path,
+                deadline=self.deadline,
+                content_type=self._extensions.content_type,
+            )
+            self._told_request = True
+        await super()._open(end=end)
+
+    def _headers(self) -> Headers:
+        return self._extensions.labelled(super()._headers())
+
+    async def send_message(self, message: Any, *, end: bool = False) -> None:
+        self._watch_sender()
+        await self.send_request()
+        (message,) = await self._events.send_message(message)
+        await super().send_message(message, end=end)
+
+    async def send_all(self, messages: AsyncIterable[Any] | Iterable[Any]) -> None:
+        self._watch_sender()
+        async for message in messages if isinstance(messages, AsyncIterable) else each(messages):
+            await self.send_message(message)
+        await self.end()
+
+    async def _wait_head(self) -> HeaderBlock:
+        head = await super()._wait_head()
+        if not self._stream_now.is_head_only:
+            read_response(head)  # its errors say more
+            self._extensions.check(head)
+        return head
+
+    async def recv_initial_metadata(self) -> None:
+        try:
+            await super().recv_initial_metadata()
+        finally:
+            await self._tell()
+
+    async def recv_message(self) -> Any:
+        if not self._told_head:
+            await self.recv_initial_metadata()
+        try:
+            if (message := await super().recv_message()) is not None:
+                (message,) = await self._events.recv_message(message)
+            return message
+        finally:
+            await self._tell()
+
+    def _read_whole(self) -> None:
+        """Decline: it would read the headers again, without what listeners have changed."""
+
+    async def __anext__(self) -> Any:
+        if (message := await self.recv_message()) is None:
+            raise StopAsyncIteration
+        return message
+
+    async def recv_trailing_metadata(self) -> None:
+        try:
+            await super().recv_trailing_metadata()
+        finally:
+            await self._tell()
+
+    async def _leave(self, error: BaseException | None) -> None:
+        await super()._leave(error)
+        await self._tell()  # the status may have come while the call was sending
+
+    async def _tell(self) -> None:
+        """Dispatch the events of the headers and trailers that have arrived since the last time."""
+        if self.initial_metadata is not None and not self._told_head:
+            self._told_head = True
+            (metadata,) = await self._events.recv_initial_metadata(MultiDict(self.initial_metadata.items()))
+            self.initial_metadata = Metadata(metadata)
+        if (outcome := self._outcome) is not None and not self._told_outcome:
+            self._told_outcome = True
+            (metadata,) = await self._events.recv_trailing_metadata(
+                MultiDict(outcome.metadata.items()),
+                status=GrpclibStatus(outcome.status.value),
+                status_message=outcome.message or None,
+                status_details=self._details_of(outcome) or None,
+            )
+            self.trailing_metadata = Metadata(metadata)
+
+    def _details_of(self, outcome: Outcome) -> Any:
+        if (codec := self._extensions.details_codec) is None or outcome.encoded_details is None:
+            return decoded(outcome.details, self._reply_type)
+        return codec.decode(GrpclibStatus(outcome.status.value), outcome.message or None, outcome.encoded_details)

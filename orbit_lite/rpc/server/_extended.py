@@ -1,0 +1,97 @@
+"""The call of a server that has grpclib's listeners or codecs. It takes no fast path, since listeners may wait."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any, cast
+
+from grpclib.const import Status as GrpclibStatus
+from grpclib.exceptions import GRPCError
+from multidict import MultiDict
+
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc._extensions import Extensions
+from orbit_lite.rpc.server.call import ServerCall
+from orbit_lite.rpc.server.failures import status_of
+from orbit_lite.rpc.wire.errors import StatusReply
+from orbit_lite.rpc.wire.headers import OK_TRAILERS, details_header
+from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
+
+
+class ExtendedCall(ServerCall[Any, Any]):
+    """Dispatches the events of `grpclib.events` in grpclib's order."""
+
+    def __init__(self, extensions: Extensions, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._extensions, self._events = extensions, extensions.events
+        self.opening = self._bare_head = extensions.labelled(self.opening)
+        self._told_head = self._told_status = False
+
+    async def run(self, handler: object, intercepted: Callable[[Any, Any], Awaitable[None]]) -> None:
+        """Run the handler, or what a listener puts in its place, inside the interceptors. End the call."""
+        try:
+            metadata, handler = await self._events.recv_request(
+                MultiDict(self.metadata.items()),
+                handler,
+                method_name=self.method.path,
+                deadline=self.deadline,
+                content_type=self._extensions.check(cast(HeaderBlock, self.stream.head)),
+                user_agent=self.user_agent,
+                peer=self.peer,
+            )
+            self.metadata = Metadata(metadata)
+            self._head, self._context = replace(self._head, metadata=self.metadata), None
+            await intercepted(self, handler)
+            await self.flush_reply()
+            if not self.is_over:
+                await self._conclude(self.ok(), None)
+        except Exception as error:
+            if self.is_over or self._told_status:
+                raise
+            reply = status_of(error)
+            await self._conclude(reply, error.details if isinstance(error, GRPCError) else reply.details)
+        finally:
+            if self.status is not None and not self._told_status:  # the server has ended it, as at its deadline
+                await self._conclude(StatusReply(self.status, ""), None)
+
+    async def recv_message(self) -> Any:
+        if (message := await super().recv_message()) is not None:
+            (message,) = await self._events.recv_message(message)
+        return message
+
+    async def __anext__(self) -> Any:
+        if (message := await self.recv_message()) is None:
+            raise StopAsyncIteration
+        return message
+
+    async def send_initial_metadata(self, *, metadata: MetadataLike | Metadata | None = None) -> None:
+        self.add_initial_metadata(as_metadata(metadata))
+        await self._tell_head()
+        await super().send_initial_metadata()
+
+    async def send_message(self, message: Any) -> None:
+        await self._tell_head()
+        (message,) = await self._events.send_message(message)
+        await super().send_message(message)
+
+    async def _tell_head(self) -> None:
+        async with self._sending:
+            if not self._told_head:
+                self._told_head = True
+                (metadata,) = await self._events.send_initial_metadata(MultiDict(Metadata.decode(self.opening).items()))
+                self.opening = self._bare_head + as_metadata(metadata).encode()
+
+    async def _conclude(self, reply: StatusReply, details: Any) -> None:
+        self._told_status = True
+        status, message = GrpclibStatus(reply.status.value), reply.message or None
+        details = None if details == () else details
+        given = MultiDict((*reply.metadata, *Metadata.decode(self.closing).items()))
+        (metadata,) = await self._events.send_trailing_metadata(
+            given, status=status, status_message=message, status_details=details
+        )
+        self.closing, reply = OK_TRAILERS, reply._replace(metadata=Metadata(metadata).items())
+        if (codec := self._extensions.details_codec) is not None and details is not None:
+            self.closing += (details_header(codec.encode(status, message, details)),)
+            reply = reply._replace(details=())
+        self.finish(reply)

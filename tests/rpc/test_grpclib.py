@@ -1,0 +1,243 @@
+"""A program written for grpclib runs after a change of its imports. grpclib itself is the oracle."""
+
+import asyncio
+import json
+import pickle
+import socket
+import ssl
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import betterproto
+import betterproto2
+import grpclib.client
+import grpclib.server
+import pytest
+from betterproto.lib.google.protobuf import SourceContext, StringValue
+from betterproto2.grpclib import ServiceStub
+from google.protobuf.duration_pb2 import Duration
+from grpclib import GRPCError, Status, events
+from grpclib.config import Configuration
+from grpclib.const import Cardinality
+from grpclib.encoding.base import CodecBase, StatusDetailsCodecBase
+from grpclib.exceptions import StreamTerminatedError
+
+from orbit_lite import rpc
+from orbit_lite.errors import ConnectError
+from orbit_proto.grpc.health.v1 import HealthBase, HealthCheckRequest, HealthCheckResponse, HealthStub
+from tests.rpc.conftest import PATH, Service
+
+CLIENT_EVENTS = "SendRequest SendMessage RecvInitialMetadata RecvMessage RecvTrailingMetadata"
+SERVER_EVENTS = "RecvRequest RecvMessage SendInitialMetadata SendMessage SendTrailingMetadata"
+
+
+class Json(CodecBase):
+    __content_subtype__ = "json"
+
+    def encode(self, message, message_type):
+        return json.dumps(message).encode()
+
+    def decode(self, data, message_type):
+        return json.loads(data)
+
+
+class JsonDetails(StatusDetailsCodecBase):
+    def encode(self, status, message, details):
+        return json.dumps(details).encode()
+
+    def decode(self, status, message, data):
+        return json.loads(data)
+
+
+@asynccontextmanager
+async def connected(service, client=rpc, server=rpc, **options):
+    sock = socket.create_server(("127.0.0.1", 0))
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    async with server.Server([service], **options) as serving:
+        await serving.start(sock=sock, backlog=10)
+        async with client.Channel(*sock.getsockname(), **options) as channel:
+            yield channel, serving
+
+
+def listen_to_all(target, names, log):
+    async def note(event):
+        name = type(event).__name__
+        fields = ("message", "method_name", "content_type", "status", "status_message", "status_details")
+        log.append((name, [getattr(event, field, None) for field in fields]))
+        if hasattr(event, "message"):
+            event.message = [*event.message, name]
+        else:
+            event.metadata.add("via", name)
+
+    for name in names.split():
+        events.listen(target, getattr(events, name), note)
+
+
+async def story(client, server, cardinality, ending):
+    async def handler(stream):
+        requests = [request async for request in stream]
+        served.append((requests, stream.metadata.getall("via"), stream.metadata.getone("absent", 0)))
+        if ending == "error":
+            raise GRPCError(Status.NOT_FOUND, "gone", {"id": 7})
+        if ending != "return":
+            await stream.send_initial_metadata(metadata={"via": "handler"})
+        for _ in range(1 + cardinality.server_streaming):
+            await stream.send_message(["reply"])
+        if ending != "return":
+            await stream.send_trailing_metadata(status=Status[ending], metadata={"via": "handler"})
+
+    called, served, service = [], [], Service(handler, cardinality)
+    async with connected(service, client, server, codec=Json(), status_details_codec=JsonDetails()) as ends:
+        listen_to_all(ends[0], CLIENT_EVENTS, called)
+        listen_to_all(ends[1], SERVER_EVENTS, served)
+        replies = []
+        try:
+            async with ends[0].request(PATH, cardinality, None, None, metadata={"via": "caller"}) as stream:
+                if cardinality.client_streaming:
+                    await stream.send_message(["first"])
+                await stream.send_message(["last"], end=True)
+                while (reply := await stream.recv_message()) is not None:
+                    replies.append(reply)
+        except GRPCError as error:
+            replies.append((error.status, error.message or None, error.details or None))
+    return called, served, replies, stream.initial_metadata, list(stream.trailing_metadata.values())
+
+
+@pytest.mark.parametrize("ending", ["return", "error", "OK", "ABORTED"])
+@pytest.mark.parametrize("cardinality", Cardinality)
+async def test_listeners_and_codecs_see_and_change_what_they_do_in_grpclib(cardinality, ending):
+    expected = await story(grpclib.client, grpclib.server, cardinality, ending)
+    for ends in ((rpc, grpclib.server), (grpclib.client, rpc), (rpc, rpc)):
+        assert await story(*ends, cardinality, ending) == expected
+
+
+async def test_listeners_that_come_late_reach_generated_stubs_and_may_refuse_a_call():
+    class Health(HealthBase):
+        async def check(self, request):
+            return HealthCheckResponse(status=1)
+
+    async def refuse(stream):
+        raise GRPCError(Status.UNAUTHENTICATED)
+
+    async def check(event):
+        if "token" not in event.metadata:
+            event.method_func = refuse
+
+    async def sign(event):
+        event.metadata["token"] = "1"
+
+    async with connected(Health()) as (channel, server):
+        stub = HealthStub(channel)
+        await stub.check(HealthCheckRequest())
+        events.listen(server, events.RecvRequest, check)
+        with pytest.raises(rpc.Unauthenticated):
+            await stub.check(HealthCheckRequest())
+        events.listen(channel, events.SendRequest, sign)
+        assert (await stub.check(HealthCheckRequest())).status == 1
+
+
+async def test_a_server_with_a_codec_refuses_another(serve):
+    served = await serve(pytest.fail, codec=Json())
+    with pytest.raises(GRPCError, match=r"instead of application/grpc\+json"):
+        await served.unary()
+
+
+@dataclass(eq=False, repr=False)
+class First(betterproto.Message):
+    text: str = betterproto.string_field(1)
+
+
+@dataclass(eq=False, repr=False)
+class Second(betterproto2.Message):
+    text: str = betterproto2.field(1, betterproto2.TYPE_STRING)
+
+
+default_message_pool = betterproto2.MessagePool()
+default_message_pool.register_message("test", "Second", Second)
+
+
+@pytest.mark.parametrize(
+    ("detail", "name"),
+    [
+        (HealthCheckRequest("a"), "grpc.health.v1.HealthCheckRequest"),
+        (Duration(seconds=3), "google.protobuf.Duration"),
+        (SourceContext("a"), "google.protobuf.SourceContext"),
+        (First("a"), f"{__name__}.First"),
+        (Second("a"), "test.Second"),
+    ],
+)
+async def test_a_status_is_a_grpc_error_whose_details_are_messages(serve, detail, name):
+    async def handler(stream):
+        raise GRPCError(Status.NOT_FOUND, "gone", [detail])
+
+    served = await serve(handler)
+    with pytest.raises(GRPCError) as caught:
+        await served.channel.unary_unary(PATH, b"", type(detail))
+    error = caught.value
+    assert error.status is Status.NOT_FOUND
+    assert error.status == rpc.Status.NOT_FOUND != Status.ABORTED
+    assert (error.message, error.details) == ("gone", [detail])
+    (got,) = error.details
+    assert isinstance(got, type(detail))
+    assert got.SerializeToString() == detail.SerializeToString()
+    assert isinstance(got, rpc.StatusDetail)
+    assert got.type_name.endswith(name)
+    copied = pickle.loads(pickle.dumps(error))  # noqa: S301
+    assert copied.details == (rpc.StatusDetail(got.type_url, detail.SerializeToString()),)
+
+
+@pytest.mark.parametrize(("details", "why"), [("text", "of type str"), ([First("x" * 9000)], "the limit is 8192")])
+async def test_details_that_cannot_be_sent_are_logged(serve, caplog, details, why):
+    async def handler(stream):
+        raise GRPCError(Status.NOT_FOUND, "gone", details)
+
+    with pytest.raises(rpc.NotFound):
+        await (await serve(handler)).unary()
+    assert why in caplog.text
+
+
+async def test_a_lost_connection_is_a_terminated_stream(serve):
+    async def handler(stream):
+        stream.stream.connection.abort()
+        await asyncio.Event().wait()
+
+    with pytest.raises(StreamTerminatedError):
+        await (await serve(handler)).unary()
+
+
+async def test_the_certificate_must_have_the_name_that_overrides_the_host(authority):
+    issued = authority.issue(dns="api.test")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(issued.certificate, issued.key)
+    trusted = ssl.get_default_verify_paths()._replace(cafile=str(issued.roots), capath=None)
+
+    async def connect(**options):
+        async with rpc.Channel("127.0.0.1", server.port, ssl=trusted, **options) as channel:
+            await channel.connect()
+
+    async with rpc.Server([], config=Configuration(_keepalive_time=77)) as server:
+        assert server.config.keep_alive_interval == 77
+        await server.start("127.0.0.1", 0, ssl=context, reuse_address=True)
+        await connect(config=Configuration(ssl_target_name_override="api.test"))
+        await connect(server_hostname="api.test")
+        for name in (None, "other.test"):
+            with pytest.raises(ConnectError, match="certificate"):
+                await connect(server_hostname=name)
+
+
+@pytest.mark.parametrize("cardinality", Cardinality)
+async def test_both_kinds_of_stub_of_betterproto2_work(serve, cardinality):
+    async def handler(stream):
+        await stream.send_message(StringValue("".join([request.value async for request in stream]).upper()))
+
+    def call_and_block():  # as the code of a synchronous stub does
+        with rpc.BlockingChannel("127.0.0.1", served.server.port) as channel:
+            reply = getattr(channel, shape)(PATH, Second.SerializeToString, Second.FromString)(request)
+            return list(reply) if cardinality.server_streaming else [reply]
+
+    served, shape = await serve(handler, cardinality), cardinality.name.lower()
+    request = [Second("a"), Second("b")] if cardinality.client_streaming else Second("ab")
+    assert await asyncio.to_thread(call_and_block) == [Second("AB")]
+    types = [Second] * (1 + cardinality.client_streaming)
+    call = getattr(ServiceStub(served.channel), f"_{shape}")(PATH, request, *types)
+    assert ([reply async for reply in call] if cardinality.server_streaming else [await call]) == [Second("AB")]
