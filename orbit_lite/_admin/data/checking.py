@@ -26,17 +26,16 @@ from orbit_lite._actors.workflows.loop import workflow_context
 from orbit_lite._actors.workflows.proof import replayed
 from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
-from orbit_lite._admin.data.import_checks import check_collection
+from orbit_lite._admin.data.import_checks import check_call, check_collection
 from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.answers import failure_in
-from orbit_lite._values.arguments import parse_arguments, parse_result
-from orbit_lite._values.changes.stamps import BLANK, INPUT, UNSTAMPED, word_for
+from orbit_lite._values.arguments import parse_result
+from orbit_lite._values.changes.stamps import BLANK, INPUT, word_for
 from orbit_lite._values.fields import is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Change, LaterCall, NodeId
 from orbit_lite.model._rows import SpaceChange
-from orbit_lite.model.messages import WORKFLOW
 
 
 class Finding(NamedTuple):
@@ -216,19 +215,7 @@ class Check:
                     self._note_gaps(f"collection {quote(name)}", declared.row_name(key), codec)
 
     def _check_call(self, call: LaterCall) -> None:
-        hosted, name, arguments = self._hosted(call.target), call.method, call.arguments
-        hosted.canonical(call.target, name)
-        if name == WORKFLOW:
-            operation, *rest = cast("list[Any]", parse_arguments(arguments))
-            if operation != "child":
-                return  # it is about a run, which is checked itself
-            name, _, arguments, *_ = rest
-            if not is_workflow(hosted.method(name).function):
-                raise InvocationFailed.because(f"`{name}` of {hosted.name} is no workflow")
-        method = hosted.method(name)
-        if method.gives_many:
-            raise method.refuse_form()
-        method.take(parse_arguments(arguments), UNSTAMPED)
+        check_call(self._hosted(call.target), call)
 
     # ------------------------------------------------------------ runs
 

@@ -157,6 +157,10 @@ class Editor:
         keys = [(one, shortened(one.key_in(loaded))) for one in indexes.fields]
         return [IndexKey(one.index, key, one.is_unique and key != NONE) for one, key in keys]
 
+    def hosted_types(self) -> set[str]:
+        """Return the actor types of all members."""
+        return {name for view in self._node.directory.members() for name in view.node.capabilities.addressable_types}
+
     def wake_filler(self, actor_type: str) -> None:
         """Have the indexes of a type filled now, if this node has its class."""
         self._node.actors._queries._wake(actor_type)

@@ -3,27 +3,45 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, cast
 
 from orbit_lite._actors.collections.discovery import Declarable
+from orbit_lite._actors.registry import ActorType
+from orbit_lite._actors.state import StateCodec, StateType
 from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in
+from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.runs import INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._admin.data.editor import Editor
+from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.dump import Part
 from orbit_lite._store.prepared import PREPARED
-from orbit_lite.errors import OrbitError, ParseError, quote
-from orbit_lite.model import Change
+from orbit_lite._text import meant_by, moment
+from orbit_lite._values.arguments import parse_arguments
+from orbit_lite._values.changes.stamps import UNSTAMPED
+from orbit_lite.errors import InvocationFailed, OrbitError, ParseError, quote
+from orbit_lite.model import Change, LaterCall
 from orbit_lite.model._limits import LARGEST_STATE, change_problem, schedule_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
+from orbit_lite.model.messages import WORKFLOW
 
 _RUN_ROWS: Final = {RUNS: RunRow.read, STEPS: StepRow.read, INBOX: Signal.read, SIGNALS: Signal.read}
+#: As milliseconds, this is in 1973; as seconds, in 5138.
+_EARLIEST_MS: Final = 10**11
+_MOST_WARNINGS: Final = 20
 
 
 class Checks:
-    """is_forced: classes may refuse what the file has. unchecked: the types for which the node has no class."""
+    """is_forced: classes may refuse what the file has. unchecked: the types for which the node has no class.
 
-    def __init__(self, editor: Editor, *, is_forced: bool) -> None:
+    A name that the code does not know is a slip in a line that a person wrote, and a leftover of earlier code in a
+    backup, where it only gives `warnings`. An export may have both: there, a name close to a known one is a slip.
+    """
+
+    def __init__(self, editor: Editor, *, is_forced: bool, is_backup: bool) -> None:
+        self.warnings: dict[str, None] = {}
+        self._is_backup = is_backup
+        self._types = editor.hosted_types()
         self.unchecked: set[str] = set()
         self._editor = editor
         self._is_forced = is_forced
@@ -32,7 +50,7 @@ class Checks:
         self._number = 1
         self._lists: dict[str, range | None] = {}  # for its spaces so far: the positions that a list still lacks
 
-    def check(self, part: Part) -> Sequence[IndexKey]:
+    def check(self, part: Part, *, is_exported: bool) -> Sequence[IndexKey]:
         """Check the next part, and return the index keys of its state. Raises OrbitError."""
         first = self._first or part
         if (part.actor, part.number) != (first.actor, self._number):
@@ -51,6 +69,11 @@ class Checks:
             self._lists.clear()
         try:
             keys = self._check_class(part)
+            for problem, is_slip in self._oddities(part):
+                if (is_slip or not is_exported) and not (self._is_forced or self._is_backup):
+                    raise ParseError(problem)
+                if len(self.warnings) < _MOST_WARNINGS:
+                    self.warnings[problem] = None
         except OrbitError as error:
             if self._is_forced:
                 return ()
@@ -91,6 +114,44 @@ class Checks:
                 check_collection(declared, space)
         return () if part.state is None else self._editor.index_keys(name, part.state)
 
+    def _oddities(self, part: Part) -> Iterator[tuple[str, bool]]:
+        """Yield what would be saved and never used as it was meant, and whether it looks like a slip."""
+        name, registry = part.actor.addressable_type, self._editor.registry
+        for one in sorted({name, *(call.target.addressable_type for call in part.calls)} - self._types):
+            if (found := _unknown("no node has the type", one, self._types))[1] or (
+                one != name and name in self._types
+            ):
+                yield found
+        if (hosted := registry.get(name)) is not None and hosted.state is not None:
+            yield from _unknown_fields(hosted.state, [part.state])
+            for space_name, space in part.spaces.items():
+                if (declared := self._declared[name].get(space_name)) is not None:
+                    yield from _unknown_fields(declared.values, space.rows.values())
+                elif is_collection(space_name):
+                    yield _unknown(f"{name} has no collection", space_name, self._declared[name])
+        for call in part.calls:
+            if 0 < call.due < _EARLIEST_MS:
+                yield f'"due_ms": {call.due} is {moment(call.due)}: write milliseconds since 1970, or 0 for now', True
+            if (target := registry.get(call.target.addressable_type)) is not None:
+                try:
+                    check_call(target, call)
+                except OrbitError as error:
+                    is_slip = call.method not in target.methods and bool(meant_by(call.method, target.methods))
+                    yield f"a scheduled call would fail: {error.message}", is_slip
+
+
+def _unknown(problem: str, name: str, known: Iterable[str]) -> tuple[str, bool]:
+    meant = meant_by(name, known)
+    return f"{problem} {quote(name)!r}{meant and f' (did you mean {meant}?)'}", bool(meant)
+
+
+def _unknown_fields(states: StateType, records: Iterable[bytes | None]) -> Iterator[tuple[str, bool]]:
+    for record in filter(None, records):
+        (codec := StateCodec(states)).read(record)
+        yield from (
+            _unknown(f"{gap.cls} has no field", name, gap.missing) for gap in codec.gaps for name in gap.unknown
+        )
+
 
 def _check_limits(part: Part, *, has_state: bool) -> None:
     state = part.state or b""
@@ -130,3 +191,20 @@ def check_collection(declared: Declared, space: SpaceChange) -> None:
             declared.values.load(value or b"")
         except OrbitError as error:
             raise ParseError(f"{row}: {error.message}") from error
+
+
+def check_call(hosted: ActorType, call: LaterCall) -> None:
+    """Raise OrbitError unless the class takes this scheduled call."""
+    name, arguments = call.method, call.arguments
+    hosted.canonical(call.target, name)
+    if name == WORKFLOW:
+        operation, *rest = cast("list[Any]", parse_arguments(arguments))
+        if operation != "child":
+            return  # it is about a run, which is checked itself
+        name, _, arguments, *_ = rest
+        if not is_workflow(hosted.method(name).function):
+            raise InvocationFailed.because(f"`{name}` of {hosted.name} is no workflow")
+    method = hosted.method(name)
+    if method.gives_many:
+        raise method.refuse_form()
+    method.take(parse_arguments(arguments), UNSTAMPED)

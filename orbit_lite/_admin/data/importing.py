@@ -52,7 +52,7 @@ class Import:
         self._editor = editor
         self._options = options
         self._source = quote(options.source or "the file", 200)
-        self._checks = Checks(editor, is_forced=options.force)
+        self._checks = Checks(editor, is_forced=options.force, is_backup=options.is_backup)
         self._spool = sqlite3.connect("", isolation_level=None)
         self._spool.executescript(_SCHEMA)
         self.close = self._spool.close
@@ -96,7 +96,7 @@ class Import:
             raise self._mistake(self._line + 1, f"has more than {_LONGEST_LINE:,} bytes")
         for start in range(0, len(actors), _BATCH):
             await self._note_existing(actors[start : start + _BATCH])
-        self.progress.unchecked = sorted(self._checks.unchecked)
+        self.progress.unchecked, self.progress.warnings = sorted(self._checks.unchecked), [*self._checks.warnings]
 
     def _keep(self, line: bytes) -> str:
         """Check and keep a line. Return the actor that begins with it, or an empty text."""
@@ -111,7 +111,8 @@ class Import:
         load_json_strictly("", line.decode())  # else the last of two fields with one name would count
         if part.actor.addressable_type in OWN_TYPES:
             raise ParseError("nodes keep actors of this type for themselves")
-        keys, actor = self._checks.check(part), actor_to_text(part.actor) if part.number == 1 else None
+        keys = self._checks.check(part, is_exported=bool(self._start))
+        actor = actor_to_text(part.actor) if part.number == 1 else None
         execute = self._spool.execute
         try:
             execute("INSERT INTO parts VALUES (?, ?, ?, ?)", (self._line, actor, pack_index_keys(keys), line))

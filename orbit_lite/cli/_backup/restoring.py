@@ -215,7 +215,7 @@ def _restore_actors(
         if absent:
             run(client.download(node, (), [*map(actor_to_text, absent)], refuse_absent))
         name = f"the backup of {time.partition(' (')[0]}"
-        send = partial(import_file, lines, node, replace=True, is_quiet=as_json, source=name)
+        send = partial(import_file, lines, node, replace=True, is_backup=True, is_quiet=as_json, source=name)
         plan = run(send(dry_run=True))
         warn(*moment.warnings)
         if not as_json:

@@ -118,7 +118,7 @@ def _print_lines(data: bytes) -> None:
 @click.command("import", short_help="Read actors from JSON Lines.")
 @click.argument("file", type=UserPath(allow_dash=True))
 @click.option("--replace", is_flag=True, help="Replace actors that exist: state, rows, scheduled calls and runs.")
-@click.option("--force", is_flag=True, help="Import what the classes cannot load, and duplicates in unique fields.")
+@click.option("--force", is_flag=True, help="Import what the classes do not take, and duplicates in unique fields.")
 @click.option("--dry-run", is_flag=True, help="Only check the file, and say what would happen.")
 @asks_node
 def import_(*, file: Path, replace: bool, force: bool, dry_run: bool, node: Remote, as_json: bool) -> None:
@@ -129,7 +129,7 @@ def import_(*, file: Path, replace: bool, force: bool, dry_run: bool, node: Remo
     done = run(import_file(file, node, replace=replace, force=force, dry_run=dry_run, is_quiet=as_json))
     if as_json:
         counts = {"actors": done.actors, "existing": done.existing, "imported": done.imported}
-        print_json({**counts, "unchecked": list(done.unchecked)})
+        print_json({**counts, "unchecked": list(done.unchecked), "warnings": done.warnings})
         return
     warn_unchecked(done)
     if dry_run:
@@ -144,7 +144,8 @@ def import_(*, file: Path, replace: bool, force: bool, dry_run: bool, node: Remo
 
 
 def warn_unchecked(done: lite.ImportProgress) -> None:
-    """Name the types of an import for which the node has no class."""
+    """Name the types of an import for which the node has no class, and what its classes do not know."""
+    warn(*done.warnings)
     for name in done.unchecked:
         warn(f"the node has no durable type {quote(name)}, so its states are not checked")
 

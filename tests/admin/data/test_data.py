@@ -277,7 +277,7 @@ async def test_an_export_is_of_one_moment_and_of_the_chosen_actors(start, store,
     [node, *_] = await start(**store)
     call = {"name": "n", "target": {"type": "Saver", "key": "a"}, "method": "add", "arguments": [1], "due_ms": 1 << 45}
     others = [{"type": "Save", "key": 1, "state": None, "calls": [call]}, {"type": "Savers", "key": None, "state": {}}]
-    await imported(node, *(line(f"k{number:04}", cents=1) for number in range(count)), *others)
+    await imported(node, *(line(f"k{number:04}", cents=1) for number in range(count)), *others, force=True)
     last = f"k{count - 1:04}"
     walk = _export.exported_parts(node._wiring.records, node._wiring.storage.store, ["Saver"])
     async with aclosing(walk):

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import BlockingClient, OrbitError, OrbitNode, actor
+from orbit_lite import BlockingClient, DurableDict, OrbitError, OrbitNode, actor
 from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data import transfer as _transfer
 from orbit_lite.cli.demo.bank import Account
@@ -219,6 +219,7 @@ class Count:
 @actor("Counter")
 class Counter:
     state: Count
+    parts: DurableDict[str, Count]
 
     async def add(self) -> int:
         self.state.value += 1
@@ -285,3 +286,38 @@ def test_a_misspelt_type_is_named_and_replaces_nothing(orbit, file):
         assert file.read_text(encoding="utf-8") == LINES
         told = orbit("actors", "export", "--type", "Account", "--type", "Note", endpoint)
         assert (told.status, actors_in(told.out)) == (0, actors_in(LINES))
+
+
+def test_a_slip_is_refused_and_a_leftover_of_earlier_code_is_named(orbit, file, tmp_path):
+    line = {"type": "Counter", "key": "a", "state": {"value": 5}}
+    call = {"name": "n", "target": {"type": "Counter", "key": "a"}, "method": "add", "arguments": [], "due_ms": 10**13}
+    rows = {"header": ["dict", "str", ""], "rows": [{"key": "k", "value": {"vaule": 1}}]}
+    slips = {
+        "did you mean Counter?": {"type": "counter"},
+        "'Countre'": {"calls": [call | {"target": {"type": "Countre", "key": "a"}}]},
+        "did you mean parts?": {"collections": {"part": rows}},
+        "Count has no field 'vaule'": {"collections": {"parts": rows}},
+        "addd": {"calls": [call | {"method": "addd"}]},
+        "write milliseconds": {"calls": [call | {"due_ms": 1_800_000_000}]},
+        "did you mean value?": {"state": {"Value": 1}},
+    }
+    leftovers = {"no field 'total'": {"state": {"total": 1}}, "would fail": {"calls": [call | {"arguments": [1]}]}}
+    with running(actors=[Counter], data_dir=tmp_path / "node") as endpoint:
+
+        def send(change, *options, is_exported=False):
+            lines = [{"orbit_lite_export": 1}, line | change, {"end_of_export": True}]
+            file.write_text("\n".join(map(json.dumps, lines if is_exported else lines[1:2])))
+            return orbit("actors", "import", file, "--replace", *options, endpoint)
+
+        for problem, change in (slips | leftovers).items():
+            told = send(change, is_exported=problem in slips)
+            assert (told.status, problem in told.err) == (1, True), told.err
+        assert actors_in(orbit("actors", "export", endpoint).out) == []
+        for problem, change in leftovers.items():
+            told = send(change, is_exported=True)
+            assert (told.status, problem in told.err) == (0, True), told.err
+        assert send({"calls": [call]}).err == ""
+        assert send({"state": {"Value": 1}}, "--force").status == 0
+        orbit("backup", tmp_path / "backup", endpoint)
+        told = orbit("restore", tmp_path / "backup", "--type", "Counter", "--yes", endpoint)
+        assert (told.status, "warning: Count has no field 'Value'" in told.err) == (0, True)

@@ -993,6 +993,7 @@ class ExportChunk(_orbit.Message):
 class ImportRequest(_orbit.Message):
     """The first request has the options, and the last one `is_last`. data: the next bytes of the file, in UTF-8.
     source: names the file in errors and in the audit record. user: see AuditRecord.operator.
+    is_backup: nobody has edited the lines, so a name that the code does not know is no slip.
     """
 
     data: bytes = _orbit.field(1, 'bytes')
@@ -1002,12 +1003,14 @@ class ImportRequest(_orbit.Message):
     replace: bool = _orbit.field(5, 'bool')
     force: bool = _orbit.field(6, 'bool')
     dry_run: bool = _orbit.field(7, 'bool')
+    is_backup: bool = _orbit.field(8, 'bool')
 
 
 @_orbit.message('orbit.lite.ImportProgress')
 class ImportProgress(_orbit.Message):
     """actors: how many the file has, so far. existing: how many of them have saved data. imported: how many are committed.
     unchecked: the types whose class the node does not have. is_accepted: the checks have passed.
+    warnings: the first fields, collections and calls that the classes do not know.
     """
 
     actors: int = _orbit.field(1, 'uint64')
@@ -1016,6 +1019,7 @@ class ImportProgress(_orbit.Message):
     unchecked: list[str] = _orbit.field(4, 'string')
     is_accepted: bool = _orbit.field(5, 'bool')
     is_done: bool = _orbit.field(6, 'bool')
+    warnings: list[str] = _orbit.field(7, 'string')
 
 
 @_orbit.message('orbit.lite.ListAuditRequest')
