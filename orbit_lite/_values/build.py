@@ -167,7 +167,10 @@ class Builder:
         return self._once(annotation, origin, lambda: self._class(annotation, origin))
 
     def _union(self, annotation: Any, default: _Default) -> Converter:
-        return of_union(annotation, list(dict.fromkeys(_members(annotation, self._value_of))), self, default)
+        members = list(dict.fromkeys(_members(annotation, self._value_of)))
+        if len({*members} - {NoneType}) > 1:
+            self.tagged.update(word_for(self.field, tag) for tag in map(tag_of, members) if tag)
+        return of_union(annotation, members, self.build, default, self.field if self.is_adapting else None)
 
     def _once(self, annotation: Any, origin: Any, make: Callable[[], Converter]) -> Converter:
         """Return the converter of a class or alias, which may contain itself."""

@@ -5,20 +5,16 @@ A member is written as `{"Order": …}`, unless it is plain JSON or a literal, o
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 
 from orbit_lite._values.base import Converter, Run, misfit
 from orbit_lite._values.changes.members import widening
-from orbit_lite._values.changes.stamps import word_for
 from orbit_lite._values.plain import Misfit, constraints_of, name_of, plain_of
 from orbit_lite.errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from orbit_lite._values.build import Builder
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,12 +25,17 @@ class _Member:
     tag: str | None
 
 
-def of_union(annotation: Any, args: Sequence[Any], builder: Builder, default: Any) -> Converter:
-    """Return the converter. args: the members, none of which is an alias or a union. default: see `Builder.build`."""
+def of_union(
+    annotation: Any, args: Sequence[Any], build: Callable[..., Converter], default: Any, field: str | None
+) -> Converter:
+    """Return the converter. args: the members, none of which is an alias or a union. default: see `Builder.build`.
+
+    field: its name, if members without their tags are to be read, too.
+    """
     others = [arg for arg in args if arg is not NoneType]
     if len(others) == 1:
-        return _of_optional(builder.build(others[0], default))
-    members = [_Member(builder.build(arg), tag_of(arg)) for arg in args]
+        return _of_optional(build(others[0], default))
+    members = [_Member(build(arg), tag_of(arg)) for arg in args]
     tagged = {member.tag: member.converter for member in members if member.tag is not None}
     bare = [member.converter for member in members if member.tag is None]
     kinds = [kind for plain in map(plain_of, args) if plain is not None for kind in plain.kinds & {list, dict}]
@@ -75,9 +76,8 @@ def of_union(annotation: Any, args: Sequence[Any], builder: Builder, default: An
         raise misfit(annotation, value)
 
     is_text = not tagged and all(converter.is_text for converter in bare)
-    builder.tagged.update(word_for(builder.field, tag) for tag in tagged)
-    if builder.is_adapting and tagged:
-        return Converter(dump, widening(builder.field, {tag: one.load for tag, one in tagged.items()}, load))
+    if field is not None and tagged:
+        return Converter(dump, widening(field, {tag: one.load for tag, one in tagged.items()}, load))
     return Converter(dump, load, as_is=as_is, is_text=is_text)
 
 

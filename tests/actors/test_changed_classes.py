@@ -3,13 +3,13 @@
 import asyncio
 from dataclasses import dataclass, field, make_dataclass
 from types import SimpleNamespace
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from orbit_lite import DurableList, OrbitError, actor, workflow
+from orbit_lite import DurableList, Indexed, OrbitError, actor, workflow
 from orbit_lite._actors.scheduled import schedule
 from orbit_lite._admin.data.checking import Check
 from orbit_lite._admin.data.exporting import kept_answers
@@ -253,3 +253,21 @@ async def test_the_check_names_a_list_that_has_moved_to_a_collection():
         [found] = await findings_of(node, [After])
     assert not found.is_warning
     assert "the collection `lines` would lack the items" in found.problem
+
+
+async def test_an_index_follows_the_upgrades_that_another_type_declares():
+    def types(name, *upgrades):
+        @actor("Till")
+        class Till:
+            state: make_dataclass("Sale", [(name, Annotated[int, Indexed], 0)])
+
+            async def sell(self) -> None:
+                self.state.euros = 5
+
+        return Till, actor("Owner", upgrades=upgrades)(type("Owner", (Till,), {}))
+
+    async with MemoryNode(actors=types("euros")) as node:
+        await node.actor("Till", "a").invoke("sell")
+        for cents, upgrades in [(0, ()), (500, [renaming("euros", "cents")])]:
+            await node.restart(actors=types("cents", *upgrades))
+            assert await node.find("Till", cents=cents).count() == 1

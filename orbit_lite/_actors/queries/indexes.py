@@ -26,6 +26,7 @@ from orbit_lite._actors.state import BadState, StateCodec, StateType
 from orbit_lite._store.keys import Keys, keys_of
 from orbit_lite._values.base import STATE, Run, refused
 from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.changes.upgrades import owners_of
 from orbit_lite._values.fields import annotations_of, fields_of, hint_of, is_record
 from orbit_lite._values.messages import codec_of
 from orbit_lite._values.plain import Misfit
@@ -99,6 +100,7 @@ class Indexes:
     def _indexed(self) -> Iterator[Field]:
         cls = self.states.cls
         defaults = {field.name: field.default for field in fields_of(cls)} if self.annotations else {}
+        upgrades = len(self.states.upgrades) or sum(map(len, owners_of(cls).values()))  # else those of others apply
         for name, annotation in self.annotations.items():
             try:
                 if not (marks := list(_marks(annotation, [cls]))):
@@ -107,7 +109,7 @@ class Indexes:
             except ConfigurationError as error:
                 raise ConfigurationError(f"{cls.__name__}.{name} cannot be indexed: {error.message}") from error
             is_unique, default = Unique in marks, _default_key(keys, defaults[name])
-            index = _index_name(name, f"{keys.shape} {is_unique} {len(self.states.upgrades)} {default.hex()}")
+            index = _index_name(name, f"{keys.shape} {is_unique} {upgrades} {default.hex()}")
             yield Field(name, annotation, keys, index, is_unique, default)
 
     def field(self, name: str) -> Field:
