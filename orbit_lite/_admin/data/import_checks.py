@@ -118,10 +118,9 @@ class Checks:
         """Yield what would be saved and never used as it was meant, and whether it looks like a slip."""
         name, registry = part.actor.addressable_type, self._editor.registry
         for one in sorted({name, *(call.target.addressable_type for call in part.calls)} - self._types):
-            if (found := _unknown("no node has the type", one, self._types))[1] or (
-                one != name and name in self._types
-            ):
-                yield found
+            problem, is_close = _unknown("no node has the type", one, self._types)
+            if is_close or name in self._types:
+                yield problem, False  # an export has the types of all deploys
         if (hosted := registry.get(name)) is not None and hosted.state is not None:
             yield from _unknown_fields(hosted.state, [part.state])
             for space_name, space in part.spaces.items():

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import BlockingClient, DurableDict, OrbitError, OrbitNode, actor
+from orbit_lite._store.keys import untyped_key
 from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data import transfer as _transfer
 from orbit_lite.cli.demo.bank import Account
@@ -291,17 +292,20 @@ def test_a_misspelt_type_is_named_and_replaces_nothing(orbit, file):
 def test_a_slip_is_refused_and_a_leftover_of_earlier_code_is_named(orbit, file, tmp_path):
     line = {"type": "Counter", "key": "a", "state": {"value": 5}}
     call = {"name": "n", "target": {"type": "Counter", "key": "a"}, "method": "add", "arguments": [], "due_ms": 10**13}
-    rows = {"header": ["dict", "str", ""], "rows": [{"key": "k", "value": {"vaule": 1}}]}
+    rows = {"header": ["dict", "str", untyped_key("").hex()], "rows": [{"key": "k", "value": {"vaule": 1}}]}
     slips = {
-        "did you mean Counter?": {"type": "counter"},
-        "'Countre'": {"calls": [call | {"target": {"type": "Countre", "key": "a"}}]},
         "did you mean parts?": {"collections": {"part": rows}},
         "Count has no field 'vaule'": {"collections": {"parts": rows}},
         "addd": {"calls": [call | {"method": "addd"}]},
         "write milliseconds": {"calls": [call | {"due_ms": 1_800_000_000}]},
         "did you mean value?": {"state": {"Value": 1}},
     }
-    leftovers = {"no field 'total'": {"state": {"total": 1}}, "would fail": {"calls": [call | {"arguments": [1]}]}}
+    leftovers = {
+        "did you mean Counter?": {"type": "counter"},
+        "'Countre'": {"calls": [call | {"target": {"type": "Countre", "key": "a"}}]},
+        "no field 'total'": {"state": {"total": 1}},
+        "would fail": {"calls": [call | {"arguments": [1]}]},
+    }
     with running(actors=[Counter], data_dir=tmp_path / "node") as endpoint:
 
         def send(change, *options, is_exported=False):
