@@ -41,6 +41,7 @@ PYPY = (
     "store",
     "two_phase/test_holds.py",
     "codec",
+    "generator/test_plugin.py",
     "http2",
     "rpc",
     "storage",

@@ -22,10 +22,11 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON |
 | `_actors.workflows.service` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
 | `_actors.subscriptions.feed` gives updates directly to a subscriber that waits for them | wakes the subscription's task, which passes them on |
+| `codec._rows` reads and writes a long list of flat messages in one loop | a call for each message |
 | `etcd.methods` reads only the revision of a put's response | the codec |
 | `cli._node.quick` checks a node's health on a plain socket, without importing the client | the whole client |
 
-The codec's compiled functions have no plain path. Tests compare them with google.protobuf.
+The codec's other compiled functions have no plain path. Tests compare them with google.protobuf.
 """  # noqa: E501  # a table
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 This module has the only `exec` of the package. The source it runs contains only generated identifiers and integers.
 Names from a schema, which a peer may have sent by reflection, are values in the functions' globals, never source.
+An attribute `attr0` in the source gets the name that the global `n0` holds, after compilation.
 
 Classes that derive from codec.Message also get an `__init__`. It takes the arguments of a dataclass's, in the same
 order, and writes the instance's `__dict__` directly. Fields that are not given stay out of it.
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import sys
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from types import ModuleType
@@ -18,6 +20,7 @@ from typing import Any
 
 import betterproto
 
+from orbit_lite.codec._rows import rows_reader_source, rows_writer_source
 from orbit_lite.codec.decoder import decoder_source, tuple_source
 from orbit_lite.codec.encoder import encoder_source
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, is_sent, plan_of, raw_state
@@ -82,7 +85,8 @@ def constructor_of(cls: type[betterproto.Message], plan: MessagePlan, *, hook: b
     construct = _compiled("construct", *constructor_source(plan, names, hook=hook))
     code = construct.__code__
     others = code.co_varnames[1 + len(names) :]
-    construct.__code__ = code.replace(co_varnames=("self", *names, *others), co_name="__init__")
+    own = "__self" if "self" in names else "self"  # PyPy would take the keyword for the first one
+    construct.__code__ = code.replace(co_varnames=(own, *names, *others), co_name="__init__")
     construct.__name__, construct.__qualname__ = "__init__", f"{cls.__qualname__}.__init__"
     return construct
 
@@ -94,7 +98,10 @@ def _compiled(function: str, source: str, values: dict[str, object]) -> Callable
     for name, value in values.items():
         names[name] = _of_field(function, value, names, name) if isinstance(value, FieldPlan) else value
     exec(compile(source, "<orbit_lite.codec>", "exec"), names)  # noqa: S102  # see the module's docstring
-    return names[function]  # type: ignore[no-any-return]
+    made: Callable[..., Any] = names[function]
+    used = (sys.intern(names[f"n{one[4:]}"]) if one.startswith("attr") else one for one in made.__code__.co_names)
+    made.__code__ = made.__code__.replace(co_names=tuple(used))
+    return made
 
 
 def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Callable[..., Any]:
@@ -110,10 +117,20 @@ def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Calla
         return _read_timestamp if field.kind == "timestamp" else _read_duration
 
     def first(*arguments: object) -> object:
-        names[name] = compiled = getattr(codec_of(cls), function)
-        return compiled(*arguments)
+        is_rows = name.startswith("rows")
+        names[name] = _of_rows(function, plan_of(cls), field.number) if is_rows else getattr(codec_of(cls), function)
+        return names[name] and names[name](*arguments)
 
     return first
+
+
+def _of_rows(function: str, plan: MessagePlan, number: int) -> Callable[..., Any] | None:
+    """Return the fast path for a long list of such messages, or None if they have none."""
+    if not plan.flat:
+        return None
+    if function == "decode":
+        return _compiled("read", *rows_reader_source(plan, number, codec_of(plan.cls).decode))
+    return _compiled("write", *rows_writer_source(plan, number))
 
 
 def _part(name: str, number: int, kind: str) -> FieldPlan:
@@ -165,13 +182,13 @@ def constructor_source(plan: MessagePlan, names: Sequence[str], *, hook: bool) -
     fields = {field.name: field for field in plan.fields}
     free: dict[str, object] = {"unset": UNSET}
     free |= {f"k{group}": oneof for group, oneof in enumerate(plan.oneofs)}
-    lines = ["d = self.__dict__"]
+    lines = ["pass" if plan.flat else "d = self.__dict__"]
     if plan.oneofs:
         lines.append(" = ".join(f"g{group}" for group in range(len(plan.oneofs))) + " = None")
     absences = ["None" if plan.unset[name] is None else "unset" for name in names]
     for index, (name, absent) in enumerate(zip(names, absences, strict=True)):
         free[f"n{index}"] = name
-        put = f"d[n{index}] = a{index}"
+        put = f"self.attr{index} = a{index}" if plan.flat else f"d[n{index}] = a{index}"
         if (oneof := fields[name].oneof) is not None:
             put += f"; g{plan.oneofs.index(oneof)} = n{index}"
         lines.append(f"if a{index} is not {absent}: {put}")

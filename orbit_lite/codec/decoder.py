@@ -22,6 +22,7 @@ from functools import partial
 from textwrap import indent
 from typing import Any
 
+from orbit_lite.codec._rows import LEAST_ROWS, may_have_rows
 from orbit_lite.codec.faults import READ_ERRORS, locate
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, raw_state
 from orbit_lite.codec.scalars import SCALARS, unzigzag
@@ -249,7 +250,12 @@ def _append(i: int, field: FieldPlan, tag: int, names: dict[str, object]) -> str
     """Return code that appends one value, or a packed run of them, to the list `items`."""
     scalar = SCALARS.get(field.kind)
     if scalar is None:
-        return _nested(field, f"items.append(f{i}(buf, pos, stop, depth - 1, None))")
+        read = _nested(field, f"items.append(f{i}(buf, pos, stop, depth - 1, None))")
+        if may_have_rows(field):
+            names[f"rows{i}"] = field
+            is_long = f"rows{i} and n < 128 and len(items) >= {LEAST_ROWS}"
+            read += f"\nif {is_long}: pos = rows{i}(buf, pos, end, depth - 1, items) or pos"
+        return read
     store = _if_named(i, field, "items.append(v)", names)
     if scalar.wire_type == LEN or tag & 7 != LEN:
         return f"{_scalar(i, field.kind, field.cls, names, into='v')}\n{store}"
@@ -277,7 +283,8 @@ def _scalar(i: int, kind: str, cls: type[Any] | None, names: dict[str, object], 
     if scalar.layout is not None:
         names[f"r{i}"] = scalar.layout.unpack_from
         return f"({into},) = r{i}(buf, pos)\npos += {scalar.layout.size}"
-    read = "v = buf[pos]\npos += 1\nif v > 127:\n  v, pos = read_uint64(buf, pos, v)"
+    read = "v = buf[pos]\npos += 1\nif v < 128: pass\nelif buf[pos] < 128: v += buf[pos] * 128 - 128; pos += 1"
+    read += "\nelse:\n  v, pos = read_uint64(buf, pos, v)"
     if kind in _FOLDED:
         largest, folded = _FOLDED[kind]
         read += f"\n  if v > {largest}: v = {folded}"

@@ -25,6 +25,7 @@ from itertools import groupby
 from textwrap import indent
 from typing import Any
 
+from orbit_lite.codec._rows import LEAST_ROWS, may_have_rows
 from orbit_lite.codec.plan import (
     READ_DURATION,
     READ_TIMESTAMP,
@@ -94,7 +95,7 @@ def _inside(text: str) -> str:
 
 def _field(i: int, field: FieldPlan, put: str, *, lean: bool) -> str:
     """Return code that writes a field outside oneofs if it is present. lean: as in MessagePlan."""
-    read = f"v = d[n{i}]\nif {_condition(field, lean=lean)}:\n{_inside(_write(field, put))}"
+    read = f"v = d[n{i}]\nif {_condition(field, lean=lean)}:\n{_inside(_write(i, field, put))}"
     return f"if n{i} in d:\n{_inside(read)}" if lean else read
 
 
@@ -111,12 +112,15 @@ def _condition(field: FieldPlan, *, lean: bool) -> str:
     return _PRESENT[lean]
 
 
-def _write(field: FieldPlan, put: str) -> str:
+def _write(i: int, field: FieldPlan, put: str) -> str:
     if field.label is Label.MAP:
         return f"for k, v in v.items():\n{_inside(put)}"
     if field.label is Label.REPEATED:
-        packed = field.packed and field.kind in SCALARS
-        return "if type(v) is not list: v = as_list(v)\n" + (put if packed else f"for v in v:\n{_inside(put)}")
+        if not field.packed:
+            put = f"for v in v:\n{_inside(put)}"
+        if may_have_rows(field):
+            put = f"if len(v) < {LEAST_ROWS} or not rows{i} or not rows{i}(v, o):\n{_inside(put)}"
+        return f"if type(v) is not list: v = as_list(v)\n{put}"
     return put
 
 
@@ -154,7 +158,7 @@ def _put_value(i: int, field: FieldPlan, names: dict[str, object]) -> str:
     if tabled:
         names[f"h{i}"] = head_table(tag)
     if field.kind == "message":
-        names |= {f"c{i}": field.cls, f"e{i}": field}
+        names |= {f"c{i}": field.cls, f"e{i}": field, f"rows{i}": field}
     elif field.kind == "wrapper":
         names[f"e{i}"] = wrapper_writer(field.wrapped)
     elif scalar is not None:

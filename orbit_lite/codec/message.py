@@ -8,7 +8,7 @@ Here an unset field is not in the instance's `__dict__`, and reading it falls ba
 - for a member of a oneof: AttributeError, as in betterproto.
 
 `__init__` is compiled once per class and writes the `__dict__` directly. Assignment uses a hook, because it must clear
-the other members of a oneof.
+the other members of a oneof; flat classes (see MessagePlan) need none.
 
 Presence: a sub-message is present, and is sent even when empty, once it was constructed, decoded, assigned to or
 changed. A sub-message that a read created is not present until it is assigned or changed; `_serialized_on_wire`, which
@@ -79,6 +79,17 @@ class _Member:
         raise AttributeError(problem, name=self._name, obj=message)
 
 
+class _Touched:
+    """`_serialized_on_wire` of a flat class. Its reads store nothing, so any other entry was assigned."""
+
+    def __get__(self, message: object, owner: type[Any]) -> bool:
+        state = {} if message is None else raw_state(message)
+        return state.get("_serialized_on_wire", True) or len(state) > 1
+
+    def __set__(self, message: object, value: bool) -> None:
+        raw_state(message)["_serialized_on_wire"] = value
+
+
 class Message(betterproto.Message):
     """A betterproto message whose fields are stored plainly. Subclasses are dataclasses, as betterproto's are."""
 
@@ -106,6 +117,10 @@ class Message(betterproto.Message):
             for field in plan.fields
             if field.oneof is not None
         }
+        if cls.__setattr__ in (Message.__setattr__, object.__setattr__):  # not a subclass's own
+            cls.__setattr__ = (object if plan.flat else Message).__setattr__  # type: ignore[method-assign,assignment]
+        if plan.flat:
+            cls._serialized_on_wire = _Touched()  # type: ignore[assignment]
         if getattr(vars(cls).get("__init__"), "_orbit_first", False):
             cls.__init__ = constructor_of(cls, plan, hook=cls.__post_init__ is not Message.__post_init__)  # type: ignore[method-assign]
 
@@ -153,6 +168,13 @@ class Message(betterproto.Message):
 
     __hash__ = None  # type: ignore[assignment]  # as betterproto's
 
+    def __repr__(self) -> str:
+        values = ((field, self.__raw_get(field.name)) for field in plan_of(type(self)).fields)
+        shown = (
+            f"{one.name}={value!r}" for one, value in values if value is not (UNSET if one.default is None else None)
+        )
+        return f"{type(self).__name__}({', '.join(shown)})"
+
     def __copy__(self: M, _: object = None) -> M:
         return _with_state(self, dict(raw_state(self)))
 
@@ -186,21 +208,21 @@ class Message(betterproto.Message):
         """Return the fields as values that `json.dumps` turns into protobuf's JSON."""
         if not hasattr(self, "_full_name"):  # the class does not know the names of its .proto file
             return super().to_dict(casing, include_default_values)
-        return _dicts(python=False).write(self, casing, include_default_values)
+        return _dicts(type(self), python=False).write(self, casing, include_default_values)
 
     @classmethod
     def _from_dict_init(cls, mapping: Mapping[str, Any]) -> Mapping[str, Any]:
         if not hasattr(cls, "_full_name"):
             return super()._from_dict_init(mapping)
-        return _dicts(python=False).read(cls, mapping)
+        return _dicts(cls, python=False).read(cls, mapping)
 
     def to_pydict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> dict[str, Any]:
         """Return the fields with their Python values, and sub-messages as dicts."""
-        return _dicts(python=True).write(self, casing, include_default_values)
+        return _dicts(type(self), python=True).write(self, casing, include_default_values)
 
     def from_pydict(self: M, value: Mapping[str, Any]) -> M:
         """Merge what `to_pydict` returns into this message. Raises ValueError."""
-        _dicts(python=True).merge(self, value)
+        _dicts(type(self), python=True).merge(self, value)
         return self
 
     def dump(self, stream: Any, delimit: bool = False) -> None:
@@ -218,10 +240,10 @@ class Message(betterproto.Message):
         return self.parse(data)
 
 
-def _dicts(*, python: bool) -> Dicts:
+def _dicts(cls: type, *, python: bool) -> Dicts:
     from orbit_lite.codec._json.dicts import Dicts  # noqa: PLC0415  # few programs need it
 
-    return Dicts(python=python)
+    return Dicts(cls, python=python)
 
 
 def _with_state(message: M, state: dict[str, Any]) -> M:

@@ -115,6 +115,8 @@ class MessagePlan:
 
     fields: sorted by number. oneofs: their names. blank: the `__dict__` of a message without content.
     lean: the class derives from codec.Message, whose `__dict__` omits unset fields.
+    flat: a generated class with only single scalars, none with a oneof, a default or a check. It has no hook for
+    assignments, so Python stores its fields as fast as a plain object's.
     unset: the values that `field_states` returns for unset fields.
     """
 
@@ -124,6 +126,7 @@ class MessagePlan:
     blank: Mapping[str, object]
     lean: bool
     unset: Mapping[str, object]
+    flat: bool = False
 
     def new(self) -> tuple[Any, dict[str, Any]]:
         """Return a message without content, and its `__dict__`, 20 times as fast as betterproto's constructor.
@@ -198,7 +201,13 @@ def _plan(cls: type[betterproto.Message]) -> MessagePlan:
     _mark_read_defaults(metadata, planned)
     lean = hasattr(cls, "_orbit_prepare")
     blank = {} if lean else unset | common
-    return MessagePlan(cls=cls, fields=planned, oneofs=oneofs, blank=blank, lean=lean, unset=unset | common)
+    flat = lean and "_full_name" in vars(cls) and all(map(_is_flat, planned))
+    return MessagePlan(cls=cls, fields=planned, oneofs=oneofs, blank=blank, lean=lean, unset=unset | common, flat=flat)
+
+
+def _is_flat(field: FieldPlan) -> bool:
+    is_single = field.label in (Label.IMPLICIT, Label.EXPLICIT)
+    return is_single and field.kind in SCALARS and field.default is None and not field.closed and not field.required
 
 
 def _mark_read_defaults(metadata: betterproto.ProtoClassMetadata, planned: tuple[FieldPlan, ...]) -> None:

@@ -51,6 +51,12 @@ class ServiceStub(betterproto.ServiceStub):
         )
         return reply
 
+    async def _stream_unary(
+        self, route: str, request_iterator: Any, request_type: Any, response_type: type[T], **options: Any
+    ) -> T:
+        # betterproto's annotations ask for grpclib's protocol of messages, which pyright finds unmet.
+        return await super()._stream_unary(route, request_iterator, request_type, response_type, **options)
+
     @staticmethod
     async def _send_messages(stream: Any, messages: Any) -> None:
         send_all = getattr(stream, "send_all", None)

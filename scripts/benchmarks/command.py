@@ -37,6 +37,7 @@ from benchmarks.network.memory import memory
 from benchmarks.network.scaling import scaling
 from benchmarks.network.startup import startup
 from benchmarks.network.stream import stream
+from benchmarks.network.table import table
 from benchmarks.network.telemetry import telemetry
 from benchmarks.network.tls import tls
 from benchmarks.network.unary import payload, pool, unary
@@ -52,6 +53,7 @@ SCENARIOS = {
     "unary": unary,
     "pool": pool,
     "payload": payload,
+    "table": table,
     "stream": stream,
     "memory": memory,
     "scaling": scaling,

@@ -27,6 +27,8 @@ CONTENDERS = {
     "grpclib": ("benchmarks.network.grpclib_side", "GrpclibServer", "GrpclibClient"),
     "grpc.aio": ("benchmarks.network.grpcio_side", "AioServer", "AioClient"),
     "grpcio": ("benchmarks.network.grpcio_side", "SyncServer", "SyncClient"),
+    "orbit-lite table": ("benchmarks.network.table_side", "OrbitServer", "OrbitClient"),
+    "grpc.aio table": ("benchmarks.network.table_side", "AioServer", "AioClient"),
     "put": ("benchmarks.cluster.raft_side", "", "PutClient"),
     "asyncio echo": ("benchmarks.network.echo_side", "EchoServer", "EchoClient"),
 }

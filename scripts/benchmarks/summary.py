@@ -13,6 +13,7 @@ from benchmarks.actors import actors, durable, live, rows, shards, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, RELEASE, STAGES, WORKS
 from benchmarks.cluster import etcd, failover, raft
 from benchmarks.network import balancing, memory, stream, telemetry, tls, unary
+from benchmarks.network import table as echo_table
 from benchmarks.operations import data, following
 from benchmarks.results import Results
 from benchmarks.run import OURS, REFERENCE, Run
@@ -44,6 +45,16 @@ TABLES = {
             "a typical message through the codec, µs", "codec", "typical", "all_us", ("betterproto", "protobuf upb")
         ),
         Figure("a server's memory per idle connection, KB", "memory", memory.CONNECTIONS, "kb", _GRPC),
+    ),
+    echo_table.SCENARIO: (
+        Figure(
+            f"CPU of an {echo_table.CASE}, µs",
+            echo_table.SCENARIO,
+            echo_table.CASE,
+            "cpu_us",
+            (REFERENCE,),
+            has_ratio=True,
+        ),
     ),
     "actors": (
         Figure("actor calls/s", "actors", _DIRECT, peers=_RAY),

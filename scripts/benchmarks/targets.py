@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from benchmarks.actors import commit, live, rows, shards, workflows
 from benchmarks.cluster import failover
-from benchmarks.network import balancing, first_reply
+from benchmarks.network import balancing, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
 from benchmarks.operations import data, following
@@ -116,6 +116,12 @@ def _workflow_targets() -> Iterator[Target]:
     yield Target(workflows.STEP_COST, value(workflows.SIZE, workflows.STEP_COST, "figure"), 1.5, 1.1, more=False)
 
 
+def _large_message_targets() -> Iterator[Target]:
+    structured = times(table.SCENARIO, table.CASE, "cpu_us")
+    yield Target(f"CPU of an {table.CASE}, against grpc.aio", structured, 1.2, 0.8, more=False)
+    yield Target("1 MB messages, against the raw echo", times("payload", "1 MB", theirs=FLOOR), 0.5)
+
+
 def _data_targets() -> Iterator[Target]:
     for command in data.COMMANDS:
         for metric, text in data.RATIOS.items():
@@ -190,8 +196,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("server memory per idle connection", idle, 12, 6, more=False, unit="KB")
     yield Target("cost of a call, 1 to 1,000 open streams", growth("open stream"), 1.2, more=False)
     yield Target("cost of a call, 1 to 1,000 connections", growth("connection"), 1.2, more=False)
-    large = times("payload", "1 MB", theirs=FLOOR)
-    yield Target("1 MB messages, against the raw echo", large, 0.5)
+    yield from _large_message_targets()
     alone, many = (times("raft", f"{count} in flight", theirs="etcd") for count in (1, 64))
     yield Target("put into three nodes, 1 in flight, against etcd", alone, 0.5)
     yield Target("puts into three nodes, 64 in flight, against etcd", many, 0.25, 0.5)

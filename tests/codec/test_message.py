@@ -23,7 +23,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from orbit_lite.codec import DecodeError, EncodeError, Message, decode, encode
+from orbit_lite.codec import DecodeError, EncodeError, Message, decode, encode, generated
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.codec.plan import FieldPlan, Label, plan_of
 from orbit_lite.codec.scalars import SCALARS
@@ -238,6 +238,15 @@ def test_arguments_are_taken_by_position_and_by_name_as_a_dataclass_does(lean: M
         lean.EdgesInner(heigth=1)
     with pytest.raises(TypeError, match="multiple values"):
         lean.EdgesInner(1, kind=1)
+
+
+def test_a_field_may_have_the_name_of_a_variable_of_the_constructor():
+    @generated.message("Link")
+    class Link(Message):
+        self: int = generated.field(1, "int32")
+        d: list[int] = generated.field(2, "int32")
+
+    assert encode(Link(self=1, d=[2])) == b"\x08\x01\x12\x01\x02"
 
 
 def test_a_message_is_one_of_betterprotos(lean: ModuleType) -> None:

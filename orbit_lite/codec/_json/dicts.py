@@ -25,9 +25,10 @@ _PLAIN = (pb.Struct, pb.Value, pb.ListValue)
 
 
 class Dicts:
-    """Converts messages to dicts and back. python: values stay as they are, and do not become JSON's."""
+    """Converts messages of a class to dicts and back. python: values stay as they are, and do not become JSON's."""
 
-    def __init__(self, *, python: bool) -> None:
+    def __init__(self, cls: type, *, python: bool) -> None:
+        self._plain = _PLAIN if hasattr(cls, "_full_name") else ()  # earlier classes take these as ordinary messages
         self._python = python
         self._reader = Reader()
         self._writer = Writer(False, known_class)
@@ -40,11 +41,11 @@ class Dicts:
         def single(field: FieldPlan, value: Any) -> Any:
             if field.kind != "message":
                 return value if self._python else self._write_json(field, value)
-            if field.cls in _PLAIN or (field.cls in (pb.Any, pb.FieldMask) and not self._python):
+            if field.cls in self._plain or (field.cls in (pb.Any, pb.FieldMask) and not self._python):
                 try:
                     return self._write_json(field, value)
                 except JsonError:  # an Any of an unknown type is shown as its two fields
-                    if field.cls in _PLAIN:
+                    if field.cls in self._plain:
                         raise
             return self.write(value, casing, defaults, around)
 
@@ -123,13 +124,15 @@ class Dicts:
     def _read_single(self, field: FieldPlan, value: Any, before: Any = None) -> Any:
         cls: Any = field.cls
         if field.kind == "message":
-            is_json = cls in _PLAIN or not isinstance(value, Mapping) or (cls is pb.Any and "@type" in value)
+            is_json = cls in self._plain or not isinstance(value, Mapping) or (cls is pb.Any and "@type" in value)
             if not is_json:
                 return self.merge(plan_of(cls).new()[0] if before is None else before, value)
         elif self._python or isinstance(value, datetime | timedelta):
             return value
         elif isinstance(value, bytes):  # betterproto leaves bytes as they are in maps and wrappers
             return value if field.wrapped or field.key else leaves.read_scalar(field.kind, value.decode())
+        elif field.kind == "bool" and isinstance(value, int):
+            return bool(value)
         elif field.kind == "timestamp" and isinstance(value, str):
             return datetime.fromisoformat(value)
         elif (field.wrapped or field.kind) in ("float", "double") and isinstance(value, float):

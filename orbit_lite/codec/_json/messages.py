@@ -325,7 +325,7 @@ class Writer:
         for field in plan_of(type(message)).fields:
             value = state[field.name]
             place = f"{path}.{field.json_name}"
-            if value is not UNSET and value is not None:
+            if is_sent(field, value):
                 shown[field.json_name] = self._field(field, value, place, depth)
             elif self._defaults and (default := _default(field)) is not None:
                 shown[field.json_name] = self._field(field, default, place, depth)

@@ -211,3 +211,15 @@ def test_a_module_that_only_has_stubs_gets_their_base_too() -> None:
 def test_a_module_without_messages_stays_as_it_is() -> None:
     source = "import betterproto\n\n\nclass Colour(betterproto.Enum):\n    RED = 0\n"
     assert with_own_bases(source) == source
+
+
+def test_a_descriptor_set_needs_no_protoc(orbit, tmp_path, monkeypatch):
+    monkeypatch.setattr(protoc, "find_spec", lambda name: None)
+    monkeypatch.setenv("PATH", "")
+    codec, arguments = Path(__file__).parents[2] / "codec", ("generate", "-o", tmp_path / "out", "--descriptor-set")
+    assert "is not a valid descriptor set" in orbit(*arguments, codec / "features.proto").err
+    assert "has no file 'other.proto'" in orbit(*arguments, codec / "features.binpb", "other.proto").err
+    assert orbit(*arguments[:-1]).status == 2
+    assert not (tmp_path / "out").exists()
+    assert orbit(*arguments, codec / "features.binpb").status == 0
+    assert "class Scalars(" in (tmp_path / "out/orbit/test/features/__init__.py").read_text()

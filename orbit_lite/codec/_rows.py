@@ -1,0 +1,123 @@
+"""A fast path for long lists of flat messages (see MessagePlan): one loop, without a call or a `__dict__` for each row.
+
+The reader takes rows below 128 bytes. It leaves all others, and all errors, to the ordinary decoder. The writer adds up
+each row's size, and fills in its length afterwards. In the sources, `m.attr0` is the attribute whose name is `n0`.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from functools import cache
+from itertools import repeat, starmap
+from textwrap import indent
+
+from orbit_lite.codec.plan import FieldPlan, Label, MessagePlan
+from orbit_lite.codec.scalars import SCALARS, is_negative_zero
+from orbit_lite.codec.wire import LEN, PAIRS, Fault, head_table, tag_of, varint
+from orbit_lite.fast import FAST
+
+_ENABLED = FAST and sys.implementation.name == "cpython"  # PyPy's JIT compiler inlines the ordinary functions
+#: Shorter lists do not repay the compilation.
+LEAST_ROWS = 4
+_PLAIN_VARINTS = ("int32", "int64", "uint32", "uint64", "enum")
+
+# `b` has the row and one more byte, so that no field needs a test for the end. CPython allocates no small `q`.
+_READ = """\
+def read(buf, pos, end, depth, items):
+  try:
+    for m in fresh:
+      e = buf[pos + 1] + 2
+      stop = pos + e
+      if buf[pos] != {tag} or e > 129 or stop > end: break
+      b = buf[pos:stop + 1]
+      q = 2
+{fields}
+      if q != e:
+        if q > e: break
+        decode(buf, pos + q, stop, depth, m)
+      items.append(m)
+      pos = stop
+  except errors: pass
+  return pos"""
+
+_VARINT = """\
+if (v := b[q + 1]) < 128: q += 2
+elif (x := b[q + 2]) < 128: v += second[x]; q += 3
+elif (y := b[q + 3]) < 128: v += second[x] + third[y]; q += 4
+else: v, q = r{i}(b, q + 2, v)
+m.attr{i} = {value}"""
+
+
+def may_have_rows(field: FieldPlan) -> bool:
+    """Return whether the field is a list of messages. Their class is examined when the first long list comes."""
+    is_list = field.label is Label.REPEATED and field.kind == "message" and not field.delimited
+    return _ENABLED and is_list and field.number < 16
+
+
+def _tag(field: FieldPlan) -> int:
+    return tag_of(field.number, SCALARS[field.kind].wire_type)
+
+
+def rows_reader_source(plan: MessagePlan, number: int, decode: object) -> tuple[str, dict[str, object]]:
+    """Return the source of `read` and its free names. It appends the rows from the tag at `pos`, and returns their end.
+
+    decode: the class's ordinary decoder, which merges the rest of a row from an unexpected tag on.
+    """
+    tag, tests = tag_of(number, LEN), []
+    names = {"fresh": starmap(object.__new__, repeat((plan.cls,))), "decode": decode}
+    names["errors"] = (Fault, IndexError, UnicodeDecodeError, struct.error)
+    names |= {name: [byte - 1 << shift for byte in range(256)] for name, shift in (("second", 7), ("third", 14))}
+    for i, field in enumerate(one for one in plan.fields if one.number < 16):
+        scalar = SCALARS[field.kind]
+        names |= {f"n{i}": field.name, f"r{i}": scalar.layout.unpack_from if scalar.layout else scalar.reader}
+        if scalar.layout:
+            read = f"(m.attr{i},) = r{i}(b, q + 1); q += {scalar.layout.size + 1}"
+        elif scalar.wire_type == LEN:
+            read = f"s = q + 2; q = s + b[q + 1]; m.attr{i} = b[s:q]" + ".decode()" * (field.kind != "bytes")
+        else:
+            names[f"z{i}"] = getattr(field.cls, "try_value", None)
+            value = (
+                "v >> 1 ^ -(v & 1)" if scalar.zigzag else {"bool": "v != 0", "enum": f"z{i}(v)"}.get(field.kind, "v")
+            )
+            read = _VARINT.format(i=i, value=value)
+        tests.append(f"if b[q] == {_tag(field)}{' and q < e' * (_tag(field) == tag)}:\n{indent(read, '  ')}")
+    return _READ.format(tag=tag, fields=indent("\n".join(tests), " " * 6)), names
+
+
+@cache
+def _short_varints() -> list[bytes]:
+    return list(map(varint, range(1 << 14)))
+
+
+def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, object]]:
+    """Return the source of `write(rows, o)` and its free names. It appends to `o`, and returns whether it could."""
+    tag = tag_of(number, LEN)
+    names: dict[str, object] = {"c": plan.cls, "h": head_table(tag), "t": varint(tag), "varint": varint}
+    names |= {"pairs": PAIRS, "short": _short_varints(), "is_negative_zero": is_negative_zero}
+    lines = ["at = len(o)", "o.append(None)", "s = 0"]
+    for i, field in enumerate(plan.fields):
+        scalar, size = SCALARS[field.kind], len(varint(_tag(field)))
+        names |= {f"t{i}": varint(_tag(field)), f"h{i}": head_table(_tag(field)), f"w{i}": scalar.write}
+        names[f"n{i}"], cases = field.name, []
+        lines.append(f"v = m.attr{i}")
+        if field.kind in _PLAIN_VARINTS:
+            three = f"o.append(t{i}); o.append(pairs[v & 16383]); o.append(b := short[v >> 14])"
+            cases = [
+                f"v > 16383 and v < 1 << 28: {three}; s += {size + 2} + len(b)",
+                f"v > 127 and v < 16384: o.append(t{i}); o.append(short[v]); s += {size + 2}",
+                f"v > 0 and v < 128: o.append(h{i}[v]); s += {size + 1}",
+            ]
+        elif field.kind == "string":
+            cases = [f"(n := len(b := v.encode())) < 128: o.append(h{i}[n]); o.append(b); s += {size + 1} + n"]
+        elif field.kind == "bool":
+            cases = [f"v is True: o.append(h{i}[1]); s += {size + 1}"]
+        put = f"o.append(t{i}); o.append(b := w{i}(v)); s += {size} + len(b)"
+        if scalar.layout:
+            put = f"o.append(t{i}); o.append(w{i}(v)); s += {size + scalar.layout.size}"
+        present = "v or is_negative_zero(v)" if field.kind in ("float", "double") else "v"
+        lines.append("if v is not None:" if field.label is Label.EXPLICIT else f"if {present}:")
+        lines += [f"  {'el' * bool(at)}if {case}" for at, case in enumerate([*cases, f"True: {put}"])]
+    lines += ["if u := m._unknown_fields: o.append(u); s += len(u)", "o[at] = h[s] if s < 128 else t + varint(s)"]
+    head = "def write(rows, o):\n  for m in rows:\n    if type(m) is not c: return False\n  for m in rows:"
+    return "\n    ".join([head, *lines]) + "\n  return True", names

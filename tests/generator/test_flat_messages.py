@@ -1,0 +1,60 @@
+"""Generated classes of only scalars have no hook for assignments, and long lists of them have a fast path."""
+
+import betterproto
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_lite.codec import DecodeError, EncodeError, decode, encode
+from orbit_lite.codec.plan import plan_of
+
+SCHEMA = """syntax = "proto3";
+enum Kind { NONE = 0; SOME = 200; }
+message Row {
+  int32 len = 1; optional int64 decode = 2; string self = 3; uint32 d = 4; uint64 e = 5; sint32 f = 6; sint64 g = 7;
+  optional bool h = 8; Kind i = 9; double j = 10; fixed32 k = 11; bytes l = 12; optional string m = 13; int32 n = 200;
+}
+message Table { repeated Row rows = 3; Row total = 4; }
+"""
+
+
+@pytest.fixture(scope="module")
+def made(make):
+    made = make(SCHEMA)
+    assert plan_of(made.module().Row).flat
+    return made
+
+
+@given(seed=st.integers(0, 999), damage=st.lists(st.tuples(st.integers(1, 300), st.integers(0, 255)), min_size=5))
+def test_long_lists_are_read_and_written_as_by_google_protobuf(made, seed, damage):
+    from google.protobuf.message import DecodeError as TheirError
+
+    ours, theirs, row = made.module().Table, made.theirs("Table"), made.theirs("Row")
+    odd = [row(), row(len=1), row(m="x" * 125), row(m="x" * 200), row.FromString(b"\x08\x01\x70\x01")]
+    rows = [made.filled("Row", seed + at) for at in range(14)]
+    data = theirs(rows=rows[:6] + odd + rows[6:], total=row()).SerializeToString()
+    assert encode(decode(ours, data)) == data
+    for back, byte in damage:
+        damaged = bytearray(data)
+        damaged[-back] = byte
+        try:
+            expected = theirs.FromString(bytes(damaged)).SerializeToString()
+        except TheirError:
+            with pytest.raises(DecodeError):
+                decode(ours, damaged)
+        else:
+            assert encode(decode(ours, damaged)) == expected
+
+
+def test_a_wrong_value_in_a_long_list_is_named(made):
+    ours = made.module()
+    for wrong in (ours.Row(len=2**31), ours.Row(d=-1), ours.Row(e=1.5), ours.Row(self=b"x"), ours.Table()):
+        with pytest.raises(EncodeError, match=r"Table\.rows\[9\]"):
+            encode(ours.Table([ours.Row()] * 9 + [wrong]))
+
+
+def test_a_sub_message_is_present_once_it_is_assigned_to(made):
+    table = made.module().Table()
+    assert (table.total.d, betterproto.serialized_on_wire(table.total), encode(table)) == (0, False, b"")
+    table.total.d = 0
+    assert (betterproto.serialized_on_wire(table.total), encode(table)) == (True, b"\x22\x00")

@@ -1,0 +1,78 @@
+"""The ways without grpcio-tools: the plugin, and a descriptor set."""
+
+import dataclasses
+import importlib.util
+import inspect
+import subprocess
+import sys
+from pathlib import Path
+
+import betterproto.lib.google.protobuf as pb
+import pytest
+
+from orbit_lite._generator import plugin, protoc
+from orbit_lite.codec import decode, encode
+from orbit_lite.codec.descriptors import FileSet
+from orbit_lite.codec.json import from_json
+from orbit_lite.errors import OrbitError
+
+CODEC = Path(__file__).parents[1] / "codec"
+SET = CODEC / "features.binpb"
+MODULE = Path("orbit/test/features/__init__.py")
+
+
+def load(path, name, monkeypatch):
+    spec = importlib.util.spec_from_file_location(name, path)
+    module = importlib.util.module_from_spec(spec)
+    monkeypatch.setitem(sys.modules, name, module)
+    spec.loader.exec_module(module)
+    return {key: cls for key, cls in vars(module).items() if getattr(cls, "__module__", "") == name}
+
+
+def offers(cls):
+    if dataclasses.is_dataclass(cls):
+        return [field.name for field in dataclasses.fields(cls)]
+    methods = {name: list(inspect.signature(one).parameters) for name, one in vars(cls).items() if name[0] != "_"}
+    return dict(getattr(cls, "__members__", methods))
+
+
+def test_the_plugin_gives_the_names_of_betterprotos_generator(tmp_path, monkeypatch):
+    request = encode(plugin._Request(proto_file=decode(FileSet, SET.read_bytes()).file))
+    command = [sys.executable, "-c", f"import {plugin.__name__} as plugin; plugin.main()"]
+    response = decode(plugin._Response, subprocess.check_output(command, input=request))
+    (tmp_path / "new.py").write_bytes({Path(file.name): file.content for file in response.file}[MODULE])
+    new, old = load(tmp_path / "new.py", "new", monkeypatch), load(CODEC / "gen/features.py", "old", monkeypatch)
+    assert {name: offers(cls) for name, cls in new.items()} == {name: offers(cls) for name, cls in old.items()}
+    assert encode(new["Scalars"](int32=300, string="é")) == encode(old["Scalars"](int32=300, string="é"))
+
+
+@pytest.mark.slow
+def test_protoc_with_the_plugin_writes_what_the_command_writes(tmp_path):
+    pytest.importorskip("grpc_tools")
+    options = f"--plugin={Path(sys.executable).with_name('protoc-gen-orbit-lite')}", f"--orbit-lite_out={tmp_path}"
+    command = [sys.executable, "-m", "grpc_tools.protoc", f"-I{CODEC}", *options, "features.proto"]
+    assert subprocess.run(command, capture_output=True, text=True).stderr == ""
+    assert protoc.read_tree(tmp_path) == protoc.generate(["features.proto"], include=[CODEC]).files
+    refused = subprocess.run([*command, "--orbit-lite_opt=pydantic"], capture_output=True, text=True)
+    assert "the plugin has no options, and got 'pydantic'" in refused.stderr
+
+
+def with_field(**field):
+    return {"messageType": [{"name": "M", "field": [{"name": "f", "number": 1, **field}]}]}
+
+
+@pytest.mark.parametrize(
+    ("file", "cause"),
+    [
+        (with_field(type="TYPE_MESSAGE", typeName=".Other"), "M needs Other, .* --include_imports"),
+        (with_field(type="TYPE_INT32", defaultValue="x"), "M.f: 'x' is not a default"),
+        (with_field(type="TYPE_INT32", name="a b"), "'a b' is not a valid name"),
+        ({"package": "../up"}, "is not a package name"),
+        ({"enumType": [{"name": "E"}]}, "E has no values"),
+        ({"syntax": "editions", "edition": 1001}, "a.proto: only proto2, proto3 and edition 2023"),
+    ],
+)
+def test_what_cannot_be_generated_is_refused_with_its_cause(tmp_path, file, cause):
+    (tmp_path / "set").write_bytes(encode(from_json(pb.FileDescriptorSet, {"file": [{"name": "a.proto", **file}]})))
+    with pytest.raises(OrbitError, match=cause):
+        protoc.from_descriptor_set(tmp_path / "set")
