@@ -48,6 +48,8 @@ PYPY = (
     "backup/test_archive.py",
     "backup/test_file.py",
     "services/actors/test_service.py",
+    "actors/workflows/test_pythons.py",
+    "actors/workflows/test_replay.py",
     "actors/workflows/test_waiting.py",
     "node/test_node.py",
 )
@@ -157,6 +159,7 @@ def newest(session: nox.Session) -> None:
     required = [*PROJECT["project"]["dependencies"], *PROJECT["project"]["optional-dependencies"]["postgres"]]
     subclassed = [text for text in required if Requirement(text).name in SUBCLASSED]
     session.install("--upgrade", *subclassed, env={"UV_CONSTRAINT": ""}, silent=False)
+    session.env["ORBIT_FIRST_PYTHON"] = sys.executable
     run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
     if not session.posargs:
         session.run("pytest", "-n", "auto", "-m", SLOW, *SUBCLASSED.values())
@@ -212,6 +215,7 @@ def run_on_pypy(session: nox.Session, jit: str, arguments: list[str]) -> None:
         without_pip = ["--without-pip"] if find_uv()[0] else []
         session.run(found.stdout.strip(), "-m", "venv", "--clear", *without_pip, str(environment), external=True)
     session.run(*installer(python), "-q", ".[testing]", *groups("test"), external=True)
+    session.env["ORBIT_FIRST_PYTHON"] = sys.executable
     # One process: each further one would warm up a compiler of its own. -P: import the installed package.
     session.run(python, "--jit", jit, "-P", "-m", "pytest", *arguments, external=True)
 

@@ -261,12 +261,12 @@ class Execution:
                     due = min(due or one.due, one.due or due)
                     if one.kind == "step" and one.due <= now:
                         ready.append(one)
-            if self.activation.workflows.is_draining:
+            if self._unsaved and not (self._unread or self._slots or self.is_parked):
+                await activation.save(self._save_some_requests)
+            elif self.activation.workflows.is_draining:
                 if not self._attempts:
                     break
                 await self._wait(None)
-            elif self._unsaved and not (self._unread or self._slots or self.is_parked):
-                await activation.save(self._save_some_requests)
             elif self._unread or self._unsaved or (0 < due <= now and (self.is_parked or self._expired(now))):
                 await (self._wait(None) if self._slots else activation.turn(self._poll))
             elif ready and self.is_parked:
@@ -291,7 +291,7 @@ class Execution:
             self._replay.offer(request, row)
 
     def _note_requests(self) -> None:
-        """Decide which requests get a row now: all but a lone one, until it has run for a while."""
+        """Decide which requests get a row now: all but a lone one, which mostly ends before anything else happens."""
         replay = self._replay
         for request in replay.fresh:
             if request.kind in ("wait", "child") and request in replay.pending:
@@ -300,11 +300,8 @@ class Execution:
             self._cancel_attempt(request)
         new = [one for one in (self._lone, *replay.fresh) if one and one.row is None and not one.has_outcome]
         self._lone = None
-        if (
-            len(new) == len(replay.pending) == 1
-            and new[0].kind not in ("child", "patch")
-            and (replay.fresh or self.activation.now() < new[0].began + _SHORT_WAIT)
-        ):
+        is_lone = len(new) == len(replay.pending) == 1 and new[0].kind not in ("child", "patch")
+        if is_lone and new[0] not in self._attempts:  # a drain, or the run's scheduled call, finds it there
             self._lone = new.pop()
         self._unsaved += new + [one for one in replay.dropped if one.row is None or one.row.status != "cancelled"]
         replay.fresh.clear()

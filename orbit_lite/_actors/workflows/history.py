@@ -163,6 +163,7 @@ class History:
         self._free: dict[tuple[str, str], int] = {}
         self._indexes: dict[int, tuple[dict[object, deque[StepRow]], Counter[object]]] = {}
         self._loosely_taken: dict[object, StepRow] = {}
+        self._places: dict[object, deque[StepRow]] = defaultdict(deque)
         self._makers: dict[object, Request] = {}
         self._disturbed: set[object] = set()
 
@@ -265,9 +266,12 @@ class History:
 
     def _check_arguments(self, new: list[Request]) -> None:
         """Notice a request that stands in the place of a saved step of its name."""
-        places = {(one.kind, one.name, one.anchor): one for one in reversed(new) if one.work is not None}
-        for row in self.required.values() if any((*place[:2], 1) in self._used for place in places) else ():
-            if row.branch and (one := places.get((row.kind, row.name, row.anchor))) is not None:
+        if not self._places:
+            for row in self.unasked.values():
+                if row.branch and not row.is_added and row.status != "cancelled":
+                    self._places[row.kind, row.name, row.anchor].append(row)
+        for one in (one for one in new if one.work is not None):
+            for row in self._first(self._places[one.kind, one.name, one.anchor], 1):
                 if one.values and self._findings.values.setdefault(one.shape, one.values) != one.values:
                     self._findings.unsteady.add(one.shape)
                 self._note_other_arguments(row)

@@ -7,6 +7,7 @@ import pytest
 
 from orbit_lite import DurableList, actor, blocking, read_only, workflow
 from orbit_lite.testing import MemoryCluster, MemoryNode
+from tests.actors.test_changed_classes import findings_of
 
 
 class Declined(Exception):
@@ -108,6 +109,17 @@ class Node(Scripted, MemoryNode):
 
 class Cluster(Scripted, MemoryCluster):
     pass
+
+
+async def findings_for(node):
+    """Return the problems that `actors check` finds with the node's scripts."""
+
+    @actor("Job", errors=[Declined, AssertionError])
+    class Checked(Job):
+        def __init__(self):
+            super().__init__(node.scripts)
+
+    return [finding.problem for finding in await findings_of(node, [Account, Checked])]
 
 
 @pytest.fixture

@@ -1,0 +1,316 @@
+"""Open runs under changed code: which outcome goes where, and when a run pauses."""
+
+import asyncio
+import itertools
+from contextlib import suppress
+from dataclasses import make_dataclass
+
+import pytest
+
+from orbit_lite import step_key
+from orbit_lite._actors.workflows.runs import StepRow
+from orbit_lite.testing import virtual_time
+from tests.actors.workflows.conftest import findings_for
+
+pytestmark = pytest.mark.real_loop
+
+DAY = 86_400
+Cart = make_dataclass("Cart", ["item"])
+LargerCart = make_dataclass("Cart", ["item", ("gift", bool, False)])
+
+
+class Deploy:
+    """Begins a workflow, and later changes `is_new`. The run waits for a signal after the workflow's code."""
+
+    def __init__(self, node):
+        self.node, self.effects, self.is_new = node, [], False
+
+    async def effect(self, what, seconds=0.1):
+        self.effects.append(what := getattr(what, "item", what))
+        await asyncio.sleep(seconds)
+        return what
+
+    def do(self, name, *args):
+        return self.context.step(name, self.effect, *args or [name])
+
+    async def go(self, code, *, after=600, then=600):
+        """Return the result or the status. `actors check` must have foretold a pause, which has no effects."""
+
+        async def flow(me):
+            self.context = me.context
+            result = await code()
+            await me.context.wait("go")
+            return result
+
+        self.run = await self.node.start(flow)
+        await asyncio.sleep(after)
+        self.is_new, before = True, list(self.effects)
+        findings = await findings_for(self.node)
+        await self.node.restart()
+        await self.node.job.tell("go")
+        await self.run.resume()
+        await asyncio.sleep(then)
+        status = await self.run.status()
+        assert bool(findings) == (status == "paused"), (findings, status.problem)
+        if findings:
+            assert self.effects == before
+            self.problem, self.is_new = status.problem, False
+            await self.run.resume()
+            await self.run.result()
+        return await self.run.result() if status == "completed" else str(status)
+
+
+@pytest.fixture
+def new(node):
+    return Deploy(node)
+
+
+@pytest.fixture(params=["now", "0.2.0"])
+def any_rows(request, new, monkeypatch):
+    """Also leave out of the rows before the deploy what release 0.2.0 has not saved."""
+    write = StepRow.to_bytes
+
+    def as_released(row):
+        known = {name: value for name, value in vars(row).items() if name not in row._added}
+        return write(row if new.is_new else StepRow(**known))
+
+    if request.param != "now":
+        monkeypatch.setattr(StepRow, "to_bytes", as_released)
+    return request.param
+
+
+@pytest.mark.parametrize("way", ["text", "record", "set", "closure", "actor", "branch"])
+@virtual_time
+async def test_steps_of_one_name_keep_their_outcomes_when_their_order_changes(node, new, way):
+    seen = []
+
+    async def pay(who):
+        step = new.context.step
+        if way == "branch":
+            await new.do("ask", who)
+        work = {
+            "text": (lambda _: step_key(), who),
+            "record": (lambda _: step_key(), Cart(who)),
+            "set": (lambda _: step_key(), Cart({who, "x"})),
+            "closure": (lambda: who,),
+            "actor": (new.context.actor(node.Account, who).add, 1),
+            "branch": (step_key,),
+        }[way]
+        return who, str(await step("pay", *work))
+
+    async def code():
+        seen.append(dict(await asyncio.gather(*map(pay, "ba" if new.is_new else "ab"))))
+        return seen[-1]
+
+    await node.actor(node.Account, "a").add(5)
+    assert await new.go(code) == seen[0]
+    assert seen[0]["a"] != seen[0]["b"]
+
+
+@virtual_time
+async def test_interrupted_steps_keep_their_keys_when_their_order_changes(node, new):
+    keys = set()
+
+    async def charge(card):
+        keys.add((card, step_key()))
+        await asyncio.sleep(0 if new.is_new else DAY)
+
+    async def code():
+        await asyncio.gather(*(new.context.step("charge", charge, card) for card in ("ba" if new.is_new else "ab")))
+
+    assert (await new.go(code, after=0.1), len(keys)) == (None, 2)
+
+
+@virtual_time
+async def test_equal_steps_keep_their_outcomes_after_a_new_task_or_step(node, new, any_rows):
+    numbers = itertools.count()
+
+    async def draw():
+        return next(numbers)
+
+    async def branch(seconds):
+        if new.is_new:
+            await new.do("audit", "audit", seconds)
+        return await new.context.step("draw", draw)
+
+    async def code():
+        first = await asyncio.gather(branch(2), branch(1))
+        if new.is_new:
+            await asyncio.create_task(new.do("log"))
+        return first + await asyncio.gather(*(new.context.step("draw", draw) for _ in range(3)))
+
+    assert await new.go(code) == ([0, 1, 2, 3, 4] if any_rows == "now" else "paused")
+
+
+@pytest.mark.parametrize("change", ["field", "chance", "value"])
+@virtual_time
+async def test_an_argument_may_gain_a_field_but_not_change_its_value(node, new, change):
+    chance = itertools.count()
+
+    def cart(item):
+        if change == "chance":
+            return LargerCart(item, next(chance))
+        return Cart(item) if not new.is_new else LargerCart(item) if change == "field" else Cart(item + "!")
+
+    async def code():
+        return [await new.do("pack", cart(item)) for item in "ab"]
+
+    assert (await new.go(code), new.effects) == ("paused" if change == "value" else ["a", "b"], ["a", "b"])
+
+
+@pytest.mark.parametrize("place", ["first", "last"])
+@virtual_time
+async def test_a_limit_that_was_met_stays_met(node, new, place):
+    async def code():
+        async with asyncio.timeout(60):
+            for name in (["audit", "pay"] if place == "first" else ["pay", "audit"]) if new.is_new else ["pay"]:
+                await new.do(name)
+
+    assert (await new.go(code), new.effects) == (None, ["pay", "audit"])
+
+
+@virtual_time
+async def test_a_race_keeps_its_winner_although_that_has_a_new_step(node, new, any_rows):
+    async def quick():
+        if new.is_new:
+            await new.do("audit", "audit", 9)
+        return await new.do("quick")
+
+    async def code():
+        tasks = map(asyncio.create_task, (new.do("slow", "slow", 5), quick()))
+        [winner], _ = await asyncio.wait(list(tasks), return_when=asyncio.FIRST_COMPLETED)
+        return winner.result()
+
+    assert await new.go(code) == "quick"
+
+
+@virtual_time
+async def test_a_step_that_has_lost_does_not_run_when_its_limit_is_removed(node, new):
+    async def code():
+        with suppress(TimeoutError):
+            await asyncio.wait_for(new.do("slow", "slow", 9), None if new.is_new else 5)
+
+    assert await new.go(code) == "paused"
+
+
+@virtual_time
+async def test_a_new_limit_counts_from_the_deploy(node, new):
+    async def code():
+        if not new.is_new:
+            await asyncio.sleep(30 * DAY)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(new.context.wait("never"), 30 * DAY if new.is_new else None)
+
+    assert await new.go(code, after=70 * DAY, then=29 * DAY) == "waiting"
+    await asyncio.sleep(2 * DAY)
+    assert await new.run.status() == "completed"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "ends"),
+    [
+        ([60, "a"], [DAY, "a"], 600),
+        ([60, "a"], ["a"], 600),
+        (["a"], [60, "a"], 600),
+        ([400, "a", 400], ["a", 400], 800),
+        ([400, 50, 400], [50, 400], 850),
+        ([900], [5, 900], 900),
+        ([900], [2000], 2000),
+        (["a", 900], [900, "a"], 900),
+    ],
+)
+@virtual_time
+async def test_a_changed_sleep_is_neither_early_nor_slept_again(node, new, before, after, ends):
+    async def code():
+        for one in after if new.is_new else before:
+            await (new.do(one) if one == "a" else new.context.sleep(one))
+        return await new.context.step("end", clock)
+
+    clock = asyncio.get_running_loop().time
+    ended = await new.go(code, then=3000)
+    assert max(600, round(ended, -1)) == ends
+
+
+@pytest.mark.parametrize("test", [bool, lambda got: not got, lambda got: got == "x", lambda got: got is not None])
+@pytest.mark.parametrize("leaves", [True, False])
+@virtual_time
+async def test_a_new_step_runs_only_if_each_result_leads_to_the_saved_steps(node, new, test, leaves):
+    async def code():
+        if new.is_new and test(await new.do("check")):
+            await new.do("warn")
+            if leaves:
+                return None
+        return await new.do("ship")
+
+    assert await new.go(code) == ("paused" if leaves else "ship")
+
+
+@virtual_time
+async def test_a_new_step_that_fails_pauses_the_run_before_its_handler_acts(node, new):
+    async def flow(me):
+        new.context = me.context
+        try:
+            if new.is_new:
+                await me.context.step("audit", int, "x")
+            await new.do("ship")
+            await me.context.sleep(600)
+        except ValueError:
+            await new.do("refund")
+
+    run = await node.start(flow)
+    for new.is_new, status in ((False, "waiting"), (True, "paused"), (False, "completed")):
+        await run.resume()
+        await asyncio.sleep(400)
+        assert (await run.status(), new.effects) == (status, ["ship"])
+
+
+@pytest.mark.parametrize("place", ["first", "last", "task"])
+@pytest.mark.parametrize("is_patched", [False, True])
+@virtual_time
+async def test_a_step_in_a_loop_does_not_run_for_past_rounds(node, new, place, is_patched, any_rows):
+    async def mail(number, where):
+        if new.is_new and where == place and (not is_patched or new.context.patched("mail")):
+            await new.do(f"mail {number}")
+
+    async def code():
+        for number in range(3):
+            await mail(number, "first")
+            await asyncio.gather(new.do("charge"), mail(number, "task"))
+            await new.context.sleep(400)
+            await mail(number, "last")
+
+    assert await new.go(code, then=DAY) == (None if is_patched else "paused")
+    mails = ["mail 1"] * (place == "last") + ["mail 2"]
+    assert [one for one in new.effects if one != "charge"] == mails * is_patched
+
+
+@pytest.mark.parametrize(("after", "effects"), [(50, ["late"]), (101, ["early"] * 2), (250, ["early"])])
+@virtual_time
+async def test_patched_moves_a_step_only_for_runs_that_have_not_begun_it(node, new, after, effects):
+    async def code():
+        await new.context.sleep(100)
+        if not (new.is_new and new.context.patched("later")):
+            await new.do("early", "early", 100)
+        await new.context.sleep(100)
+        if new.is_new and new.context.patched("later"):
+            await new.do("late")
+        await new.context.sleep(100)
+
+    assert (await new.go(code, after=after + 5), new.effects) == (None, effects)
+
+
+@virtual_time
+async def test_now_and_uuid_stay_the_same_after_a_new_step(node, new):
+    seen = []
+
+    async def code():
+        began = new.context.now()
+        await new.context.sleep(60)
+        if new.is_new:
+            await new.do("audit")
+        seen.append([(new.context.now() - began).seconds, str(new.context.uuid()), str(new.context.uuid())])
+        return seen[-1]
+
+    assert await new.go(code) == seen[0]
+    await new.go(code)
+    assert (seen[0][0], len({*seen[0][1:], *seen[-1][1:]})) == (60, 4)
