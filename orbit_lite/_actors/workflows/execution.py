@@ -224,9 +224,9 @@ class Execution:
 
     def _report_errors(self, *, has_ended: bool) -> None:
         """Log the exceptions of the workflow's tasks. Until the run ends, the code may still await them."""
-        self._replay.reveal_causes()
         level, when = (logging.ERROR, "never") if has_ended else (logging.WARNING, "not yet")
         for error in self._replay.loop.unseen_errors(only_new=not has_ended):
+            self._replay.reveal_causes()
             facts = quote(self._id), self._actor, type(error).__name__, when
             _log.log(level, "a task of run %s of %s has raised %s, and was %s awaited", *facts, exc_info=error)
 
@@ -564,6 +564,7 @@ class Execution:
                 return
             except OrbitError as unsaved:
                 error = InvocationFailed(getattr(unsaved, "reason", unsaved.message))
+        replay.reveal_causes()
         failed = method_failed(cell.actor_type, cell.reference, run.method, error)
         run.status, run.problem, run.raised = "failed", quote(failed.message, 2000), failed.raised
 

@@ -40,6 +40,7 @@ _KEYS = [
     attrgetter("kind", "name", "digest", "target", *names.split())
     for names in (
         "values hint anchor after",
+        "values anchor after",
         "values hint anchor",
         "values hint",
         "values anchor",
@@ -48,8 +49,8 @@ _KEYS = [
         "",
     )
 ]
-#: The first keys without the hint, and without the values.
-_NO_HINT, _NO_VALUES = 3, 5
+#: Places in that list: the key without only the hint, that without `after`, that without any place, and without values.
+_IN_PLACE, _ANY_TIME, _ANYWHERE, _NO_VALUES = 1, 2, 3, 6
 _id_of = attrgetter("kind", "name", "count")
 
 
@@ -193,8 +194,9 @@ class History:
         for level in range(len(_KEYS) if self.unasked or self._loosely_taken else 0):
             if not (rest := [one for one in requests if one not in found]):
                 break
-            if level == 1:
+            if level == _IN_PLACE:
                 self._check_claims(rest)
+                rest = [one for one in rest if one.work is not None]  # a duration says more than a place
             groups = defaultdict(list)
             for one in rest:
                 groups[self._key(level, one)].append(one)
@@ -251,14 +253,14 @@ class History:
         found[request], request.count = row, row.count
         if row.branch and _claim(request) != _claim(row):
             is_other_function = request.work is not None and request.hint != row.hint
-            self._loosely_taken[_KEYS[_NO_HINT - 1](row) if is_other_function else _claim(row)] = row
+            self._loosely_taken[_KEYS[_ANYWHERE](row) if is_other_function else _claim(row)] = row
             if request.kind == "sleep" and request.target != LIMIT:
                 self.retimed.append(request)
 
     def _check_claims(self, requests: list[Request]) -> None:
         """Notice a request whose row has gone to one that fitted less well."""
         for one in requests:
-            if row := self._loosely_taken.get(_claim(one)) or self._loosely_taken.get(_KEYS[_NO_HINT - 1](one)):
+            if row := self._loosely_taken.get(_claim(one)) or self._loosely_taken.get(_KEYS[_ANYWHERE](one)):
                 if one.kind == "sleep":
                     self._findings.durations.add(row.hint)
                 else:
@@ -345,4 +347,4 @@ def _order(one: Request | StepRow) -> tuple[int, list[int], int]:
 
 
 def _claim(one: Request | StepRow) -> object:
-    return _KEYS[1](one), one.branch
+    return _KEYS[_ANY_TIME](one), one.branch

@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from hashlib import sha256
-from types import FunctionType, SimpleNamespace
+from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -33,6 +33,14 @@ def describe(request: Request, function: Any, args: Sequence[Any], named: Mappin
         request.values = _digest(_whole([args, named], names, skipped))
         request.shape = _digest(repr(sorted(names)))
     hint = [_function(one) for one in (function, *args[:1]) if callable(one)]  # `transact` gets a function
+    for one in (getattr(function, "__self__", None), *args, *named.values()):
+        if (
+            one is not instance
+            and not isinstance(one, enum.Enum | ModuleType)
+            and hasattr(one, "__dict__")
+            and not callable(one)
+        ):  # its numbers may be counters
+            hint += sorted(f"{name}={item}" for name, item in vars(one).items() if type(item) in (str, UUID))
     if (actor := _actor_of(getattr(function, "__self__", None))) is not None:
         request.target = _digest(str(actor.key.value))
         hint.append(actor.addressable_type)  # a type may be renamed

@@ -267,7 +267,7 @@ class Replay:
         self.is_live, self._latest = not self.is_behind, max(self._latest, row.at)
         history.position = max(history.position, row.after if row.is_added else row.number + 1)
         history.has_added |= row.is_added
-        if not row.is_added:
+        if not row.is_added and not (request and request.future.done()):
             self.now = max(self.now, row.at)
         if request is None:
             self.is_cancelled = True

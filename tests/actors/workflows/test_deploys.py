@@ -79,7 +79,7 @@ def any_rows(request, new, monkeypatch):
     return request.param
 
 
-@pytest.mark.parametrize("way", ["text", "record", "set", "closure", "actor", "branch"])
+@pytest.mark.parametrize("way", ["text", "record", "set", "object", "closure", "actor", "branch"])
 @virtual_time
 async def test_steps_of_one_name_keep_their_outcomes_when_their_order_changes(node, new, way):
     seen = []
@@ -92,6 +92,7 @@ async def test_steps_of_one_name_keep_their_outcomes_when_their_order_changes(no
             "text": (lambda _: step_key(), who),
             "record": (lambda _: step_key(), Cart(who)),
             "set": (lambda _: step_key(), Cart({who, "x"})),
+            "object": (lambda _: step_key(), type("Card", (), {"__init__": Cart.__init__})(who)),
             "closure": (lambda: who,),
             "actor": (new.context.actor(node.Account, who).add, 1),
             "branch": (step_key,),
@@ -140,6 +141,22 @@ async def test_equal_steps_keep_their_outcomes_after_a_new_task_or_step(node, ne
         return first + await asyncio.gather(*(new.context.step("draw", draw) for _ in range(3)))
 
     assert await new.go(code) == ([0, 1, 2, 3, 4] if any_rows == "now" else "paused")
+
+
+@virtual_time
+async def test_a_client_whose_attributes_change_confuses_no_steps(node, new):
+    class Client:
+        token = ""
+
+        async def poll(self):
+            self.token = "b" if self.token == "a" else "a"
+            return self.token
+
+    async def code():
+        return [await new.context.step("poll", client.poll) for _ in range(4)]
+
+    client = Client()
+    assert await new.go(code) == list("abab")
 
 
 @pytest.mark.parametrize("change", ["field", "chance", "value"])

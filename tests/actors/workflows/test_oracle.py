@@ -162,10 +162,11 @@ class Interpreter:
                 finally:
                     await self.one_step(code, label)
             case _:
+                caught = KeyError if code.kind == "except" else TimeoutError
                 try:
                     async with asyncio.timeout({"timeout": 2 * seconds(label), "month": 3e6}.get(code.kind)):
                         await asyncio.wait_for(self.each(parts, where), {"wait_for": 2 * seconds(label)}.get(code.kind))
-                except KeyError if code.kind == "except" else TimeoutError as error:
+                except caught as error:
                     self.seen[label] = repr(error)
 
 
@@ -307,14 +308,15 @@ def test_an_edit_does_no_harm_or_pauses_the_run_until_it_is_rolled_back(code, pl
     async def scene():
         started, world = await start(node, code)
         await asyncio.sleep(max(plain.ended.values(), default=5) * tenths / 10 + 0.0005)
+        running = [runs.executions.get(started.id) for runs in node.system._workflows._active()]
+        for execution in filter(None, running):
+            execution.poke()  # as a drain does
+        await asyncio.sleep(1e-6)
         deploy(node, world, new)
         world.deployed, effects = world.time(), set(world.begun)
         is_reported = bool(await findings_for(node))
-        for runs in node.system._workflows._active():
-            if (execution := runs.executions.get(started.id)) is not None:
-                if execution._lone is not None and execution.has_attempts:  # its key goes to the next of its name
-                    world.keys.clear()
-                lose(execution)
+        for execution in filter(None, running):
+            lose(execution)
         await started.resume()
         await asyncio.sleep(0.001)
         assert (await started.status() == "paused") == is_reported

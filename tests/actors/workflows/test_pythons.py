@@ -65,7 +65,7 @@ async def begin(folder):
     async with OrbitNode(port=0, data_dir=folder, actors=[Order]) as node:
         for name in FLOWS:
             run = await node.launch(node.actor(Order).flow, name, id=name)
-            while await run.status() == "running":
+            while await run.status() == "running":  # noqa: ASYNC110
                 await asyncio.sleep(0.02)
 
 
