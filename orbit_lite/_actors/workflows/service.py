@@ -26,6 +26,7 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.defaults import defaults_of
@@ -435,7 +436,9 @@ class Runs:
         called = self.cell.actor_type.method(method)
         if not is_workflow(called.function) or not isinstance(arguments, str):
             raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
-        called.take(values := parse_arguments(check_size(arguments, "the arguments of a run")))
+        taken = called.take(values := parse_arguments(check_size(arguments, "the arguments of a run")))
+        if not parent and any(called.stamps(values)):  # with the defaults of the fields that the caller has left out
+            values = parse_arguments(arguments := check_size(arguments_for(called, taken), "the arguments of a run"))
         now = self.now()
         uid = _digest(reference, id, activation.new_name(), now)
         text = render_arguments(values) if "\n" in arguments else arguments

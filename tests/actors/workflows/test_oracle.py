@@ -18,7 +18,7 @@ from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite.testing.clock import run
 from tests.actors.workflows.conftest import Job, Node, findings_for
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.slow]
 
 END = 3_000
 label_of_step = ContextVar("label")

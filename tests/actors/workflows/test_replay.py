@@ -1,9 +1,11 @@
 """What a workflow's code sees in each replay, and how its tasks end."""
 
 import asyncio
+import itertools
 import time
 from contextlib import suppress
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from datetime import date
 from decimal import Decimal
 
@@ -34,6 +36,26 @@ async def test_a_run_keeps_the_defaults_with_which_it_began():
         await node.restart(actors=[shop(Decimal(2), date(2040, 1, 1))])
         assert await run.result() == "Decimal('1') [5] 2030"
         assert await node.actor(old).order(6) == "Decimal('2') [6] 2040"
+
+
+@dataclass
+class Ticket:
+    number: int = field(default_factory=itertools.count().__next__)
+
+
+@virtual_time
+async def test_a_run_keeps_the_default_of_a_field_that_its_caller_has_left_out():
+    @actor("Desk")
+    class Desk:
+        @workflow
+        async def serve(self, ticket: Ticket) -> None:
+            seen.append(ticket.number)
+            await self.context.sleep("1h")
+
+    seen = []
+    async with MemoryNode(actors=[Desk]) as node:
+        await node.actor("Desk", "1").invoke("serve", {}, timeout="2h")
+    assert seen == [seen[0]] * 2
 
 
 async def errors_seen(node, *work):
