@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from functools import partialmethod
 from operator import index
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self, TypeVar
 from weakref import ref
@@ -178,8 +177,11 @@ class Collection(Declarable):
 
         __deepcopy__ = __copy__
 
-        __iter__ = partialmethod(_refuse, "for")
-        __contains__ = partialmethod(_refuse, "in")
+        def __iter__(self):
+            yield self._refuse("for")  # if the error comes any earlier, PyPy replaces it in `first, *rest = …`
+
+        def __contains__(self, _):
+            self._refuse("in")
 
         def __eq__(self, other):
             is_content = isinstance(other, list | Mapping | Collection) and self._instance is not None

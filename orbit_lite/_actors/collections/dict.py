@@ -243,8 +243,10 @@ class DurableDict(Collection, Generic[_K, _V]):
         return Scan(self._name, f"{{}}.{method}()", each)
 
     if not TYPE_CHECKING:
-        __len__ = partialmethod(Collection._refuse, "len()")
         __or__ = __ror__ = partialmethod(Collection._refuse, "|")
+
+        def __len__(self):  # noqa: PLE0303  # it never returns
+            self._refuse("len()")
 
         def __bool__(self):
             return self._instance is None or self._refuse("if")

@@ -254,7 +254,11 @@ class DurableList(Collection, Generic[_V]):
         return Scan(self._name, form, each)
 
     if not TYPE_CHECKING:
-        __add__ = __radd__ = partialmethod(Collection._refuse, "+")
+
+        def __add__(self, _):
+            self._refuse("+")
+
+        __radd__ = __add__
         __mul__ = __rmul__ = partialmethod(Collection._refuse, "*")
         __lt__ = __le__ = __gt__ = __ge__ = partialmethod(Collection._refuse, "<")
 

@@ -366,6 +366,19 @@ async def test_a_scan_finds_a_deleted_row_that_is_back_when_its_next_page_comes(
 
 
 @virtual_time
+async def test_a_scan_finds_the_keys_that_a_failed_call_has_drained(chat):
+    async def drain(me):
+        while first := await me.posts.keys(limit=1):
+            del me.posts[first[0]]
+        raise KeyError
+
+    await chat.run(lambda me: me.posts.update(a=1, b=2))
+    with pytest.raises(KeyError):
+        await chat.run(drain)
+    assert await chat.run(lambda me: me.posts.keys()) == ["a", "b"]
+
+
+@virtual_time
 async def test_a_scan_finds_the_items_that_a_rollback_has_brought_back(chat):
     async def script(me):
         async def drop():
