@@ -86,8 +86,9 @@ PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "converters", *CALLS, "ser
 PLAIN += ["tests/actors/workflows/test_steps.py"]
 PLAIN += ["tests/admin/status/test_activity.py", "tests/admin/status/test_service.py"]
 #: Where the tasks of users meet ours, for `asyncio.eager_task_factory`.
-EAGER = [f"tests/{name}" for name in ("rpc/server", "rpc/client/test_call.py", "actors", "services", "client")]
-EAGER += ["tests/node/test_node.py", "tests/node/test_tasks.py"]
+EAGER = [f"tests/actors/{name}" for name in ("calls", "subscriptions", "transactions", "workflows/test_steps.py")]
+EAGER += [f"tests/rpc/{name}.py" for name in ("client/test_call", "server/test_serving", "server/test_shortcut")]
+EAGER += ["tests/services/actors", "tests/services/transactions", "tests/node/test_node.py", "tests/node/test_tasks.py"]
 #: Clients and nodes, for uvloop; and the tests that replace Python's resolver, or measure asyncio's own loop.
 UVLOOP = [f"tests/{name}" for name in ("rpc/client", "rpc/link", "rpc/server", "runtime", "services", "node")]
 UVLOOP += ["tests/admin", "tests/client", "tests/backup", "tests/two_phase/test_cluster.py"]

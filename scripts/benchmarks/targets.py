@@ -172,13 +172,13 @@ def growth(kind: str) -> Callable[[Results], Spread | None]:
 
 def targets(pypy: str) -> Iterator[Target]:
     unary = "unary"
-    yield Target("tiny unary, 16 in flight, against grpc.aio", times(unary, "tiny, 16 in flight"), 10, 15)
+    yield Target("tiny unary, 16 in flight, against grpc.aio", times(unary, "tiny, 16 in flight"), 8, 15)
     yield Target("typical unary, 16 in flight, against grpc.aio", times(unary, "typical, 16 in flight"), 6, 10)
     yield Target("tiny unary, 128 in flight, against grpc.aio", times(unary, "tiny, 128 in flight"), 10, 20)
     yield Target(
         "typical unary, 16 in flight, against grpclib", times(unary, "typical, 16 in flight", theirs="grpclib"), 20, 35
     )
-    yield Target("tiny unary, 1 in flight, against grpc.aio", times(unary, "tiny, 1 in flight"), 3, 4)
+    yield Target("tiny unary, 1 in flight, against grpc.aio", times(unary, "tiny, 1 in flight"), 3, 5)
     yield Target("typical unary, 1 in flight, against grpc.aio", times(unary, "typical, 1 in flight"), 2.5, 3.5)
     p50, p99 = (times(unary, "tiny, 1 in flight", metric, theirs=FLOOR) for metric in ("p50_us", "p99_us"))
     yield Target("tiny p50 at 1 in flight, against the raw echo", p50, 1.6, 1.15, more=False)

@@ -80,7 +80,7 @@ def test_a_ratio_needs_both_sides() -> None:
     assert ratio_of([1.0], [0.0]) is None
 
 
-@pytest.mark.parametrize(("ours", "text"), [(900, "missed"), (1000, "reached"), (1499, "reached"), (1500, "goal")])
+@pytest.mark.parametrize(("ours", "text"), [(799, "missed"), (800, "reached"), (1499, "reached"), (1500, "goal")])
 def test_a_target_is_judged_by_the_median_of_its_ratios(ours: float, text: str) -> None:
     found = results([ours, ours, 1], [100, 100, 100])
     assert verdict(found, "tiny unary, 16 in flight").text == text

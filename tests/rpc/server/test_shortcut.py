@@ -18,6 +18,7 @@ from hyperframe.frame import DataFrame, Frame, HeadersFrame, PingFrame, RstStrea
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from orbit_lite.background import create_task
 from orbit_lite.errors import NetworkError
 from orbit_lite.http2.frames import PREFACE
 from orbit_lite.rpc import PermissionDenied, Server, ServerCall, ServerConfig, current_call, current_deadline
@@ -85,7 +86,7 @@ class Wishes:
             case b"too much":
                 return bytes(LIMIT + 1)
             case b"leave a task":
-                self.left.append(asyncio.create_task(deadline_later()))
+                self.left.append(create_task(deadline_later()))
             case b"close":
                 self.server.close()
         return wish.upper()
