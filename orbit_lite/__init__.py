@@ -83,6 +83,7 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite.errors import OrbitError as OrbitError
     from orbit_lite.errors import OverloadedError as OverloadedError
     from orbit_lite.errors import ParseError as ParseError
+    from orbit_lite.errors import RunNotFound as RunNotFound
     from orbit_lite.errors import SerializationError as SerializationError
     from orbit_lite.errors import Status as Status
     from orbit_lite.errors import StorageError as StorageError
@@ -147,6 +148,7 @@ _lazy.offer(
             "ConnectionLost ConversionError CursorExpired DeadlockError DrainingError Executed IdempotencyKeyReused "
             "IndexNotReady InternalError InvalidQuery InvocationFailed IoError LeaseExpired LoadShed NetworkError "
             "NodeNotFound OrbitError OverloadedError ParseError SerializationError Status StorageError "
+            "RunNotFound "
             "SubscriberTooSlow TimeoutError TransactionAborted TransactionInDoubt UniqueViolation WorkflowCancelled"
         ),
         "orbit_lite.model": "AddressableReference Key Message NodeId NodeInfo NodeResolver TransactionId",

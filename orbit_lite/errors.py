@@ -52,6 +52,7 @@ __all__ = [
     "OrbitError",
     "OverloadedError",
     "ParseError",
+    "RunNotFound",
     "SerializationError",
     "StateUnavailable",
     "StateUnknown",
@@ -500,6 +501,14 @@ class WorkflowCancelled(InvocationFailed):
     """The run of a workflow was cancelled, so it has no result."""
 
     orb_code = "ORB-1401"
+
+
+class RunNotFound(InvocationFailed):
+    """The actor has no run of this id, or it has expired."""
+
+    code = Status.NOT_FOUND
+    orb_code = "ORB-1402"
+    executed = Executed.NO
 
 
 class SerializationError(OrbitError):

@@ -70,7 +70,11 @@ ROWS: dict[str, list[Panel]] = {
             "s",
             {"{{workflow}}": quantile("orbit_workflow_step_duration_seconds", "workflow")},
         ),
-        Panel("Paused runs", "short", {"paused": "max(orbit_workflow_runs_paused{@})"}),
+        Panel(
+            "Paused and failed runs",
+            "short",
+            {"failed": "max(orbit_workflow_runs_failed{@})", "paused": "max(orbit_workflow_runs_paused{@})"},
+        ),
     ],
     "Consensus": [
         Panel("Entries a second", "ops", {"{{instance}}": rate("orbit_raft_proposals_committed_total", "instance")}),

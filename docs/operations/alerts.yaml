@@ -205,6 +205,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} runs of workflows are paused."
           runbook: docs/guides/alerts.md#orbitrunspaused
+      - alert: OrbitRunsFailed
+        expr: max by (job) (orbit_workflow_runs_failed) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} runs of workflows have failed."
+          runbook: docs/guides/alerts.md#orbitrunsfailed
       - alert: OrbitCallsLate
         expr: min by (job) (orbit_actor_recorded_calls_late_seconds) > 60
         for: 5m

@@ -17,7 +17,7 @@ from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.registry import ActorType, actor_type_of
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.declaring import OWNER, is_workflow
 from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite._values.methods import Method
@@ -163,6 +163,14 @@ def target_of(function: Any) -> Target:
     return Target(
         owner._caller, owner._reference, method, owner._actor_type.errors, owner._timeout, owner._idempotency_key
     )
+
+
+def class_target(function: Any, caller: ActorCaller) -> Target:
+    """Like `target_of`, for the method of a class. Its reference has no key."""
+    if (actor_type := actor_type_of(getattr(function, OWNER, object))) is None:
+        raise Misuse("give a method with @workflow of an actor's class: runs(Order.fulfil)")
+    method = actor_type.methods[function.__name__].typed()
+    return Target(caller, AddressableReference.of(actor_type.name, None), method, actor_type.errors)
 
 
 def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:

@@ -14,9 +14,9 @@ from orbit_lite import _compat
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.idempotency import keyed_id
 from orbit_lite._actors.ports import ActorCaller
-from orbit_lite._actors.proxy import Proxy, invoke_once, proxy_to, target_of
+from orbit_lite._actors.proxy import Proxy, class_target, invoke_once, proxy_to, target_of
 from orbit_lite._actors.queries.indexes import Indexes
-from orbit_lite._actors.queries.query import IndexStatus, ListIndexes, Query, Search
+from orbit_lite._actors.queries.query import FindRuns, IndexStatus, ListIndexes, Query, Search
 from orbit_lite._actors.registry import ActorRegistry, ActorType, actor_type_of, check_names
 from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of, without_key
 from orbit_lite._actors.subscriptions.events import check_cursor
@@ -230,6 +230,26 @@ class ActorAccess:
     def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:
         """Return the handle of a run, as in `get_run(order.fulfil, "order-77")`. This does not call the actor."""
         return WorkflowRun(target_of(workflow), run_id(id))
+
+    async def runs(
+        self, workflow: Callable[..., Awaitable[_Result]], /, *, status: str | Sequence[str] | None = None
+    ) -> AsyncGenerator[WorkflowRun[_Result], None]:
+        """Yield the runs of a workflow that have not expired, by actor and id. This activates no actor.
+
+            async for run in node.runs(Order.fulfil, status="failed"):
+
+        workflow: the method of a class, or that of one actor. status: one or several; None = all.
+        """
+        is_of_one = hasattr(workflow, "__self__")
+        target = target_of(workflow) if is_of_one else class_target(workflow, self._way())
+        name, only = target.reference.addressable_type, target.reference if is_of_one else None
+        statuses, cursor = [status] if isinstance(status, str) else [*(status or ())], ""
+        while statuses or status is None:
+            found, cursor = await self._way()._query(FindRuns(name, target.method.name, only, statuses, cursor))
+            for actor, run in found:
+                yield WorkflowRun(replace(target, reference=actor), run.id)
+            if not cursor:
+                return
 
     @overload
     def find(self, actor: type[_Durable[_State]], /, **conditions: object) -> Query[_State]: ...
@@ -471,12 +491,13 @@ class ActorContext(ActorAccess):
         """
         return requests.wait(name, timeout, type)
 
-    def signal(self, name: str, value: object = True, *, run: str | UUID | int | None = None) -> None:
+    def signal(self, name: str, value: object = True, *, run: str | UUID | int | None = None, type: Any = None) -> None:
         """Send a value to this actor's runs that are open now, or to the one with the id `run`.
 
         It is saved with the running method's changes, or not at all. Each run keeps it until it calls `wait`.
+        type: the value's, if that cannot be seen in it, as for a generic class.
         """
-        self._runs().send(requests.signal(name, value, "" if run is None else run_id(run)))
+        self._runs().send(requests.signal(name, value, "" if run is None else run_id(run), type))
 
     def start_over(self, *args: object) -> NoReturn:
         """In a workflow, forget the run's steps, and begin it again with these arguments. It keeps its signals."""

@@ -19,7 +19,7 @@ from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.collections.discovery import check_collections, construct, declare_collections, empty_state
 from orbit_lite._actors.queries.indexes import Indexes, check_marks
 from orbit_lite._actors.state import StateType, Upgrade, state_type
-from orbit_lite._actors.workflows.declaring import is_workflow, workflow_calls
+from orbit_lite._actors.workflows.declaring import adopt_workflows, is_workflow, workflow_calls
 from orbit_lite._compat import old_calls
 from orbit_lite._values.changes.upgrades import owners_of
 from orbit_lite._values.fields import hint_of, is_record
@@ -226,6 +226,7 @@ def actor(
         found = replace(found, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant, movable=movable)
         setattr(cls, _MARK, found)
         found._share_upgrades()
+        adopt_workflows(cls, _functions(cls))
         return cls
 
     return decorate

@@ -201,6 +201,7 @@ class Visibility:
             async with asyncio.timeout(_PATIENCE):
                 calls = await self._records.recorded(_MOST_RECORDED)
         recorded, parked = self._records.count_recorded()
+        paused, failed = self._runs.counts()
         return replace(
             state,
             voters=frozenset(node.consensus.status().configuration.voters) if has_log else None,
@@ -210,4 +211,6 @@ class Visibility:
             recorded=[(str(actor), call) for actor, call in calls],
             recorded_count=recorded,
             parked_count=parked,
+            paused_runs=paused,
+            failed_runs=failed,
         )

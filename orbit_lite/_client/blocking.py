@@ -175,7 +175,7 @@ class _BlockingIterator(_Blocking):
         return self
 
     def __next__(self) -> Any:
-        return self._take(self._inner.__anext__)
+        return self._bridge.adapt(self._take(self._inner.__anext__))
 
     def next(self, timeout: Duration) -> Any:
         """Return a subscription's next value. Raises TimeoutError, and goes on, if none comes in so many seconds."""
@@ -309,6 +309,7 @@ class BlockingClient:
         stream = _wraps(OrbitClient.stream)
         events = _wraps(OrbitClient.events)
         launch = _wraps(OrbitClient.launch)
+        runs = _wraps(OrbitClient.runs)
         get_run = _wraps(OrbitClient.get_run)
 
         def actor(

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from uuid import UUID
 
 from orbit_lite._actors.calls.routing import refuse_key
-from orbit_lite._actors.queries.query import ListIndexes, Search
+from orbit_lite._actors.queries.query import Asked
 from orbit_lite._actors.reference import transaction_id
 from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite._actors.subscriptions.subscription import Attempt as SubscriptionAttempt
@@ -417,7 +417,7 @@ class OrbitClient(ActorAccess):
         found, _ = await self._ask_any(ask, monotonic() + self._request_timeout)
         return found
 
-    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+    async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
         """See `Finder`."""
         from orbit_lite.services._queries import ask_node  # noqa: PLC0415
 

@@ -136,8 +136,8 @@ class Tables(Protocol):
     def due(self) -> Generator[tuple[int, int], None, None]:
         """Yield time and number of the scheduled calls that are to be tried, earliest first. Close it at the end."""
 
-    def parked(self, limit: int) -> Sequence[StoredCall]:
-        """Return scheduled calls that are no longer retried, by number."""
+    def calls_at(self, at_ms: int, limit: int) -> Sequence[StoredCall]:
+        """Return the scheduled calls that are tried next at a time, by number. at_ms: 0 for the parked ones."""
 
     def number(self, actor: str, name: str) -> int | None:
         """Return the number of the actor's scheduled call of this name."""

@@ -172,11 +172,15 @@ class RecordsState(Layers):
 
     def parked(self, limit: int) -> list[StoredCall]:
         """Return at most `limit` scheduled calls that are no longer retried, by number."""
-        if not self.head.parked:
-            return []
+        return self.calls_at(0, limit) if self.head.parked else []
+
+    def calls_at(self, at_ms: int, limit: int) -> list[StoredCall]:
+        """See `Tables`."""
         changed = self.before.calls | self.recent.calls
-        found = {stored[1].number: stored for stored in self.tables.parked(limit + len(changed))} | changed
-        return [stored for _, stored in sorted(found.items()) if stored is not None and not stored[1].at_ms][:limit]
+        found = {stored[1].number: stored for stored in self.tables.calls_at(at_ms, limit + len(changed))} | changed
+        return [stored for _, stored in sorted(found.items()) if stored is not None and stored[1].at_ms == at_ms][
+            :limit
+        ]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
         """Return at most `limit` actors with a state from `start` up to `end`, sorted."""

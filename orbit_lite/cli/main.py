@@ -54,7 +54,7 @@ _VERBS = {
     "top": ("_cluster.top", "Watch the cluster live."),
     "tx": ("_data.transactions", "Inspect open transactions, and resolve those in doubt."),
     "version": ("_develop.about", "Print the versions of orbit-lite and Python."),
-    "workflows": ("_data.workflows", "Inspect, cancel and resume the runs of workflows."),
+    "workflows": ("_data.workflows", "Start, inspect and repair the runs of workflows."),
 }
 
 

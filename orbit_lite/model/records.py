@@ -32,6 +32,8 @@ __all__ = [
 ANSWERS_KEPT = 600.0
 #: How many answers to repeated calls each life of an actor inherits.
 MOST_REPEATED = 1_000
+#: Begins the name of the scheduled call that marks a failed run, and its time: the stores find calls only by that.
+FAILED_RUN, FAILED_RUN_DUE = "failed run ", 253_370_764_800_001
 #: The id of a delivery. No number in it is too large for SQLite, since callers can choose their calls' ids.
 _DELIVERY = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")
 

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 
+from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.launchers import Launchers
-from orbit_lite._actors.workflows.runs import RUNS, RunRow
-from orbit_lite._admin.data.saved import latest_rows
 from orbit_lite.model import Identity, Records
 from orbit_lite.model._actor_text import actor_from_text
-from orbit_lite.model._rows import GetRows
 from orbit_lite.rpc.context import CallContext, Peer, current_identity, enter_call
 from orbit_lite.rpc.wire.metadata import NOTHING
 from orbit_lite.services.actors.peer import INVOKE
@@ -29,9 +26,8 @@ class KnownLaunchers(Launchers):
             return caller.uri if isinstance(caller := current_identity(), Identity) else ""
         # The call that starts a child cannot carry this: release 0.2.0 refuses another argument.
         await self.records.read([], is_fresh=True)
-        question = partial(GetRows, space=RUNS, keys=[parent[1].encode()])
-        page = await latest_rows(self.records, actor_from_text(parent[0]), question)
-        return next((RunRow.read(row).launcher for _, row in page.rows if row is not None), "")
+        run = await saved_run(self.records, actor_from_text(parent[0]), parent[1])
+        return "" if run is None else run.launcher
 
     def enter(self, launcher: str) -> None:
         if launcher:

@@ -91,10 +91,12 @@ class Wiring(Generic[_Hosting]):
 
     def _deliver(self, node: LocalNode) -> Part:
         storage, raft = self.storage, self.raft
+        held = raft._last_held_call if raft is not None and storage.store is raft.records else lambda: None
         deliveries = Deliveries(
             self.records,
             storage.store,
-            leads=lambda: storage.leads() and (raft is None or not raft.holds_calls),
+            leads=lambda: storage.leads() and (raft is None or not raft.holds_calls or held() is not None),
+            last_held=held,
             longest_pause=storage.poll_interval,
             check_clock=node._check_clock,
         )

@@ -159,7 +159,7 @@ class GrpcHosting(Hosting):
         self._server: Server | None = None
         allow, transactions = protection.allow, self.actors.transactions
         self.actors._queries.forward = partial(ask_host, directory.members, pool)
-        queries = QueriesService(self.actors, protection.allow_query)
+        queries = QueriesService(self.actors, protection.allow_query, allow)
         self._calls = ActorsService(shard, self.actors, self.peers, allow)
         recheck = None if protection.guard is None else protection.recheck
         self._subscriptions = SubscriptionsService(self.actors._subscribers, allow, recheck)

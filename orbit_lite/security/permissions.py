@@ -45,7 +45,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         # Actors and their transactions.
         ("orbit.lite.Actors", _CALLERS, "Invoke Stream"),
         ("orbit.lite.Subscriptions", _CALLERS, "Watch Events"),
-        ("orbit.lite.Queries", _CALLERS | _OPERATORS, "Find ListIndexes"),
+        ("orbit.lite.Queries", _CALLERS | _OPERATORS, "Find ListIndexes FindRuns"),
         ("orbit.lite.Shards", _CALLERS, "Describe"),
         ("orbit.lite.Transactions", _CALLERS, "Attend Begin Invoke Nest Commit RollBack Settle"),
         ("orbit.lite.TransactionPeer", _MEMBERS, "TakePart Ask Release Finish Follow"),
@@ -62,7 +62,8 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "GetIdentity GetStatus ListNodes ListActors GetActor"),
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "FindActors ListTransactions"),
         ("orbit.lite.NodeAdmin", _OPERATORS, "ChangeCall ResolveTransaction Drain"),
-        ("orbit.lite.Runs", _OPERATORS, "ListRuns GetRun ChangeRun"),
+        ("orbit.lite.Runs", _OPERATORS, "ListRuns GetRun ChangeRun RepairRun"),
+        ("orbit.lite.Runs", _CALLERS | _OPERATORS, "StartRun"),
         ("orbit.lite.Runs", _MEMBERS | _OPERATORS, "CountPausedRuns"),
         ("orbit.lite.Data", _OPERATORS, "Export Import ListAudit"),
         ("orbit.lite.Data", _MEMBERS, "Hold Release"),

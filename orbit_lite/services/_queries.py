@@ -6,14 +6,27 @@ from collections.abc import Callable, Mapping, Sequence
 from time import monotonic
 from typing import Any
 
-from orbit_lite._actors.queries.query import Condition, Finder, Found, IndexStatus, ListIndexes, Match, Search
+from orbit_lite._actors.queries.query import (
+    Asked,
+    Condition,
+    Finder,
+    FindRuns,
+    Found,
+    IndexStatus,
+    ListIndexes,
+    Match,
+    Search,
+)
+from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import Form
+from orbit_lite.converters.presence import fields, optional
 from orbit_lite.errors import (
     AddressableNotFound,
     ClusterError,
     Executed,
     IndexNotReady,
+    InvalidQuery,
     NetworkError,
     OrbitError,
     Status,
@@ -22,6 +35,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, NodeView, NoKey, StringKey
 from orbit_lite.rpc import ConnectionPool, current_call, current_deadline
 from orbit_lite.services.actors.service import for_caller
+from orbit_lite.services.callers import AllowCall
 from orbit_proto.orbit import lite
 
 #: Marks a question that a node has forwarded, so that it goes no further.
@@ -40,7 +54,8 @@ class _SearchConverter(Converter[Search, lite.FindRequest]):
 class QueriesService(lite.QueriesBase):
     """allow: raises AuthenticationError if the caller may not query a type."""
 
-    def __init__(self, finder: Finder, allow: Callable[[str], None]) -> None:
+    def __init__(self, finder: Finder, allow: Callable[[str], None], allow_call: AllowCall | None = None) -> None:
+        self._allow_call = allow_call
         self._finder = finder
         self._allow = allow
 
@@ -57,10 +72,22 @@ class QueriesService(lite.QueriesBase):
         indexes = await self._answer(ListIndexes(list_indexes_request.type, list_indexes_request.with_duplicates))
         return lite.ListIndexesResponse([_index(index) for index in indexes])
 
-    async def _answer(self, question: Search | ListIndexes) -> Any:
+    async def find_runs(self, find_runs_request: lite.FindRunsRequest) -> lite.ListRunsResponse:
+        asked, references = find_runs_request, AddressableReferenceConverter
+        only = optional(fields(asked), "actor", references.from_proto)
+        name = asked.type if only is None else only.addressable_type
+        if not name or not asked.method:
+            raise InvalidQuery("a listing of runs needs a type and a method")
+        launcher = self._allow_call and self._allow_call(name, f"{asked.method}$status")
+        found, cursor = await self._answer(FindRuns(name, asked.method, only, asked.statuses, asked.after, 0, launcher))
+        runs = [lite.Run(references.to_proto(actor), run.id, run.method, run.status) for actor, run in found]
+        return lite.ListRunsResponse(runs, cursor)
+
+    async def _answer(self, question: Asked) -> Any:
         deadline = current_deadline()
         try:
-            self._allow(question.actor_type)
+            if not isinstance(question, FindRuns) or question.actor is None:  # else it reveals no actor's key
+                self._allow(question.actor_type)
             return await self._finder._query(question, timeout=None if deadline is None else deadline.at - monotonic())
         except OrbitError as error:
             error.executed = Executed.NO
@@ -78,7 +105,7 @@ def _match(actor: AddressableReference, **rest: Any) -> lite.FindMatch:
     return lite.FindMatch(**rest)
 
 
-async def ask_node(channel: Any, question: Search | ListIndexes, timeout: float, **options: Any) -> Any:
+async def ask_node(channel: Any, question: Asked, timeout: float, **options: Any) -> Any:
     """Return a node's answer; see `Finder.query`. A query changes nothing, so its errors say that it has not run."""
     stub, name = lite.QueriesStub(channel), question.actor_type
 
@@ -91,6 +118,12 @@ async def ask_node(channel: Any, question: Search | ListIndexes, timeout: float,
             page = await stub.find(_SearchConverter.to_proto(question), timeout=timeout, **options)
             matches = [Match(actor(one), one.record or one.state.encode(), one.problem) for one in page.matches]
             return Found(matches, page.count, page.cursor)
+        if isinstance(question, FindRuns):
+            asked = lite.FindRunsRequest(name, question.method, statuses=[*question.statuses], after=question.after)
+            if question.actor is not None:
+                asked.actor = AddressableReferenceConverter.to_proto(question.actor)
+            found = await stub.find_runs(asked, timeout=timeout, **options)
+            return [(AddressableReferenceConverter.from_proto(run.actor), run) for run in found.runs], found.cursor
         request = lite.ListIndexesRequest(name, question.with_duplicates)
         listed = await stub.list_indexes(request, timeout=timeout, **options)
     except OrbitError as error:
@@ -107,7 +140,7 @@ async def ask_node(channel: Any, question: Search | ListIndexes, timeout: float,
 
 
 async def ask_host(
-    members: Callable[[], Sequence[NodeView]], pool: ConnectionPool, question: Search | ListIndexes, timeout: float
+    members: Callable[[], Sequence[NodeView]], pool: ConnectionPool, question: Asked, timeout: float
 ) -> Any:
     """Return the answer of another node that hosts the type: only its class can read the states."""
     call, deadline = current_call(), monotonic() + timeout

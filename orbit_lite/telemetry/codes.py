@@ -233,6 +233,12 @@ CODES: dict[str, Explanation] = {
         "A caller, an operator or the run's parent has cancelled it.",
         "Launch a run with another id.",
     ),
+    "ORB-1402": Explanation(
+        "RunNotFound",
+        "The actor has no run of this id, or it has expired.",
+        "`orbit-lite workflows list --type TYPE --key KEY` shows its runs.",
+        "Check the actor and the id. To keep ended runs for longer, write `@workflow(keep=…)`.",
+    ),
     "ORB-1410": Explanation(
         "IdempotencyKeyReused",
         "A call has the idempotency key of an earlier call to the same actor, but another method or other arguments.",

@@ -96,6 +96,7 @@ HELP: Mapping[str, str] = {
     # workflows
     "orbit_workflow_runs_started_total": "Runs that have started on this node, by workflow.",
     "orbit_workflow_runs_ended_total": "Runs that have ended on this node, by workflow and status.",
+    "orbit_workflow_runs_failed": "Failed runs that are not retried, terminated or expired yet, up to 10,000.",
     "orbit_workflow_runs_paused": "Paused runs of the cluster, up to 10,000. A new one shows in the second scrape.",
     "orbit_workflow_step_duration_seconds": "Duration of each attempt of a step, by workflow and `error_type`.",
     # transactions

@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from orbit_lite._actors.queries.query import ListIndexes, Search
+from orbit_lite._actors.queries.query import Asked
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.threads import has_working_threads
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream
@@ -324,7 +324,7 @@ class _Client:
         """See ActorCaller."""
         return await self._ask(lambda _, member: member.system.outcome(id), None)
 
-    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+    async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
         """See Finder."""
         if (scope := current_scope.get()) is not None:
             refuse_query(scope.run.owner)

@@ -93,3 +93,19 @@ class Chat:
         _ = "ada" in self.posts  # type: ignore[operator]
         for _ in self.messages:  # type: ignore[attr-defined]
             pass
+
+
+async def steps(context: ActorContext) -> None:
+    async def charge(cents: int, note: str = "") -> str:
+        return f"{cents} {note}"
+
+    def weigh(grams: int) -> float:
+        return grams
+
+    assert_type(await context.step("a", charge, 5, retries=1, retry_if=lambda error: error.args), str)
+    assert_type(await context.step("a", weigh, 5), float)
+    assert_type(await context.step("a", context.transact, charge, 5), str)
+    assert_type(await (await context.launch(charge, 5, id=1)).result(), str)
+    await context.step("a", charge, "5")  # type: ignore[arg-type]
+    await context.step("a", weigh)  # type: ignore[arg-type]
+    await context.launch(charge, 5, 6)  # type: ignore[arg-type]

@@ -24,6 +24,8 @@ BACK_REFERENCES = {
     ("_actors.turns.writers", "_actors.calls.cell"),
     ("_actors.turns.writers", "_actors.transactions.enlistment"),
     ("_actors.workflows.attempts", "_actors.workflows.execution"),
+    ("_actors.workflows.control.children", "_actors.workflows.service"),
+    ("_actors.workflows.control.steering", "_actors.workflows.service"),
     ("_actors.workflows.execution", "_actors.workflows.service"),
     ("_actors.workflows.loop", "_actors.workflows.replay"),
     ("_values.classes", "_values.build"),

@@ -16,6 +16,7 @@ from orbit_lite import ActorContext, OrbitClient, OrbitNode, Unique, UniqueViola
 from orbit_lite._admin.doctor.checks import Patient, examine
 from orbit_lite._admin.page import application
 from orbit_lite._admin.status.diagnosis import DiagnosisClient
+from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.errors import AuthenticationError, OrbitError, Status
 from orbit_lite.model import AddressableReference, Identity, InvocationRequest, Role
 from orbit_lite.model.messages import PREPARE
@@ -147,7 +148,10 @@ def call(method, arguments='["1"]'):
 
 #: The methods for clients that name a method of an actor, and those that name only an actor or a type.
 CALLS = ["/orbit.lite.Actors/Invoke", "/orbit.lite.Actors/Stream", "/orbit.lite.Subscriptions/Watch"]
+LOAN = AddressableReferenceConverter.to_proto(AddressableReference.of("Loan", "a"))
 READS = {
+    "/orbit.lite.Queries/FindRuns": lite.FindRunsRequest("Loan", "grant", LOAN),
+    "/orbit.lite.Runs/StartRun": lite.StartRunRequest(LOAN, "grant", id="1"),
     "/orbit.lite.Subscriptions/Events": lite.SubscribeRequest(type="Loan", key="a"),
     "/orbit.lite.Queries/Find": lite.FindRequest("Loan"),
     "/orbit.lite.Queries/ListIndexes": lite.ListIndexesRequest("Loan"),
@@ -220,6 +224,11 @@ async def test_a_run_knows_its_launcher_and_is_kept_from_others_through_another_
                 await by_stream(raw, "a", method, arguments)
         await denial(bob.transact(bob.get_run(bob.actor(Loan, "a").grant, "1").cancel))
         await (await bob.launch(bob.actor(Loan, "a").grant)).cancel()
+        await denial(lite.RunsStub(raw).start_run(READS["/orbit.lite.Runs/StartRun"]))
+        await lite.RunsStub(own).start_run(lite.StartRunRequest(LOAN, "grant", id="2"))
+        assert [run.id async for run in ann.runs(ann.actor(Loan, "a").grant)] == ["1", "2"]
+        assert len([run async for run in admin.runs(Loan.grant)]) == 3
+        await denial(anext(ann.runs(Loan.grant)))  # she may not query
         await admin.actor(Loan, "a").approve()
         for client in (ann, admin):
             assert await client.get_run(client.actor(Loan, "a").grant, "1").result() == ["ann"] * 5

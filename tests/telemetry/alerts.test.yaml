@@ -120,7 +120,16 @@ tests:
         values: 2x10 3x10
       - series: orbit_workflow_runs_paused{job="orbit", instance="a"}
         values: 2x21
+      - series: orbit_workflow_runs_failed{job="orbit", instance="n1"}
+        values: 3x21
     alert_rule_test:
+      - eval_time: 8m
+        alertname: OrbitRunsFailed
+        exp_alerts:
+          - exp_labels: { severity: warning, job: orbit }
+            exp_annotations:
+              summary: "orbit: 3 runs of workflows have failed."
+              runbook: docs/guides/alerts.md#orbitrunsfailed
       - eval_time: 8m
         alertname: OrbitRunsPaused
         exp_alerts:

@@ -31,7 +31,7 @@ from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._actors.calls.routing import Forward, Moved, refuse_key, refuse_repeat
 from orbit_lite._actors.ports import OtherNodes
-from orbit_lite._actors.queries.query import ListIndexes, Search
+from orbit_lite._actors.queries.query import Asked
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.enlistment import transact_in
 from orbit_lite._actors.transactions.running import run_nested
@@ -527,7 +527,7 @@ class Dispatcher:
             return await home.run(partial(self.outcome, id), self.config.invocation_timeout)
         return await self.transactions.outcome(id)
 
-    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+    async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
         """See `Finder`."""
         limit = self.config.invocation_timeout if timeout is None else timeout
         if (home := self._home) is not None and home.is_elsewhere():

@@ -10,9 +10,10 @@ from typing import Any
 from orbit_lite._actors.queries.filler import ActorKeys, Filler
 from orbit_lite._actors.queries.indexes import PATIENCE, Indexes
 from orbit_lite._actors.queries.paging import Orders
-from orbit_lite._actors.queries.query import Found, IndexStatus, ListIndexes, Match, Search
+from orbit_lite._actors.queries.query import Asked, FindRuns, Found, IndexStatus, ListIndexes, Match, Search
 from orbit_lite._actors.queries.search import InDoubt, PageSearch
 from orbit_lite._actors.state import show_state
+from orbit_lite._actors.workflows.control.reading import find_runs
 from orbit_lite._values.record import UPGRADES
 from orbit_lite.background import Tasks
 from orbit_lite.errors import (
@@ -92,8 +93,13 @@ class Queries:
             for field in filler.indexes.fields:
                 yield Sample("orbit_index_ready", int(field not in filler.lacked), {"type": name, "field": field.name})
 
-    async def answer(self, question: Search | ListIndexes, timeout: float) -> Any:
+    async def answer(self, question: Asked, timeout: float) -> Any:
         """See `Finder`."""
+        if isinstance(question, FindRuns):
+            if self._records is None:
+                raise AddressableNotFound(quote(question.actor_type))
+            await self._records.read([], is_fresh=True)
+            return await find_runs(self._records, question)
         name, limit = question.actor_type, asyncio.timeout(timeout)
         if name not in self._hosted or self._records is None:
             if self.forward is None:

@@ -19,7 +19,9 @@ from orbit_lite.model import AddressableReference, Key, KeyKind
 
 __all__ = [
     "COMPARISONS",
+    "Asked",
     "Condition",
+    "FindRuns",
     "Finder",
     "Found",
     "IndexStatus",
@@ -97,6 +99,22 @@ class ListIndexes:
 
 
 @dataclass(frozen=True, slots=True)
+class FindRuns:
+    """Asks for a page of runs, as `find_runs` returns it. launcher: only those of the caller of this name."""
+
+    actor_type: str
+    method: str
+    actor: AddressableReference | None
+    statuses: Sequence[str]
+    after: str = ""
+    limit: int = 0
+    launcher: str | None = None
+
+
+Asked = Search | ListIndexes | FindRuns
+
+
+@dataclass(frozen=True, slots=True)
 class IndexStatus:
     """The state of the index of one field.
 
@@ -116,7 +134,7 @@ class IndexStatus:
 class Finder(Protocol):
     """Answers queries: a node, or a client that asks one."""
 
-    async def _query(self, question: Search | ListIndexes, *, timeout: float | None = None) -> Any:
+    async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
         """Return the answer that the question's class names. timeout: None = the default. Raises OrbitError."""
         ...
 

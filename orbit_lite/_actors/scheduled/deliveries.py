@@ -17,9 +17,10 @@ from typing import Final
 from orbit_lite._actors.scheduled.schedule import next_time
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
+from orbit_lite._store.rules import RecordsState, StoredCall
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
-from orbit_lite.errors import InvocationFailed, OrbitError
+from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
 from orbit_lite.model._retries import scheduled_pause
 from orbit_lite.model.messages import WORKFLOW
@@ -47,6 +48,8 @@ _BUSY: Final = 4
 _LAG_MS, _TAKEOVER_MS = 1_000, 150
 #: Maximum length of a stored problem.
 _PROBLEM: Final = 500
+#: The attempt whose pause, about a minute, repeats while a run waits for its class.
+_PATIENT: Final = 7
 
 
 def is_paused_run(call: lite.RecordedCall) -> bool:
@@ -54,10 +57,15 @@ def is_paused_run(call: lite.RecordedCall) -> bool:
     return call.method == WORKFLOW and not call.due_ms
 
 
+def _drives_run(call: lite.RecordedCall) -> bool:
+    return call.method == WORKFLOW and not call.arguments.startswith('["once"')
+
+
 class Deliveries:
     """leads: whether this node does the work now. longest_pause: maximum seconds between polls.
 
     check_clock: awaited when this node takes the work over, before it trusts the journal's time.
+    last_held: while a restore has paused the cluster, only the calls of workflows after this number are made.
     """
 
     def __init__(
@@ -68,7 +76,10 @@ class Deliveries:
         leads: Callable[[], bool],
         longest_pause: float = _LONGEST_PAUSE,
         check_clock: Callable[[], Awaitable[None]] | None = None,
+        last_held: Callable[[], int | None] = lambda: None,
     ) -> None:
+        self._last_held = last_held
+        self._unheld: tuple[list[int], int] = [], 0  # the numbers of such calls, and the last one that was looked at
         self._journal = journal
         self._store = store
         self._leads = leads
@@ -127,7 +138,10 @@ class Deliveries:
         while self._quick and moment - next(iter(self._quick.values())) >= _SLOW:
             del self._quick[next(iter(self._quick))]
         free = min(_AT_ONCE - len(self._quick), _MOST - len(self._under_way))
-        due = await self._store.take_due(now, max(0, free), self._under_way)
+        if (held := self._last_held()) is None:
+            due = await self._store.take_due(now, max(0, free), self._under_way)
+        else:
+            due = (await self._store.read(partial(self._of_new_runs, held)))[: max(0, free)]
         if self._missed is None:
             self._missed, self._doubts = now - _TAKEOVER_MS, _MOST
         missed = self._missed
@@ -146,6 +160,14 @@ class Deliveries:
             )
             task.add_done_callback(partial(self._ended, call.number))
         return min(self._longest_pause, _SLOW) if self._quick else self._longest_pause
+
+    def _of_new_runs(self, held: int, state: RecordsState) -> list[StoredCall]:
+        (known, seen), last = self._unheld, state.head.last_number
+        calls = filter(None, map(state.call, [*known, *range(max(held, seen) + 1, last + 1)]))
+        found = [stored for stored in calls if _drives_run(stored[1])]
+        self._unheld = [call.number for _, call in found], last
+        ready = (stored for stored in found if stored[1].at_ms and stored[1].number not in self._under_way)
+        return sorted(ready, key=lambda stored: stored[1].at_ms)
 
     def _ended(self, number: int, _: asyncio.Task[None]) -> None:
         del self._under_way[number]
@@ -187,7 +209,11 @@ class Deliveries:
         update.attempts = call.attempts + 1
         update.problem = str(error)[:_PROBLEM]
         update.at_ms = 0
-        if (pause := scheduled_pause(error, update.attempts, random.random())) is not None:
+        is_patient = _drives_run(call) and isinstance(error, AddressableNotFound)  # a run outlasts any deploy
+        if is_patient:
+            update.problem = f"no node hosts {update.problem}"
+        attempts = min(update.attempts, _PATIENT) if is_patient else update.attempts
+        if (pause := scheduled_pause(error, attempts, random.random())) is not None:
             update.at_ms = self._now() + int(pause * 1000)
         else:
             _log.error(

@@ -157,7 +157,8 @@ class StepAttempt:
 
     def _identify(self, call: ActorCall) -> None:
         """Give the step's own calls the ids that they had before a crash, as a retried method does."""
-        call.id = f"{self._key}/{self._number}"
+        row = self._request.row
+        call.id = f"{self._key}/{self._number + (0 if row is None else row.spent)}"
         call.attempt = Attempt.AGAIN if self._request in self._owner.doubtful else Attempt.FIRST
 
     def _start(self, limit: asyncio.Timeout) -> None:
@@ -319,19 +320,18 @@ class StepAttempt:
         self._calls, is_applied = calls or [], calls is None or self._row is not None or isinstance(error, _Unsaved)
         if is_late and step.timeout is None and step.place is not Place.TURN:
             retries = max(retries, _AFTER_SILENCE)
-        number = self._number - (0 if request.row is None else request.row.spent)
         if is_passing := self._is_passing(error, is_late=is_late):
             pause = min(max((now - request.began) // 2, _SHORTEST_PAUSE), _LONGEST_PAUSE)
-        elif number <= retries and not is_applied and self._is_worth_retry(error):
+        elif self._number <= retries and not is_applied and self._is_worth_retry(error):
             pauses = Backoff(step.backoff, max(step.backoff, _LONGEST_BACKOFF), growth=2.0)
-            pause = int(1000 * pauses.after(number, random.random()))
+            pause = int(1000 * pauses.after(self._number, random.random()))
         else:
             told = SerializationError(error.message) if isinstance(error, _Unsaved) else error
             self._write(error=texts_of(told), is_applied=is_applied)
             return
         row = self._row = owner.row_for(request, "retrying")
         row.attempts, row.due = self._number - is_passing, now + pause
-        row.problem, row.calls, row.spent = texts_of(error)[0], self._calls, self._number - number
+        row.problem, row.calls = texts_of(error)[0], self._calls
         self._activation.rows.save_step(owner.run, row, request.row)
         where = quote(str(self._activation.cell.reference)), quote(owner.run.id)
         _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *where, request, pause / 1000, row.problem)

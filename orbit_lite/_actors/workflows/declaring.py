@@ -1,16 +1,18 @@
 """`@workflow`, and the calls that it adds to its actor.
 
-For a workflow `fulfil`, callers use `fulfil$start`, `$status`, `$wait`, `$cancel` and `$resume`. No method of a class
-has such a name, and the rules for callers treat them all as `fulfil`. Nodes use WORKFLOW for their own work.
+For a workflow `fulfil`, callers use `fulfil$start`, `$status`, `$wait`, `$cancel`, `$resume`, `$retry` and
+`$terminate`. No method of a class has such a name, and the rules for callers treat them all as `fulfil`.
+Nodes use WORKFLOW for their own work.
 """
 
 from __future__ import annotations
 
 import inspect
 import math
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import partial, wraps
+from types import FunctionType
 from typing import Any, TypeVar, cast, overload
 
 from orbit_lite._actors.turns.declared import Misuse
@@ -19,11 +21,13 @@ from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.messages import WORKFLOW
 
-__all__ = ["is_workflow", "is_workflow_code", "keep_of", "workflow", "workflow_calls"]
+__all__ = ["OWNER", "adopt_workflows", "is_workflow", "is_workflow_code", "keep_of", "workflow", "workflow_calls"]
 
 _Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _MARK = "__orbit_workflow__"
+#: The attribute of a workflow that has its class.
+OWNER = "__orbit_owner__"
 #: Seconds for which an ended run is kept by default.
 _KEEP = 7 * 86_400.0
 
@@ -73,6 +77,18 @@ def is_workflow(function: object) -> bool:
     return hasattr(function, _MARK)
 
 
+def adopt_workflows(cls: type, functions: Iterable[tuple[str, FunctionType]]) -> None:
+    """Let `Order.fulfil` know its class. It gets a copy of each workflow, which it may share with other actors."""
+    for name, function in list(functions):
+        if is_workflow(function):
+            own = FunctionType(
+                function.__code__, function.__globals__, name, function.__defaults__, function.__closure__
+            )
+            own.__kwdefaults__ = function.__kwdefaults__
+            setattr(wraps(function)(own), OWNER, cls)
+            setattr(cls, name, own)
+
+
 def keep_of(method: Method | None) -> float:
     """Return the seconds for which the ended runs of a workflow are kept. method: None if the class has lost it."""
     return _KEEP if method is None else cast(float, getattr(method.function, _MARK, _KEEP))
@@ -84,9 +100,9 @@ def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method
     for name, method in methods.items():
         if is_workflow(method.function):
             yield Method(owner, f"{name}$start", partial(_serve_caller, "start", name), "id, arguments, waits", 2, 3)
-            for operation in ("status", "wait", "cancel", "resume"):
+            for operation in ("status", "wait", "cancel", "resume", "retry", "terminate"):
                 serve, is_read_only = partial(_serve_caller, operation, name), operation in ("status", "wait")
-                yield Method(owner, f"{name}${operation}", serve, "id", 1, 1, is_read_only=is_read_only)
+                yield Method(owner, f"{name}${operation}", serve, "id, flag", 1, 2, is_read_only=is_read_only)
 
 
 def _serve(instance: Any, operation: Any, *arguments: Any) -> Any:

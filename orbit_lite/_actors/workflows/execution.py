@@ -11,7 +11,6 @@ waits there for the earlier ones, whose transactions may not be decided yet.
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
@@ -21,9 +20,19 @@ from typing import TYPE_CHECKING, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
-from orbit_lite._actors.scheduled.schedule import first_time
 from orbit_lite._actors.workflows.attempts import StepAttempt
-from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
+from orbit_lite._actors.workflows.control.children import (
+    LOOK,
+    RESUME,
+    ChildRun,
+    Finding,
+    end_signal,
+    look_at,
+    stop_children,
+    tell_parents,
+    view_in,
+)
+from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.failures import texts_of
 from orbit_lite._actors.workflows.handle import failure_of
@@ -37,9 +46,7 @@ from orbit_lite._actors.workflows.runs import CANCEL, CHILD, ENDED, MOST_WAITS, 
 from orbit_lite._values.arguments import parse_arguments, render_json
 from orbit_lite.background import create_task
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
-from orbit_lite.model import Json
 from orbit_lite.model._actor_text import actor_to_text
-from orbit_lite.model._limits import LARGEST_RUN_VALUE
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
@@ -50,8 +57,12 @@ _log = logging.getLogger("orbit_lite.actors")
 _SHORT_WAIT = 1_000
 #: A waiting run with at least so many steps stays in memory for so many seconds per step: a replay costs as they grow.
 _LONG_RUN, _STAY_PER_STEP = 50, 0.05
-#: Requests whose rows surely fit into one turn.
-_AT_ONCE = 2_000
+#: Bytes of new requests that surely fit into one turn, and those of one without a child's arguments.
+_AT_ONCE, _PER_REQUEST = 4_000_000, 2_000
+#: Milliseconds until a parent looks at its children: at least, at most while one has a problem, and at most.
+_FIRST_LOOK, _WORRIED_LOOK, _LAST_LOOK = 5_000, 600_000, 86_400_000
+#: Children that `status` looks at.
+_SHOWN = 5
 #: Executions in a row that may be lost without a new step. Then the run pauses: it may be what ends the nodes.
 _MOST_LOSSES = 10
 #: Receipts whose rows surely fit into one turn.
@@ -96,6 +107,8 @@ class Execution:
         self._unread = {} if is_new else {CANCEL: None}  # the names under which the run may have a signal
         self._unsaved: list[Request] = []  # those to save as started or cancelled
         self._lone: Request | None = None  # it needs no row as long as it is the only one
+        self._look = ""  # LOOK or RESUME, if either has come
+        self._trouble = ""  # what the last look has found
         self._news: asyncio.Future[None] | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._name = f"run {id} of {activation.cell.reference}"
@@ -130,10 +143,17 @@ class Execution:
         """Whether a step runs now."""
         return bool(self._attempts)
 
+    @property
+    def has_seen_cancel(self) -> bool:
+        """Whether the code has got the run's cancellation, if any, and what it has dropped is saved."""
+        return CANCEL not in self._unread and not self._unsaved
+
     def poke(self, signal: str | None = None) -> None:
         """Have the execution look at the time, and for a signal of this name."""
         if signal is not None:
             self._unread[signal] = None
+            if signal in (LOOK, RESUME) and self._look != RESUME:
+                self._look = signal
         if self._news is not None and not self._news.done():
             self._news.set_result(None)
 
@@ -192,7 +212,7 @@ class Execution:
         return False
 
     def _take_up(self, run: RunRow, history: Sequence[StepRow]) -> None:
-        self.run, self._history = run, history
+        self.run, self._history, self._trouble = run, history, run.problem if run.children else ""
         self._was_paused, self.is_parked = run.status == "paused", run.status != "running"
         self._next = history[-1].number + 1 if history else run.first
 
@@ -296,6 +316,8 @@ class Execution:
         for request in replay.fresh:
             if request.kind in ("wait", "child") and request in replay.pending:
                 self._unread[self._signal_of(request)] = None
+                if request.row is not None and request.row.retry:
+                    self._unsaved.append(request)
         for request in replay.dropped:
             self._cancel_attempt(request)
         new = [one for one in (self._lone, *replay.fresh) if one and one.row is None and not one.has_outcome]
@@ -341,7 +363,7 @@ class Execution:
         while None in self._slots.values():
             await self._wait(None)
         self._deliver()
-        while len(self._unsaved) > _AT_ONCE and not replay.misfit:
+        while self._fitting() < len(self._unsaved) and not replay.misfit:
             await self.activation.save(self._save_some_requests)
 
     def key_of(self, request: Request) -> str:
@@ -358,6 +380,8 @@ class Execution:
         self._next += 1
         row = StepRow(request.kind, request.name, request.count, self._next - 1, status, request.digest)
         row.began, row.at = request.began, self.activation.now()
+        if request.row is not None:
+            row.spent = request.row.spent
         row.values, row.shape, row.target, row.hint = request.values, request.shape, request.target, request.hint
         row.branch, row.anchor, row.after = request.branch, request.anchor, request.after
         row.is_added = self._replay.is_behind and (row.is_outcome or request.row is None or request.row.is_added)
@@ -381,7 +405,33 @@ class Execution:
     # ------------------------------------------------------------ signals, times and children
 
     def _signal_of(self, request: Request) -> str:
-        return request.name if request.kind == "wait" else CHILD + self.key_of(request)
+        if request.kind == "wait":
+            return request.name
+        # After a retry, the child's earlier end may still come.
+        return CHILD + self.key_of(request) + (f" {request.row.spent}" if request.row and request.row.spent else "")
+
+    def _child_of(self, request: Request) -> ChildRun:
+        target, id = request.work.target, f"{request.name[:64]}-{self.key_of(request)}"
+        key = target.keyed_id(None, request.work.arguments)
+        return ChildRun(actor_to_text(target.reference), target.method.name, id, self._signal_of(request), key)
+
+    async def _look_at_children(self, requests: list[Request]) -> None:
+        """Take the ends that no signal has brought, repeat the starts that have failed, and note what else is wrong."""
+        activation, run, may_restart, self._look = self.activation, self.run, self._look == RESUME, ""
+
+        async def mend(request: Request, found: Finding, _: object) -> None:
+            if found.end is None:
+                how = "retry" if request.row and request.row.spent else "start"
+                self._child_of(request).send(activation, run, how, request.work.arguments)
+            else:
+                activation.send(end_signal(self._signal_of(request), run.id, found.end.view()))
+
+        run.look, self._trouble = 0, ""
+        for request, found in zip(requests, await look_at(activation, [*map(self._child_of, requests)]), strict=True):
+            is_restarted = found.is_gone and may_restart
+            if found.end or found.is_stale or is_restarted:
+                await activation.turn(partial(mend, request, found))
+            self._trouble = self._trouble or ("" if is_restarted else found.problem)
 
     def _expired(self, now: int) -> Request | None:
         """Return the sleep or wait whose time was up first."""
@@ -438,17 +488,26 @@ class Execution:
             if request.kind == "wait" and signal is not None:
                 row.stamp = signal.stamp_for(request.form)
             if request.kind == "child":
-                view = json.loads(value)
+                view = view_in(value)
                 row.result, row.stamp = view["result"], view.get("stamp", "")
                 if view["status"] != "completed":
-                    row.status = "failed"
+                    row.status, row.child = "failed", [*self._child_of(request)]
                     row.problem, row.error = texts_of(failure_of(view, request.work.target.errors))
         self.activation.rows.save_step(self.run, row, None if request is None else request.row)
         self._slots[request] = row
 
+    def _fitting(self) -> int:
+        """Return how many of the unsaved requests one turn takes."""
+        size = 0
+        for count, one in enumerate(self._unsaved):
+            size += _PER_REQUEST + (4 * len(one.work.arguments) if one.kind == "child" else 0)
+            if size > _AT_ONCE:
+                return count
+        return len(self._unsaved)
+
     def _save_some_requests(self) -> None:
         if not self._slots:  # else one of them may have an outcome by now
-            self._unsaved, rest = self._unsaved[:_AT_ONCE], self._unsaved[_AT_ONCE:]
+            self._unsaved, rest = self._unsaved[: (count := self._fitting())], self._unsaved[count:]
             self._save_requests()
             self._unsaved = rest
 
@@ -457,24 +516,24 @@ class Execution:
         unsaved, self._unsaved = self._unsaved, []
         for request in dict.fromkeys(unsaved):
             is_cancelled, is_new = request not in self._replay.pending, request.row is None
-            if request.has_outcome or not (is_new or is_cancelled):
+            how = "cancel" if is_cancelled else "start" if request.row is None else request.row.retry
+            if request.has_outcome or not how:
                 continue
             status = "completed" if request.kind == "patch" else "cancelled" if is_cancelled else "started"
             self._save_progress(request, status)
             if is_new and is_cancelled:
                 continue
             if request.kind == "child":
-                key, target = self.key_of(request), request.work.target
-                parent: Json = [actor_to_text(self.activation.cell.reference), self.run.id, self._signal_of(request)]
-                call = target.method.name, f"{request.name[:64]}-{key}", request.work.arguments, parent, is_cancelled
-                self.activation.schedule(f"child {key}", self.activation.now(), "child", *call, to=target.reference)
+                self._child_of(request).send(self.activation, self.run, how, request.work.arguments)
 
     def _save_progress(self, request: Request, status: str) -> None:
         row = self.row_for(request, status)
         row.due = request.due
         if request.row is not None:
             row.attempts, row.problem = request.row.attempts, request.row.problem
-            row.calls, row.spent = request.row.calls, request.row.spent
+            row.calls = request.row.calls
+        if request.kind == "child" and (request.row is not None or status == "started"):
+            row.child = [*self._child_of(request)]
         self.activation.rows.save_step(self.run, row, request.row)
         request.row = row
 
@@ -483,6 +542,24 @@ class Execution:
     async def _park(self, due: int) -> bool:
         """Save that the run waits. Return whether the execution goes on."""
         run, steps = self.run, self._next - self.run.first
+        children, now, told = (
+            [one for one in self._replay.pending if one.kind == "child"],
+            self.activation.now(),
+            self._trouble,
+        )
+        if not children:
+            run.look, self._trouble, self._look = 0, "", ""
+        else:
+            if self._look or 0 < run.look <= now:
+                await self._look_at_children(children)
+            troubled = [one for one in children if self._trouble and self.key_of(one) in self._trouble]
+            self._trouble = self._trouble if troubled else ""
+            pause = min(
+                (now - max(children[-1].began, run.retried)) // 2, _WORRIED_LOOK if self._trouble else _LAST_LOOK
+            )
+            run.look = min(run.look or now + _LAST_LOOK, now + max(pause, _FIRST_LOOK))
+            due = min(due or run.look, run.look)
+            children[:0] = troubled
 
         def park() -> None:
             if self._unread:
@@ -492,7 +569,10 @@ class Execution:
                     self._save_progress(request, "started")
             failed = (one for one in self._replay.pending if one.row is not None and one.row.status == "retrying")
             problems = (f"the {one} is tried again: {cast(StepRow, one.row).problem}" for one in failed)
-            run.status, run.due, run.problem = "waiting", due, next(problems, "")
+            run.status, run.due, run.problem = "waiting", due, next(problems, self._trouble)
+            run.children = [[*self._child_of(one)] for one in children[:_SHOWN]]
+            if bool(told) != bool(self._trouble):
+                tell_parents(self.activation, run, [run.parent, *run.followers])
             run.waits = sorted({one.name for one in self._replay.pending if one.kind == "wait"})[:MOST_WAITS]
             self.activation.rows.save(run)
             self.activation.schedule_run("wake", run.id, due)
@@ -508,21 +588,20 @@ class Execution:
     async def _pause(self, problem: str) -> None:
         run, activation = self.run, self.activation
 
-        async def pause(_: object) -> bool:
-            if self._was_paused and await activation.rows.first_signal(run, CANCEL) is not None:
-                return False
-            run.status, run.problem, run.due, run.waits = "paused", quote(problem, 1000), 0, []
-            activation.rows.save(run)
-            activation.park(run.id)
+        async def pause(_: object) -> None:
+            run.status, run.problem = "paused", quote(problem, 1000)
+            if await activation.rows.first_signal(run, CANCEL) is not None:
+                remark = await stop_children(activation, run, "cancel")
+                if self._was_paused:
+                    how = "cancelled while it was paused, so its `finally` blocks have not run"
+                    activation.note_cancellation(run, how + remark)
+            activation.halt(run)
             self._leave()
-            return True
 
-        if not await activation.turn(pause, is_durable=True):
-            self._note_cancellation(" while it was paused, so its `finally` blocks have not run")
-            await self._finish()
-        else:
+        await activation.turn(pause, is_durable=True)
+        if run.status == "paused":
             _log.error("run %s of %s is paused: %s", quote(run.id), self._actor, run.problem)
-            self.observer.run_changed(activation.cell.reference, run)
+        activation.announce(run)
 
     # ------------------------------------------------------------ the end
 
@@ -543,17 +622,11 @@ class Execution:
             is_purged = await self.activation.turn(lambda _: rows.purge(run), is_durable=True)
         self._history, self._unread[CANCEL], self._is_new = [], None, True
 
-    def _note_cancellation(self, how: str = "") -> None:
-        run = self.run
-        reason = f"run {quote(run.id)!r} was cancelled{how}"
-        run.status = "cancelled"
-        run.problem = InvocationFailed.of(run.method, self.activation.cell.actor_type.name, reason).message
-
     def _note_outcome(self) -> None:
         """Put into the run's row how its code has ended."""
         run, cell, replay = self.run, self.activation.cell, self._replay
         if replay.flaw is None and replay.main.cancelled():
-            self._note_cancellation()
+            self.activation.note_cancellation(run, "cancelled")
             return
         error = replay.flaw or replay.main.exception()
         if error is None:
@@ -564,25 +637,18 @@ class Execution:
                 return
             except OrbitError as unsaved:
                 error = InvocationFailed(getattr(unsaved, "reason", unsaved.message))
+        replay.onsets.mark(run, error, replay.history.position)
         replay.reveal_causes()
         failed = method_failed(cell.actor_type, cell.reference, run.method, error)
         run.status, run.problem, run.raised = "failed", quote(failed.message, 2000), failed.raised
 
     async def _finish(self) -> None:
         run, activation = self.run, self.activation
-        method = activation.cell.actor_type.methods.get(run.method)
 
         def finish() -> None:
             self._save_requests()
-            run.ended, run.waits = activation.now(), []
-            run.due = first_time(run.ended, keep_of(method), None, "")
-            if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
-                run.arguments = ""
-            activation.rows.save(run)
-            activation.schedule_run("expire", run.id, run.due)
-            activation.tell_parent(run)
+            activation.halt(run)
             self._leave()
 
         await activation.save(finish, is_durable=True)
         self.activation.announce(run)
-        self.observer.run_changed(activation.cell.reference, run)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import builtins
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
 
@@ -30,6 +31,8 @@ _Result = TypeVar("_Result")
 
 #: Seconds for one call that waits for a run, at first and at most. The node answers after half of them.
 _FIRST_WAIT, _LONGEST_WAIT = 60.0, 3_600.0
+#: Seconds for a cancellation to reach all descendants, by default.
+_SPREADING = 300.0
 
 
 def run_id(id: object) -> str:
@@ -60,10 +63,21 @@ def failure_of(view: Mapping[str, Any], errors: Sequence[type[Exception]]) -> Ba
     return raised
 
 
+async def stop_run(ask: Callable[..., Awaitable[Any]], timeout: float | None) -> None:
+    """Make a call that may cancel a run, and repeat it with True until that has reached all descendants."""
+    clock = asyncio.get_running_loop().time
+    deadline, view = clock() + (timeout or _SPREADING), await ask()
+    while view.get("is_spreading") and current_turn.get() is None:  # a descendant may need the caller's own actor
+        if clock() >= deadline:
+            problem = f"run {quote(view['id'])!r} is being stopped, but that has not reached all its children yet"
+            raise TimeoutError(problem, executed=Executed.YES)
+        view = await ask(True)
+
+
 class RunStatus(str):
     """One of "running", "waiting", "paused", "completed", "failed" and "cancelled".
 
-    problem: why the run is paused, has failed, or waits to try a step again.
+    problem: why the run is paused, has failed, waits to try a step again, or what keeps a child from ending.
     """
 
     __slots__ = ("problem",)
@@ -105,12 +119,12 @@ class Target:
         view = await self.caller.invoke(self.reference, name, args, timeout=self.timeout, keyed_id=call_id)
         return cast("dict[str, Any]", view)
 
-    async def ask(self, operation: str, id: str, *, timeout: float | None = None) -> dict[str, Any]:
+    async def ask(self, operation: str, id: str, *flag: bool, timeout: float | None = None) -> dict[str, Any]:
         """Make one of the workflow's calls, and return `RunRow.view`."""
         if operation != "wait" and (runs := self.own_runs()) is not None:
-            return cast("dict[str, Any]", await runs.serve_caller(operation, self.method.name, id))
+            return cast("dict[str, Any]", await runs.serve_caller(operation, self.method.name, id, *flag))
         name = f"{self.method.name}${operation}"
-        view = await self.caller.invoke(self.reference, name, (id,), timeout=timeout or self.timeout)
+        view = await self.caller.invoke(self.reference, name, (id, *flag), timeout=timeout or self.timeout)
         return cast("dict[str, Any]", view)
 
     async def call(self, args: Sequence[object]) -> Any:
@@ -145,7 +159,7 @@ class Target:
 class WorkflowRun(Generic[_Result]):
     """One run of a workflow; `launch` and `get_run` return it. id: its name among the runs of its actor.
 
-    Each method raises InvocationFailed (NOT_FOUND) if there is no such run, or it has expired.
+    Each method raises RunNotFound if there is no such run, or it has expired.
     """
 
     __slots__ = ("_target", "id")
@@ -153,6 +167,11 @@ class WorkflowRun(Generic[_Result]):
     def __init__(self, target: Target, id: str) -> None:
         self._target = target
         self.id = id
+
+    @property
+    def actor(self) -> AddressableReference:
+        """The run's actor; `actor.key.value` is its plain key."""
+        return self._target.reference
 
     async def result(self, timeout: Duration | None = None) -> _Result:
         """Wait until the run has ended, and return its result. timeout: None = for any time.
@@ -186,11 +205,22 @@ class WorkflowRun(Generic[_Result]):
         return status
 
     async def cancel(self) -> None:
-        """Have the workflow raise `asyncio.CancelledError` where it waits. Return once that is saved.
+        """Have the workflow raise `asyncio.CancelledError` where it waits. It has no effect after the run's end.
 
-        It has no effect on a run that has ended.
+        Once this has returned, neither the run nor a child that it has let go begins a step, except to clean up.
         """
-        await self._target.ask("cancel", self.id)
+        await stop_run(partial(self._target.ask, "cancel", self.id), self._target.timeout)
+
+    async def terminate(self) -> None:
+        """End the run and its children as "cancelled", without their `finally` blocks. It gives up a failed run."""
+        await stop_run(partial(self._target.ask, "terminate", self.id), self._target.timeout)
+
+    async def retry(self, *, force: bool = False) -> None:
+        """Let a failed run go on under its id. Its completed steps are kept, and the one that failed runs again.
+
+        Raises InvocationFailed if it has not failed, or, without `force`, if it has made steps since its failure.
+        """
+        await self._target.ask("retry", self.id, bool(force))
 
     async def resume(self) -> None:
         """Let a paused run try again, with the code that is deployed now."""

@@ -270,7 +270,8 @@ class History:
         """Notice a request that stands in the place of a saved step of its name."""
         if not self._places:
             for row in self.unasked.values():
-                if row.branch and not row.is_added and row.status != "cancelled":
+                may_be_mended = row.spent and not _is_required(row)  # its arguments may be why the run had failed
+                if row.branch and not row.is_added and row.status != "cancelled" and not may_be_mended:
                     self._places[row.kind, row.name, row.anchor].append(row)
         for one in (one for one in new if one.work is not None):
             for row in self._first(self._places[one.kind, one.name, one.anchor], 1):
@@ -339,7 +340,11 @@ def _fits_old(request: Request, row: StepRow) -> bool:
 
 def _is_required(row: StepRow) -> bool:
     """Return whether code that no longer asks for a row would leave an effect or a signal behind."""
-    return not row.is_added and row.kind != "sleep" and (row.is_outcome or row.kind == "child" or row.attempts > 0)
+    return (
+        not row.is_added
+        and row.kind != "sleep"
+        and (row.is_outcome or row.kind == "child" or bool(row.attempts or row.calls))
+    )
 
 
 def _order(one: Request | StepRow) -> tuple[int, list[int], int]:

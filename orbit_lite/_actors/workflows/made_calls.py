@@ -11,6 +11,7 @@ from typing import Any
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import call_digest
+from orbit_lite._actors.proxy import Proxy
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_result, render_arguments, render_json
@@ -33,7 +34,9 @@ class MadeCalls:
 
     async def make(self, call: ActorCall, send: Callable[[], Awaitable[Json]]) -> Json:
         """Return the result that an earlier attempt has got, or else make the call. Raises Misuse."""
-        hosted = self._registry.get(call.reference.addressable_type)
+        name = call.reference.addressable_type
+        proxied = (proxy._actor_type for proxy in reversed(Proxy.__subclasses__()) if proxy._actor_type.name == name)
+        hosted: Any = self._registry.get(name) or next(proxied, None)  # other nodes may host the class
         method = None if hosted is None else hosted.methods.get(call.method)
         if (method is not None and method.is_read_only) or call.method.endswith(("$status", "$wait")):
             return await send()

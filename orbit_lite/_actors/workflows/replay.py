@@ -21,6 +21,7 @@ from uuid import UUID
 
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.branches import Branch
+from orbit_lite._actors.workflows.control.retrying import Onsets
 from orbit_lite._actors.workflows.defaults import call_with
 from orbit_lite._actors.workflows.failures import exception_in
 from orbit_lite._actors.workflows.history import LIMIT, Findings, History, Request, named
@@ -68,7 +69,8 @@ class Replay:
         arguments = method.take(parse_arguments(run.arguments), run.stamps)
         self.method, self.run, self.context = method, run, context
         self.history = History(run, rows, findings)
-        self.now = self._latest = run.began  # the latter moves with added outcomes, too
+        self.onsets = Onsets()
+        self.now, self._latest = run.began, max(run.began, run.retried)  # the latter moves with added outcomes, too
         self.pending: dict[Request, None] = {}
         self.held: dict[Request, None] = {}
         self.fresh: list[Request] = []
@@ -127,6 +129,7 @@ class Replay:
 
     def visit(self, branch: Branch, request: Request | None) -> None:
         """Note where a branch makes a request, or else a task."""
+        self.onsets.note_request(self.history.position)
         if self._is_trial:
             self.visits.append((branch.name, place_in_code(), self.history.position, request))
 
@@ -310,7 +313,7 @@ class Replay:
         self.fresh += self.held
         self.pending, self.held = self.held | self.pending, {}
         if not self._is_trial:
-            self.history.unasked.clear()
+            self.history.abandon([id for id, row in self.history.unasked.items() if not row.is_spare])
 
     def shortfall(self) -> str:
         """Return what the run has saved and the code has not done so far, if anything."""
@@ -332,6 +335,7 @@ class Replay:
         if row.status == "failed":
             # Also the first time: the code must not see more of the exception than a replay will.
             request.future.set_exception(failure := exception_in(row))
+            self.onsets.note(failure, self.history.position)
             if request.cause is not None:
                 self._causes = [*self._causes[-9:], (failure, request.cause)]
             return
@@ -378,6 +382,7 @@ class Replay:
             request.future.cancel()
             request.on_end = None
         self.context.copy().run(self.loop.unwind)
+        self.onsets = Onsets()
         del self.loop.replay
 
 

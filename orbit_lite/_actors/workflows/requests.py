@@ -20,6 +20,7 @@ from orbit_lite._actors.proxy import target_of
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.transactions.running import result_form
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.control.signals import annotation_of
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._actors.workflows.history import Request
@@ -150,11 +151,13 @@ def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any,
     return _Requested(replay, request, "wait")
 
 
-def signal(name: str, value: object, run: str) -> Signal:
+def signal(name: str, value: object, run: str, annotation: Any) -> Signal:
     """Return what `ActorContext.signal` sends. Raises OrbitError."""
-    form = None if isinstance(value, list | tuple | dict | None) else form_of(cast(Any, type(value)))
-    name = check_name(name, "signal")
-    text = text_of(value, form, f"the value of the signal {quote(name)!r}")
+    what = f"the value of the signal {quote(name := check_name(name, 'signal'))!r}"
+    if annotation is None and type(value) in (list, tuple, dict):
+        with suppress(SerializationError):
+            return Signal(name, text_of(value, None, what), run=run, stamp=INPUT)
+    text = text_of(value, form := form_of(annotation or annotation_of([value])), what)
     return Signal(name, text, run=run, stamp=INPUT if form is None or form.plain else form.stamp())
 
 

@@ -124,6 +124,10 @@ class RunRow(_Row):
         problem, raised: why it is paused or has not completed; `raised` is as in InvocationFailed.
         parent: the actor, the run and the signal that its end goes to.
         key: the `keyed_id` of the call that has started it, if any.
+        followers: further parents, whose children have the same key.
+        children, look: the first children that a waiting run waits for, and when it next looks at all.
+        failed_at: 1 + the position from which it has only cleaned up; 0: unknown. has_timed_out: by a time limit.
+        retried: when it was last retried.
         losses: how often in a row it was lost with its node, while `lost_at` was the number of its next step.
         launcher: the URI of the identity that has launched it, or its first ancestor; empty: unknown.
         stamps, stamp: those of its arguments and of its result; see `Form.stamp`.
@@ -132,7 +136,8 @@ class RunRow(_Row):
     """
 
     _texts = ("arguments", "result")
-    _added = ("key", "stamps", "stamp", "launcher", "defaults", "has_order", "was_warned")
+    _control = ("followers", "children", "look", "failed_at", "has_timed_out", "retried")
+    _added = (*_control, "key", "stamps", "stamp", "launcher", "defaults", "has_order", "was_warned")
 
     id: str
     method: str
@@ -153,12 +158,23 @@ class RunRow(_Row):
     losses: int = 0
     lost_at: int = 0
     key: str = ""
+    followers: list[list[str]] = field(default_factory=list)
+    children: list[list[str]] = field(default_factory=list)
+    look: int = 0
+    failed_at: int = 0
+    retried: int = 0
+    has_timed_out: bool = False
     launcher: str = ""
     stamps: list[str] = field(default_factory=list)
     stamp: str = ""
     defaults: dict[str, Any] = field(default_factory=dict)
     has_order: bool = False
     was_warned: bool = False
+
+    @property
+    def waits_for_children(self) -> bool:
+        """Release 0.2.0 has not saved `children`, but a run must wait for something."""
+        return self.status == "waiting" and bool(self.children or not (self.due or self.waits))
 
     def is_launched_by(self, name: str) -> bool:
         """Return whether a caller of this name is known to have launched the run."""
@@ -188,14 +204,16 @@ class StepRow(_Row):
         due: when its time is up, or its next attempt begins; 0: never.
         calls: the actor and method, the digest and the result of each call that failed attempts have made.
         is_applied: it has failed after an effect that another attempt would repeat.
-        spent: its attempts before the run was last retried.
+        child: a `ChildRun`, until it has completed. retry: "retry" or "force", until it has been told that.
+        spent: grows by more than its attempts when the run is retried, so that the ids of their calls differ.
+        is_spare: it came after a failure that was retried. If the code ever asks for it again, it gets this row.
         problem, error: the last exception, for people and as `write_exception` has it.
         stamp: that of its result; see `Form.stamp`.
     """
 
     _texts = ("result",)
     _identity = ("values", "shape", "target", "hint", "branch", "anchor", "after")
-    _added = (*_identity, "is_added", "calls", "is_applied", "spent", "stamp")
+    _added = (*_identity, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
     kind: str
     name: str
@@ -222,6 +240,9 @@ class StepRow(_Row):
     is_applied: bool = False
     spent: int = 0
     stamp: str = ""
+    child: list[str] = field(default_factory=list)
+    retry: str = ""
+    is_spare: bool = False
 
     @property
     def is_outcome(self) -> bool:
@@ -377,6 +398,10 @@ class RunRows:
         rows[_step_key(run.uid, step.number)] = step.to_bytes()
         self._write(STEPS, rows)
 
+    def drop_step(self, run: RunRow, step: StepRow) -> None:
+        """Delete a step."""
+        self._write(STEPS, {_step_key(run.uid, step.number): None})
+
     # ------------------------------------------------------------ signals
 
     @property
@@ -415,6 +440,16 @@ class RunRows:
                 self._write(INBOX, {key: signal.to_bytes()})
             else:
                 self._write(INBOX, {key: None}, list_header(inbox.start + 1, inbox.stop))
+
+    def cancel(self, run: RunRow, now: int) -> None:
+        """Give a run its cancellation, past the inbox."""
+        self._write(
+            SIGNALS, {_signals_prefix(run.uid, CANCEL) + key_of_position(0): Signal(CANCEL, "null", now).to_bytes()}
+        )
+
+    async def is_cancelled(self, run: RunRow) -> bool:
+        """Return whether a run has got a cancellation."""
+        return bool(await self.first_signal(run, CANCEL)) or any(row.kind == "cancel" for row in await self.steps(run))
 
     async def first_signal(self, run: RunRow, name: str) -> tuple[bytes, Signal] | None:
         """Return the oldest signal of a name that a run has not taken, and its key."""

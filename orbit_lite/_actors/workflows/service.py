@@ -6,13 +6,12 @@ Each open run that is not waiting for ever has one scheduled call, and so has ea
                 execution is lost, and it begins another. So a step needs no scheduled call of its own.
     waiting     `wake`, when its time is up
     paused      `resume`, which is parked, so that operators can count such runs without reading any others
-    ended       `expire`
+    ended       `expire`. A failed run has a second one, by which operators count such runs.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -26,9 +25,16 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
-from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.turns.writers import Turns, open_runs
-from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.control.children import (
+    ChildRun,
+    look_at,
+    stop_children,
+    tell_parents,
+)
+from orbit_lite._actors.workflows.control.steering import Steering
+from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite._actors.workflows.handle import Target, failure_of, run_id, start_id
@@ -50,15 +56,16 @@ from orbit_lite.errors import (
     InvocationFailed,
     OrbitError,
     OverloadedError,
+    RunNotFound,
     Status,
     TransactionAborted,
     quote,
 )
 from orbit_lite.fast import FAST
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, LaterCall
-from orbit_lite.model._actor_text import actor_from_text
+from orbit_lite.model._limits import LARGEST_RUN_VALUE
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.model.records import delivery_of
+from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE, delivery_of
 
 _Result = TypeVar("_Result")
 _View = dict[str, Any]
@@ -70,7 +77,7 @@ _AT_ONCE = 200
 #: Executions of an actor beyond which a signal leaves the waking of a run to a scheduled call, which is paced.
 _MOST_WOKEN = 200
 #: Most seconds for which a call waits for the end of a run. Unlike a `wait`, a `start` cannot be repeated for ever.
-_PATIENCE = {"start": 1.0, "wait": 43_200.0}
+_PATIENCE, _LONGEST_WAIT = 1.0, 43_200.0
 #: Milliseconds until a running run is looked at, at first and at most: half of the time that it has been running.
 _FIRST_LOOK, _LONGEST_LOOK = 2_000, 15_000
 #: Seconds before a turn asks again for a place in a full mailbox.
@@ -133,19 +140,16 @@ class Workflows:
         if not operation:
             return give(await self._call(cell, call), "the result")
         cell.workflow_calls += 1
-        if operation not in ("start", "wait"):
-            result = await cell.run_saved(call, give, None)
-            if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
-                runs.rest()
-            return result
         if operation == "wait" and self.is_draining:
             cell.close_unused()
             raise DrainingError("the node is shutting down: wait for the run on another one")
         try:
             result = await cell.run_saved(call, give, None)
             if (end := self.waits.get(call)) is None:
+                if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
+                    runs.rest()
                 return result
-            patience = min((call.deadline - cell.loop.time()) / 2, _PATIENCE[operation])
+            patience = min((call.deadline - cell.loop.time()) / 2, _LONGEST_WAIT if operation == "wait" else _PATIENCE)
             timer = cell.loop.call_later(max(patience, 0.01), _release, end, context=Context())
             try:
                 view = await _while_running(call, end)
@@ -227,7 +231,8 @@ class Runs:
         self.workflows = workflows
         self.cell, self.turns, self.rows = turns.host, turns, RunRows(turns)
         self.receipts = Receipts(turns)
-        self._tasks = Tasks()
+        self.spreading: dict[tuple[str, str], list[Callable[[], object]]] = {}  # see `Steering.spread`
+        self.tasks = Tasks()
         self._is_called = False  # a turn that empties the inbox will follow
         self._is_saving = False  # `save` runs its function without a turn
 
@@ -317,22 +322,32 @@ class Runs:
         else:
             self.record(f"workflow {id}")
 
-    def park(self, id: str) -> None:
-        """Set the scheduled call of a paused run; see `is_paused_run`."""
-        self.schedule(f"workflow {id}", 0, "resume", id)
-
     def guard(self, id: str, since: int) -> None:
         """Schedule the recovery of a run. since: when it began to run."""
         now = self.now()
         self.schedule_run("recover", id, now + min(max((now - since) // 2, _FIRST_LOOK), _LONGEST_LOOK))
 
-    def tell_parent(self, run: RunRow) -> None:
-        """Send the end of a child run to its parent."""
-        if run.parent:
-            actor, id, signal = run.parent
-            self.schedule(
-                f"parent of {run.uid}", run.ended, "signal", id, signal, run.view(), to=actor_from_text(actor)
-            )
+    def halt(self, run: RunRow) -> None:
+        """Save that an open run has paused or ended, as its status says. Nothing else may. `announce` must follow."""
+        run.due, run.waits, run.children, run.look = 0, [], [], 0
+        if run.status == "paused":
+            self.schedule(f"workflow {run.id}", 0, "resume", run.id)  # see `is_paused_run`
+        else:
+            run.ended = self.now()
+            run.due = first_time(run.ended, keep_of(self.cell.actor_type.methods.get(run.method)), None, "")
+            if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
+                run.arguments = ""
+            self.schedule_run("expire", run.id, run.due)
+        if run.status == "failed":
+            self.schedule(FAILED_RUN + run.id, FAILED_RUN_DUE, "expire", run.id, run.due)
+        self.rows.save(run)
+        tell_parents(self, run, [run.parent, *run.followers])
+
+    def note_cancellation(self, run: RunRow, how: str) -> None:
+        """Put into a run's row that it ends without a result. how: completes "run 1 was"."""
+        reason = f"run {quote(run.id)!r} was {how}"
+        run.status, run.raised = "cancelled", ""
+        run.problem = InvocationFailed.of(run.method, self.cell.actor_type.name, reason).message
 
     # ------------------------------------------------------------ calls, each in its turn
 
@@ -353,10 +368,19 @@ class Runs:
                 waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
             else:
                 run, waits = await self._find(run_id(id), method), operation == "wait"
+            if operation in ("cancel", "resume", "retry", "terminate"):
+                await Steering(self).steer(
+                    "force" if operation == "retry" and arguments is True else operation,
+                    run,
+                    is_repeat=arguments is True,
+                )
+                is_own = call.method != f"{method}${operation}"
+                return run.view() if is_own else Steering(self).spread(operation, run.id, run.view())
         if waits and run.status not in ENDED and not self.workflows.is_draining:
             self._add_waiter(call, run.id)
-        elif operation in ("cancel", "resume"):
-            self._steer(operation, run)
+        elif operation == "status" and run.waits_for_children and not run.problem.startswith("the step"):
+            findings = await look_at(self, [ChildRun(*child) for child in run.children])
+            run.problem = next((one.problem for one in findings if one.problem), "")
         return run.view()
 
     async def serve(self, operation: Any, *arguments: Any) -> Any:
@@ -364,22 +388,23 @@ class Runs:
         if callable(operation):
             return await operation()
         match operation, *arguments:
-            case "cancel" | "resume", str(id):
-                with _for_caller(WORKFLOW, self.cell.actor_type.name):
-                    self._steer(operation, run := await self._find(id, None))
-                return run.view()
+            case "cancel" | "resume" | "retry" | "force" | "terminate", str(id), *again:
+                with _for_caller(operation, self.cell.actor_type.name):
+                    await Steering(self).steer(operation, run := await self._find(id, None), is_repeat=bool(again))
+                return Steering(self).spread(operation, id, run.view())
             case "wake" | "recover" | "expire", str(id):
                 await self._when_due(id, was_lost=operation == "recover")
             case ("inbox",):
                 await self.distribute()
             case "signal", str(id), str(name), view:
-                self.send(Signal(name, json.dumps(view), run=id))
-            case "child", str(method), str(id), str(text), list(parent), bool(is_cancelled):
-                run = await self.start(method, id, text, parent)  # also to cancel it: its start may be on its way
-                if is_cancelled:
-                    self._steer("cancel", run)
-                elif run.status in ENDED:
-                    self.tell_parent(run)
+                await Steering(self).hear_of_child(id, name, view)
+            case "child", str(method), str(id), _, list(parent), True | "terminate" as how:
+                return await Steering(self).stop_child(method, id, parent, "cancel" if how is True else how)
+            case "child", str(method), str(id), str(text), list(parent), False | "retry" | "force" as how, *key:
+                await Steering(self).start_child(method, id, text, parent, retry=how or "", key="".join(key))
+            case "children", str(id), str(how), int(first):
+                if (found := await self.rows.run(id)) is not None:
+                    await stop_children(self, found, how, first)
             case "once", str(key), str(method), list(values):
                 return await self._call_once(key, method, values)
             case "receipt", str(id), _ if not await self.rows.is_open(id):
@@ -402,7 +427,7 @@ class Runs:
                     raise InvocationFailed.because("is a workflow: give the step the method of its class's proxy")
                 await self.start(name, None, text := render_arguments(values), key=start_id(key, name, None, text))
                 return None
-            work = method.function(cell.instance, *method.take(values))
+            work = method.function(cell.instance, *method.take(values, None if outer.transaction else UNSTAMPED))
         call = ActorCall(self.system, cell.reference, name)
         call.id, call.attempt = key, Attempt.KEYED
         try:
@@ -416,7 +441,7 @@ class Runs:
     async def _find(self, id: str, method: str | None) -> RunRow:
         if (run := await self.rows.run(id)) is None:
             problem = f"{quote(str(self.cell.reference))} has no run {quote(id)!r}, or it has expired"
-            raise InvocationFailed(problem, code=Status.NOT_FOUND)
+            raise RunNotFound(problem)
         return _of_method(run, method)
 
     async def start(
@@ -452,36 +477,34 @@ class Runs:
         self.workflows.observer.run_changed(reference, run)
         return run
 
-    def _steer(self, operation: str, run: RunRow) -> None:
-        if run.status in ENDED:
-            return
-        if operation == "cancel":
-            self.send(Signal(CANCEL, "null", run=run.id))
-        elif run.id not in self.executions:
-            run.status, run.problem, run.losses = "running", "", 0
-            self.rows.save(run)
-            self._wake(run.id)
-
     async def _when_due(self, id: str, *, was_lost: bool) -> None:
         """Serve a run's scheduled call. What it is for follows from the run, since the call may be outdated."""
         if id in self.executions:
-            self._wake(id)
-        elif (run := await self.rows.run(id)) is None or run.status == "paused":
+            self.wake(id)
+        elif (run := await self.rows.run(id)) is None:
+            self.record(FAILED_RUN + id)  # its actor was deleted
+        elif run.status == "paused":
             pass
         elif run.status not in ENDED:
-            self._wake(id, was_lost=was_lost and run.status == "running")
+            self.wake(id, was_lost=was_lost and run.status == "running")
         elif run.due > self.now() + _INBOX_DELAY or not await self.rows.purge(run):
             self.schedule_run("expire", id, run.due)
-        elif isinstance(self.turns.state.value, NoState) and await self.rows.is_all_gone():
-            del self.cell.instance.state
+        else:
+            if run.status == "failed":
+                self.record(FAILED_RUN + run.id)
+            if isinstance(self.turns.state.value, NoState) and await self.rows.is_all_gone():
+                del self.cell.instance.state
 
-    def _wake(self, id: str, *, was_lost: bool = False) -> None:
+    def wake(self, id: str, *, was_lost: bool = False, signal: str = "") -> None:
+        """Have a run go on, and look for a signal of this name."""
         if (execution := self.executions.get(id)) is None:
             self.guard(id, self.now())
             self._begin(id, was_lost=was_lost)
         else:
             self.guard(id, execution.since)
             execution.poke(CANCEL if execution.is_parked else None)
+        if signal and (execution := self.executions.get(id)) is not None:
+            execution.poke(signal)
 
     def _begin(self, id: str, *, is_new: bool = False, was_lost: bool = False) -> None:
         """Begin an execution. Its first turn follows this one, and so sees whether this one has taken effect."""
@@ -509,7 +532,7 @@ class Runs:
 
         if not self._is_called and not self.is_closed and not self.workflows.is_draining:
             self._is_called = True
-            Context().run(self._tasks.spawn, empty(), f"signals of {self.cell.reference}")
+            Context().run(self.tasks.spawn, empty(), f"signals of {self.cell.reference}")
 
     async def distribute(self) -> None:
         """Give signals of the inbox to their runs, and wake those that wait for them."""
@@ -519,11 +542,11 @@ class Runs:
         async for id, name in self.rows.distribute(_AT_ONCE):
             if id in self.executions:
                 if self.executions[id].is_parked:
-                    self._wake(id)
+                    self.wake(id)
                 self.executions[id].poke(name)
             elif (run := await self.rows.run(id)) is not None and _is_woken(run, name):
                 if len(self.executions) < _MOST_WOKEN or run.status == "paused":
-                    self._wake(id)
+                    self.wake(id)
                 else:
                     self.schedule_run("wake", id, self.now())
         if self.rows.inbox:
@@ -544,10 +567,11 @@ class Runs:
         self.waiters.setdefault(id, {})[end] = None
         end.add_done_callback(remove, context=Context())
 
-    def announce(self, run: RunRow) -> None:
-        """Tell the callers that wait for a run of its end, which is durable."""
-        for end in self.waiters.get(run.id, ()):
-            _release(end, run.view())
+    def announce(self, run: RunRow, *, is_durable: bool = True) -> None:
+        """Tell telemetry and waiting callers what `halt` has saved. Until that is durable, callers ask again."""
+        for end in self.waiters.get(run.id, ()) if run.status in ENDED else ():
+            _release(end, run.view() if is_durable else None)
+        self.workflows.observer.run_changed(self.cell.reference, run)
 
     def release_waiters(self) -> None:
         """Have the callers that wait ask again."""
@@ -560,7 +584,14 @@ class Runs:
     def rest(self) -> None:
         """Deactivate an actor that has nothing to do, and that only its workflows have used."""
         cell = self.cell
-        if self.executions or self.waiters or self._is_called or self.is_closed or cell.has_subscribers:
+        if (
+            self.executions
+            or self.waiters
+            or self.spreading
+            or self._is_called
+            or self.is_closed
+            or cell.has_subscribers
+        ):
             return
         if cell.calls <= cell.workflow_calls and cell in cell.around.places.idle and cell.may_run():
             cell.retire()
@@ -569,7 +600,7 @@ class Runs:
         """End all executions. If the actor can still save, their runs go on at once, wherever it lives next."""
         self.is_closed = True
         self.release_waiters()
-        self._tasks.cancel()
+        self.tasks.cancel()
         for id, execution in list(self.executions.items()):
             execution.stop()
             if self.turns.is_alive and not execution.is_parked:

@@ -8,6 +8,7 @@ from typing import Any, Final, cast
 
 from orbit_lite._actors.collections.discovery import Declarable
 from orbit_lite._actors.registry import ActorType
+from orbit_lite._actors.scheduled.schedule import without_key
 from orbit_lite._actors.state import StateCodec, StateType
 from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in
 from orbit_lite._actors.workflows.declaring import is_workflow
@@ -194,11 +195,12 @@ def check_collection(declared: Declared, space: SpaceChange) -> None:
 
 def check_call(hosted: ActorType, call: LaterCall) -> None:
     """Raise OrbitError unless the class takes this scheduled call."""
+    call = without_key(call)
     name, arguments = call.method, call.arguments
     hosted.canonical(call.target, name)
     if name == WORKFLOW:
         operation, *rest = cast("list[Any]", parse_arguments(arguments))
-        if operation != "child":
+        if operation != "child" or rest[4:5] in ([True], ["terminate"]):
             return  # it is about a run, which is checked itself
         name, _, arguments, *_ = rest
         if not is_workflow(hosted.method(name).function):

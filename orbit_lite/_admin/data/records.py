@@ -19,6 +19,8 @@ from orbit_lite._store.rules import Record, RecordsState
 from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCall, Resolution, StringKey
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import FAILED_RUN_DUE
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
@@ -98,6 +100,12 @@ class RecordsAdministration:
     async def _count_paused(self, limit: int) -> int:
         """Return how many of the first `limit` parked calls stand for paused runs."""
         return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
+
+    async def _count_failed(self, limit: int) -> int:
+        """Return how many runs have failed, up to `limit`. Release 0.2.0 leaves the mark of one that expires."""
+        calls = await self._store.read(lambda state: state.calls_at(FAILED_RUN_DUE, limit))
+        marks = (json.loads(call.arguments) for _, call in calls if call.method == WORKFLOW)
+        return sum(mark[0] == "expire" and mark[2] > self._journal.now() for mark in marks)
 
     def count_recorded(self) -> tuple[int, int]:
         """Return how many scheduled calls there are, and how many of them are no longer retried."""

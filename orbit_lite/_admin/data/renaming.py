@@ -17,9 +17,10 @@ from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
 from orbit_lite._actors.state import UNFINISHED
-from orbit_lite._actors.workflows.runs import RUNS, RunRow
+from orbit_lite._actors.workflows.control.reading import latest_rows
+from orbit_lite._actors.workflows.runs import RUNS, STEPS, RunRow, StepRow
 from orbit_lite._admin.data.editor import Edit, Editor, Session
-from orbit_lite._admin.data.saved import count_into, latest_rows, saved_actors, scan
+from orbit_lite._admin.data.saved import count_into, saved_actors, scan
 from orbit_lite._admin.node import Node
 from orbit_lite._store.keys import NONE
 from orbit_lite._values.arguments import parse_arguments, render_arguments
@@ -41,11 +42,12 @@ _PARENT: Final = 4
 
 
 class _Reference(NamedTuple):
-    """A scheduled call of `owner`, or else the key of its run."""
+    """A scheduled call of `owner`, or else the key of its run or step."""
 
     owner: AddressableReference
     call: LaterCall | None = None
     run: bytes = b""
+    space: str = RUNS
 
 
 @dataclass(slots=True)
@@ -191,16 +193,20 @@ class Rename:
         for call in part.later:
             if self._old in (part.actor.addressable_type, call.target.addressable_type):
                 yield _Reference(part.actor, call)
-        for key, data in part.spaces[RUNS].rows.items() if RUNS in part.spaces else ():
-            if self._with_new_parent(data) is not None:
-                yield _Reference(self._renamed(part.actor), run=key)
+        for space in (RUNS, STEPS):
+            for key, data in part.spaces[space].rows.items() if space in part.spaces else ():
+                if self._with_new_relatives(space, data) is not None:
+                    yield _Reference(self._renamed(part.actor), None, key, space)
 
-    def _with_new_parent(self, row: bytes | None) -> bytes | None:
-        """Return a run's row as it must be; None if it is right."""
-        if row is None or not (run := RunRow.read(row)).parent or not run.parent[0].startswith(f"{self._old}:"):
+    def _with_new_relatives(self, space: str, data: bytes | None) -> bytes | None:
+        """Return the row of a run or step as it must be; None if it is right."""
+        if data is None:
             return None
-        run.parent[0] = self._renamed_text(run.parent[0])
-        return run.to_bytes()
+        row = RunRow.read(data) if space == RUNS else StepRow.read(data)
+        relatives = [row.parent, *row.followers, *row.children] if isinstance(row, RunRow) else [row.child]
+        for one in (stale := [one for one in relatives if one and one[0].startswith(f"{self._old}:")]):
+            one[0] = self._renamed_text(one[0])
+        return row.to_bytes() if stale else None
 
     def _renamed_text(self, actor: str) -> str:
         return actor_to_text(self._renamed(actor_from_text(actor)))
@@ -247,12 +253,14 @@ class Rename:
         }
         owners = {actor for one in references if one.call for actor in (one.owner, self._renamed(one.owner))}
         calls = {actor: {one.call.name: one.call for one in await self._records.recorded(actor)} for actor in owners}
-        for owner, seen, run in references:
+        for owner, seen, run, space in references:
             if seen is None:
-                page = await latest_rows(self._records, owner, partial(GetRows, space=RUNS, keys=[run]))
-                if page.rows and (row := self._with_new_parent(page.rows[0][1])) is not None:
-                    rows = edits[owner].spaces.get(RUNS, SpaceChange()).rows
-                    edits[owner] = replace(edits[owner], spaces={RUNS: SpaceChange({**rows, run: row})})
+                page = await latest_rows(self._records, owner, partial(GetRows, space=space, keys=[run]))
+                if page.rows and (row := self._with_new_relatives(space, page.rows[0][1])) is not None:
+                    rows = edits[owner].spaces.get(space, SpaceChange()).rows
+                    edits[owner] = replace(
+                        edits[owner], spaces={**edits[owner].spaces, space: SpaceChange({**rows, run: row})}
+                    )
             elif (call := calls[owner].get(seen.name)) is not None and call.target == seen.target:
                 if (heir := self._renamed(owner)) != owner:
                     edits[owner] = replace(edits[owner], cancelled=[*edits[owner].cancelled, call.name])

@@ -1,50 +1,48 @@
-"""`orbit.lite.Runs`: operators see, cancel and resume the runs of workflows.
-
-Runs are rows of their actors, so a listing walks the saved actors. Each request does a bounded part of that.
-"""
+"""`orbit.lite.Runs`: operators see and repair the runs of workflows, and any caller launches one by name."""
 
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
-from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
-from orbit_lite._actors.workflows.runs import ENDED, OPEN, RUNS, STEPS, RunRow, StepRow, steps_range
+from orbit_lite._actors.queries.query import FindRuns
+from orbit_lite._actors.workflows.control.reading import find_runs, latest_rows, saved_run
+from orbit_lite._actors.workflows.handle import stop_run
+from orbit_lite._actors.workflows.runs import ENDED, STEPS, RunRow, StepRow, steps_range
 from orbit_lite._admin.data.records import RecordsAdministration
-from orbit_lite._admin.data.saved import latest_rows
 from orbit_lite._part import Part
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters.presence import fields, optional, required
-from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, Status, quote
-from orbit_lite.model import AddressableReference, Records
-from orbit_lite.model._actor_text import actor_from_text, actor_to_text
-from orbit_lite.model._rows import ActorPage, GetRows, RowPage, ScanActors, ScanRows
+from orbit_lite.errors import (
+    ClusterError,
+    InvocationFailed,
+    OrbitError,
+    ParseError,
+    Status,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Json, Records
+from orbit_lite.model._rows import ScanRows
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.rpc import current_call
-from orbit_lite.services.callers import refuse_remote
+from orbit_lite.services.actors.service import for_caller
+from orbit_lite.services.callers import AllowCall, refuse_remote
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
 _log = logging.getLogger("orbit_lite.node")
 
-_STATUSES = frozenset({"running", "waiting", "paused", *ENDED})
-#: The most runs or steps in an answer, and actors in one read.
+#: The most steps in an answer.
 _PAGE = 100
-#: Reads after which a listing answers with what it has.
-_READS = 100
 _MOST_COUNTED = 10_000
-#: A key after the ids of all runs, since UTF-8 has no such byte.
-_END = b"\xff"
-
-#: Where a listing goes on: an actor, and the first key of its runs that is left.
-_Position = tuple[AddressableReference, bytes]
+#: Milliseconds for which metrics and the page use a count.
+_RECOUNT = 15_000
 
 
 class Runs(lite.RunsBase):
@@ -54,13 +52,20 @@ class Runs(lite.RunsBase):
     """
 
     def __init__(
-        self, system: ActorSystem, records: Records, kept: RecordsAdministration, *, allow_remote: bool
+        self,
+        system: ActorSystem,
+        records: Records,
+        kept: RecordsAdministration,
+        allow: AllowCall | None,
+        *,
+        allow_remote: bool,
     ) -> None:
         self._system = system
         self._records = records
         self._kept = kept
         self._rows = partial(latest_rows, records)
-        self._paused = 0
+        self._allow = allow
+        self._paused = self._failed = 0
         self._counted_for: object = None
         self._tasks = Tasks()
         self._check_caller = partial(refuse_remote, allow=allow_remote)
@@ -78,70 +83,17 @@ class Runs(lite.RunsBase):
         self, actor_type: str, only: AddressableReference | None, statuses: Sequence[str], limit: int, after: str
     ) -> lite.ListRunsResponse:
         """Return a page; see ListRunsRequest. Raises OrbitError."""
-        if unknown := {*statuses} - _STATUSES:
-            raise ParseError(f"{quote(min(unknown))!r} is no status: there are {', '.join(sorted(_STATUSES))}")
-        wanted, limit, reads = {*statuses} or _STATUSES, min(limit or _PAGE, _PAGE), 0
-        start, found = _position(after) if after else None, list[lite.Run]()
-        space = OPEN if wanted.isdisjoint(ENDED) else RUNS
-        async for actor, first in self._candidates(actor_type, only, space, start):
-            key: bytes | None = first
-            while key is not None:
-                if (reads := reads + 1) > _READS:
-                    return lite.ListRunsResponse(found, _cursor(actor, key))
-                await asyncio.sleep(0)
-                if key == _END:
-                    break
-                runs, key = await self._runs_of(actor, space, key)
-                for run in runs:
-                    if run.status in wanted:
-                        if len(found) == limit:
-                            return lite.ListRunsResponse(found, _cursor(actor, run.id.encode()))
-                        found.append(_run(actor, run))
-        return lite.ListRunsResponse(found)
-
-    async def _candidates(
-        self, actor_type: str, only: AddressableReference | None, space: str, start: _Position | None
-    ) -> AsyncIterator[_Position]:
-        """Yield the actors that may have rows in a space. Each read also yields the position after it."""
-        if only is not None:
-            yield only, b"" if start is None else start[1]
-            return
-        if start is not None:
-            yield start
-        last = None if start is None else start[0]
-        name = actor_type or (await self._kept._type_after("") if last is None else last.addressable_type)
-        while name:
-            [page] = cast("list[ActorPage]", await self._records.read([ScanActors(name, after=last, limit=_PAGE)]))
-            actors = [one.actor for one in page.actors]
-            with suppress(CommitRefused):  # one was activated meanwhile, so each is read by itself
-                sizes = await self._records.read([GetRows(one.actor, one.epoch, space) for one in page.actors])
-                actors = [actor for actor, size in zip(actors, sizes, strict=True) if cast(RowPage, size).count != 0]
-            for actor in actors:
-                yield actor, b""
-            if page.actors:
-                yield (last := page.actors[-1].actor), _END
-            if not page.has_more:
-                name, last = "" if actor_type else await self._kept._type_after(name), None
-
-    async def _runs_of(
-        self, actor: AddressableReference, space: str, start: bytes
-    ) -> tuple[Sequence[RunRow], bytes | None]:
-        """Return some runs of an actor, and the key from which more follow."""
-        page = await self._rows(actor, partial(ScanRows, space=space, start=start, limit=_PAGE))
-        has_more = page.has_more
-        if space == OPEN and page.rows:
-            page = await self._rows(actor, partial(GetRows, space=RUNS, keys=[key for key, _ in page.rows]))
-        runs = [RunRow.read(data) for _, data in page.rows if data is not None]
-        return runs, page.rows[-1][0] + b"\0" if page.rows and (has_more or page.has_more) else None
+        asked = FindRuns(actor_type, "", only, statuses, after, limit)
+        found, cursor = await find_runs(self._records, asked, self._kept._type_after)
+        return lite.ListRunsResponse([_run(*one) for one in found], cursor)
 
     # ------------------------------------------------------------ one run
 
     async def _find(self, actor: AddressableReference, id: str) -> RunRow:
-        page = await self._rows(actor, partial(GetRows, space=RUNS, keys=[id.encode()]))
-        if not page.rows or (data := page.rows[0][1]) is None:
+        if (run := await saved_run(self._records, actor, id)) is None:
             problem = f"{quote(str(actor))} has no run {quote(id)!r}, or it has expired"
             raise ClusterError(problem, code=Status.NOT_FOUND)
-        return RunRow.read(data)
+        return run
 
     async def get_run(self, get_run_request: lite.GetRunRequest) -> lite.GetRunResponse:
         self._check_caller("see runs")
@@ -162,59 +114,79 @@ class Runs(lite.RunsBase):
         return lite.GetRunResponse(_run(actor, run), run.arguments, run.result, steps, earlier)
 
     async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:
-        """Cancel an open run, or resume a paused one, and log who has asked. Raises OrbitError."""
+        """Cancel an open run, or resume one that has a problem. Raises OrbitError."""
         self._check_caller("change runs")
-        asked, call = change_run_request, current_call()
-        operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
+        asked = change_run_request
         actor, id, cancel = _actor(asked), asked.id, asked.cancel
         run, name = await self._find(actor, id), f"run {quote(id)!r} of {quote(str(actor))}"
-        if run.status in ENDED or not (cancel or run.status == "paused"):
+        if run.status in ENDED or not (cancel or run.status == "paused" or run.waits_for_children):
             raise ClusterError(f"{name} is {run.status}, so it cannot be {'cancelled' if cancel else 'resumed'}")
-        operation = "cancel" if cancel else "resume"
-        # Before the call, which may take effect without an answer. No template: the log drops repetitions of one.
-        _log.warning(f"operator {quote(operator)} asks to {operation} {name}")
-        await self._system.invoke(actor, WORKFLOW, [operation, id])
+        await self._steer(actor, "cancel" if cancel else "resume", id)
         return lite.ChangeRunResponse()
 
-    # ------------------------------------------------------------ paused runs
+    async def repair_run(self, repair_run_request: lite.RepairRunRequest) -> lite.ChangeRunResponse:
+        """Retry or terminate a run. Raises OrbitError."""
+        self._check_caller("change runs")
+        asked = repair_run_request
+        if (await self._find(_actor(asked), asked.id)).status == "completed":
+            raise ClusterError(f"run {quote(asked.id)!r} has completed", code=Status.FAILED_PRECONDITION)
+        await self._steer(
+            _actor(asked), "terminate" if asked.terminate else "force" if asked.force else "retry", asked.id
+        )
+        return lite.ChangeRunResponse()
+
+    async def _steer(self, actor: AddressableReference, operation: str, id: str) -> None:
+        call, what = current_call(), "force a retry of" if operation == "force" else operation
+        operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
+        # Before the call, which may take effect without an answer. No template: the log drops repetitions of one.
+        _log.warning(f"operator {quote(operator)} asks to {what} run {quote(id)!r} of {quote(str(actor))}")
+        await stop_run(lambda *again: self._system.invoke(actor, WORKFLOW, [operation, id, *again]), None)
+
+    async def start_run(self, start_run_request: lite.StartRunRequest) -> lite.StartRunResponse:
+        """Launch a run, as far as the rules for callers allow. Raises OrbitError."""
+        asked = start_run_request
+        actor, name, arguments = _actor(asked), f"{asked.method}$start", asked.arguments or "[]"
+        launcher = self._allow and self._allow(actor.addressable_type, name)
+        id: Json = [asked.id or None, launcher] if launcher else asked.id or None  # see `check_invocation`
+        try:
+            view = cast(Any, await self._system.invoke(actor, name, [id, arguments]))
+        except OrbitError as error:
+            if isinstance(error, InvocationFailed) and error.code is Status.UNIMPLEMENTED:
+                raise ParseError(f"{quote(actor.addressable_type)} has no workflow {quote(asked.method)!r}") from error
+            raise for_caller(error)  # noqa: B904  # it is the same error
+        return lite.StartRunResponse(view["id"], view["status"], view["result"], view["problem"])
+
+    # ------------------------------------------------------------ paused and failed runs
 
     async def count_paused_runs(
         self, count_paused_runs_request: lite.CountPausedRunsRequest
     ) -> lite.CountPausedRunsResponse:
-        """Return how many runs are paused. Raises OrbitError."""
+        """Return how many runs are paused, and how many have failed. Raises OrbitError."""
         self._paused = await self._kept._count_paused(_MOST_COUNTED)
-        return lite.CountPausedRunsResponse(self._paused)
+        self._failed = await self._kept._count_failed(_MOST_COUNTED)
+        return lite.CountPausedRunsResponse(self._paused, self._failed)
 
-    def _samples(self) -> Iterator[Sample]:
-        """Yield the last count, and renew it if it may have changed, so that nodes that nobody asks do nothing."""
+    def counts(self) -> tuple[int, int]:
+        """Return the last counts, and renew them if they may have changed, so that nodes nobody asks do nothing."""
 
         async def count() -> None:
             with suppress(OrbitError):
-                self._paused = await self._kept._count_paused(_MOST_COUNTED)
+                await self.count_paused_runs(lite.CountPausedRunsRequest())
                 self._counted_for = situation
 
-        parked = self._kept.count_recorded()[1]
-        situation = parked, self._records.now() // 60_000
-        if parked and situation != self._counted_for and not self._tasks.running:
+        calls, parked = self._kept.count_recorded()
+        situation = parked, self._failed or calls, self._records.now() // _RECOUNT
+        if calls and situation != self._counted_for and not self._tasks.running:
             with suppress(RuntimeError):  # a thread without an event loop gets the last count
                 asyncio.get_running_loop()
-                self._tasks.spawn(count(), "count paused runs")
-        yield Sample("orbit_workflow_runs_paused", min(self._paused, parked))
+                self._tasks.spawn(count(), "count paused and failed runs")
+        return min(self._paused, parked), min(self._failed, calls)
+
+    def _samples(self) -> Iterator[Sample]:
+        return map(Sample, ("orbit_workflow_runs_paused", "orbit_workflow_runs_failed"), self.counts())
 
 
-def _cursor(actor: AddressableReference, key: bytes) -> str:
-    return urlsafe_b64encode(json.dumps([actor_to_text(actor), key.hex()]).encode()).decode()
-
-
-def _position(cursor: str) -> _Position:
-    try:
-        actor, key = json.loads(urlsafe_b64decode(cursor))
-        return actor_from_text(actor), bytes.fromhex(key)
-    except (ValueError, TypeError, AttributeError, RecursionError) as error:
-        raise ParseError(f"{quote(cursor)!r} is no cursor of a listing of runs") from error
-
-
-def _actor(message: lite.Run | lite.GetRunRequest | lite.ChangeRunRequest) -> AddressableReference:
+def _actor(message: Any) -> AddressableReference:
     return required(fields(message), "actor", AddressableReferenceConverter.from_proto)
 
 

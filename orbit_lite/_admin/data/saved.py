@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing, suppress
-from typing import Final, cast
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from typing import cast
 
 from orbit_lite._actors.workflows.runs import OPEN
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.exporting import exported_parts
-from orbit_lite.errors import ClusterError, CommitRefused, ParseError, quote
+from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import AddressableReference, Change, Records
-from orbit_lite.model._rows import ActorPage, GetActors, GetRows, RowPage, SavedActor, ScanRows
+from orbit_lite.model._rows import ActorPage, GetActors, SavedActor
 from orbit_proto.orbit import lite
-
-#: Attempts to read the rows of an actor that is activated again and again.
-_ATTEMPTS: Final = 10
 
 
 async def scan(editor: Editor, types: Sequence[str] = (), actors: Sequence[str] = ()) -> AsyncGenerator[list[Change]]:
@@ -52,16 +49,3 @@ async def saved_actors(records: Records, actors: Sequence[AddressableReference])
         [page] = await records.read([GetActors(actors[len(found) :])], is_fresh=True)
         found += cast(ActorPage, page).actors
     return found
-
-
-async def latest_rows(
-    records: Records, actor: AddressableReference, question: Callable[..., GetRows | ScanRows]
-) -> RowPage:
-    """Return rows of an actor's latest activation. question: takes the actor and its epoch. Raises OrbitError."""
-    for _ in range(_ATTEMPTS):
-        [saved] = cast(ActorPage, (await records.read([GetActors([actor])]))[0]).actors
-        if not saved.version:
-            return RowPage(0, 0, ())
-        with suppress(CommitRefused):
-            return cast(RowPage, (await records.read([question(actor, saved.epoch)]))[0])
-    raise ClusterError(f"{quote(str(actor))} is activated again and again: try once more", retryable=True)

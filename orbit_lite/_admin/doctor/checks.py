@@ -68,8 +68,9 @@ class Patient:
     raft: RaftReport | None = None
     #: The node says that its certificate should have been renewed. Only the node knows the certificate's lifetime.
     is_overdue: bool = False
-    #: The paused runs of the cluster, as far as the node knows.
+    #: The paused and the failed runs of the cluster, as far as the node knows.
     paused: int = 0
+    failed: int = 0
     #: A restore has paused all scheduled calls.
     is_held: bool = False
     #: The scheduled calls that are no longer retried. Each paused run has one.
@@ -396,6 +397,9 @@ def _workflows(cluster: _Cluster) -> _Found:
         evidence = "1 run is paused" if paused == 1 else f"{paused:,} runs are paused"
         fix = "`orbit-lite workflows list --status paused` says why; correct the code and `resume`, or `cancel`"
         yield Verdict.BAD, evidence, fix
+    if failed := max((patient.failed for patient in cluster.patients), default=0):
+        fix = "`orbit-lite workflows list --status failed` says why; correct the cause and `retry`, or `terminate`"
+        yield Verdict.ADVICE, "1 run has failed" if failed == 1 else f"{failed:,} runs have failed", fix
 
 
 def _calls(cluster: _Cluster) -> _Found:

@@ -53,17 +53,18 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
     is_overdue = any("certificate" in warning for warning in status.warnings)
     counts = (one.value for one in status.samples if one.name == "orbit_actor_recorded_calls_parked")
     parked = int(next((count for count in counts if isinstance(count, float)), 0))
-    paused = 0
+    stuck = lite.CountPausedRunsResponse()
     with suppress(OrbitError):  # an older release, or a database that is down, which the node reports itself
         runs = lite.RunsStub(channel)
-        paused = (await runs.count_paused_runs(lite.CountPausedRunsRequest(), timeout=min(timeout, 2.0))).count
+        stuck = await runs.count_paused_runs(lite.CountPausedRunsRequest(), timeout=min(timeout, 2.0))
     return Patient(
         name=name,
         address=address,
         examination=found,
         raft=raft,
         is_overdue=is_overdue,
-        paused=paused,
+        paused=stuck.count,
+        failed=stuck.failed,
         parked=parked,
         is_held=any("`orbit-lite resume`" in warning for warning in status.warnings),
         types=frozenset(map(quote, status.node.capabilities.addressable_types)),

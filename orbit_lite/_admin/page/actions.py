@@ -13,10 +13,10 @@ from functools import partial
 
 from orbit_lite._actors.state import show_state
 from orbit_lite._actors.turns.declared import position_of_key, positions_in
+from orbit_lite._actors.workflows.control.reading import latest_rows
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.runs import Runs, run_document, step_document
-from orbit_lite._admin.data.saved import latest_rows
 from orbit_lite._admin.node import Node
 from orbit_lite._admin.status.administration import Administration
 from orbit_lite._admin.status.purposes import purpose_of

@@ -65,6 +65,8 @@ class ClusterState:
     recorded: Sequence[tuple[str, RecordedCall]] = ()
     recorded_count: int = 0
     parked_count: int = 0
+    paused_runs: int = 0
+    failed_runs: int = 0
     events: Sequence[Event] = ()
     stalls: Sequence[Stall] = ()
 
@@ -93,6 +95,8 @@ def overview(state: ClusterState) -> dict[str, Json]:
         # The store counts the deletions of ended runs like other calls, so this is known only if all were read.
         "waiting_count": len(waiting) if len(state.recorded) >= state.recorded_count else None,
         "parked_count": state.parked_count,
+        "paused_runs": state.paused_runs,
+        "failed_runs": state.failed_runs,
         "events": _events(state),
     }
 

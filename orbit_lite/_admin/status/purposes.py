@@ -17,6 +17,7 @@ _PURPOSES = {
     "expire": "deletes an ended run",
     "receipt": "stands for a step that its run has not saved yet",
     "once": "makes a call with an idempotency key",
+    "children": "cancels the children of a run",
     "inbox": "delivers signals",
     "signal": "gets the result of a child run",
     "child": "starts or cancels a child run",

@@ -64,7 +64,7 @@ _BY_ID: Final = {
 _HAS_ROW: Final = "SELECT id FROM $schema.actor_rows WHERE id = ANY(:keys::BYTEA[])"
 _CALLS_OF, _CALL_NAMED = CALLS.select("actor_id"), CALLS.select("name_id")
 _CALLS: Final = f"SELECT {', '.join(CALLS.columns)} FROM $schema.calls"
-_PARKED: Final = f"{_CALLS} WHERE at_ms = 0 ORDER BY at_ms, id LIMIT :a"
+_CALLS_AT: Final = f"{_CALLS} WHERE at_ms >= 0 AND at_ms = :b::BIGINT ORDER BY at_ms, id LIMIT :a"
 #: `at_ms > 0` lets the plan use the partial index `calls_due`.
 _DUE: Final = f"{_CALLS} WHERE at_ms > 0 AND (at_ms, id) > (:a::BIGINT, :b::BIGINT) ORDER BY at_ms, id LIMIT 16"
 _NAMES: Final = "SELECT name FROM {} WHERE id >= :a AND id < :b AND version > 0 ORDER BY id LIMIT :c"
@@ -300,7 +300,7 @@ class Excerpt:
     def add(self, lookup: Lookup, rows: Sequence[Row]) -> None:
         """Add the rows that a lookup has found."""
         self.found[lookup] = rows
-        if lookup[0] in (_CALLS_OF, _CALL_NAMED, _PARKED, _DUE):
+        if lookup[0] in (_CALLS_OF, _CALL_NAMED, _CALLS_AT, _DUE):
             for row in rows:
                 self.found.setdefault((_BY_ID[CALLS], row[0]), [row])
 
@@ -336,8 +336,8 @@ class Excerpt:
                 last = row[4], row[0]
                 yield last
 
-    def parked(self, limit: int) -> list[StoredCall]:
-        return [_stored_call(row) for row in self._rows(_PARKED, (limit,))]
+    def calls_at(self, at_ms: int, limit: int) -> list[StoredCall]:
+        return [_stored_call(row) for row in self._rows(_CALLS_AT, (limit, at_ms))]
 
     def spaces(self, actor: str) -> dict[str, StoredSpace]:
         return unpack_spaces((self._row(self._records, key_of(actor)) or _NO_RECORD)[_SPACES])

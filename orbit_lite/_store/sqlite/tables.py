@@ -156,9 +156,10 @@ class SqliteTables(RowTables):
         with closing(self._reader.execute(query)) as rows:  # an open statement keeps the -wal file
             yield from rows
 
-    def parked(self, limit: int) -> list[StoredCall]:
-        query = "SELECT actor, call FROM calls WHERE at_ms = 0 ORDER BY number LIMIT ?"
-        rows = self._reader.execute(query, (limit,)).fetchall()
+    def calls_at(self, at_ms: int, limit: int) -> list[StoredCall]:
+        index = "at_ms > 0" if at_ms else "at_ms = 0"
+        query = f"SELECT actor, call FROM calls WHERE {index} AND at_ms = ? ORDER BY number LIMIT ?"  # noqa: S608
+        rows = self._reader.execute(query, (at_ms, limit)).fetchall()
         return [(actor, lite.RecordedCall.FromString(call)) for actor, call in rows]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:

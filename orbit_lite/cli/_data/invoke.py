@@ -26,7 +26,7 @@ _TIMEOUT = 30.0
 _NO_OPTION = re.compile("-[0-9]|-h.")
 
 
-class _WithDashes(click.Command):
+class WithDashes(click.Command):
     """A command that accepts -5 as an argument: a NUL hides it while click parses."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -41,16 +41,16 @@ class _WithDashes(click.Command):
             raise click.NoSuchOption(error.option_name, message, error.possibilities, error.ctx) from error
 
 
-def _shown(_: click.Context, __: click.Parameter, value: str | tuple[str, ...]) -> str | tuple[str, ...]:
+def shown(_: click.Context, __: click.Parameter, value: str | tuple[str, ...]) -> str | tuple[str, ...]:
     """Remove the NUL again."""
     return value.removeprefix("\0") if isinstance(value, str) else tuple(text.removeprefix("\0") for text in value)
 
 
-@click.command(cls=_WithDashes, short_help="Call a method of an actor.")
+@click.command(cls=WithDashes, short_help="Call a method of an actor.")
 @click.argument("actor_type", metavar="TYPE")
-@click.argument("key", callback=_shown)
+@click.argument("key", callback=shown)
 @click.argument("method")
-@click.argument("arguments", nargs=-1, metavar="[ARGS]...", callback=_shown)
+@click.argument("arguments", nargs=-1, metavar="[ARGS]...", callback=shown)
 @key_kind_option
 @click.option("--string", "as_text", is_flag=True, help="Pass every argument as text, not as JSON.")
 @click.option("--stream", "gives_many", is_flag=True, help="Print each value of a streaming method.")

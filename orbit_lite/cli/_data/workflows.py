@@ -1,19 +1,21 @@
-"""The verbs `workflows …`: find runs, see their steps, and cancel or resume them."""
+"""The verbs `workflows …`: start and find runs, see their steps, and repair them."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TextIO, TypeVar
 
 import click
 
 from orbit_lite._text import duration, moment
 from orbit_lite.cli._asking import ask, asks_node, names_actor
-from orbit_lite.cli._telling import print_result
+from orbit_lite.cli._data.invoke import WithDashes, argument, shown
+from orbit_lite.cli._telling import confirm, counted, print_result
 from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option
 from orbit_lite.cli.output import print_json, print_pairs, print_table
-from orbit_lite.errors import ClusterError, quote
+from orbit_lite.cli.problems import Problem
+from orbit_lite.errors import ClusterError, OrbitError, Status, quote
 
 if TYPE_CHECKING:
     from orbit_lite.model import AddressableReference
@@ -29,9 +31,9 @@ _STATUSES = ("running", "waiting", "paused", "completed", "failed", "cancelled")
 _LONGEST = 200
 
 
-@click.group(short_help="Inspect, cancel and resume the runs of workflows.")
+@click.group(short_help="Start, inspect and repair the runs of workflows.")
 def workflows() -> None:
-    """Inspect, cancel and resume the runs of workflows. Any node answers for the whole cluster."""
+    """Start, inspect and repair the runs of workflows. Any node answers for the whole cluster."""
 
 
 def _ask_runs(node: Remote, question: Callable[[lite.RunsStub], Awaitable[_T]]) -> _T:
@@ -41,7 +43,7 @@ def _ask_runs(node: Remote, question: Callable[[lite.RunsStub], Awaitable[_T]]) 
     try:
         return ask(node, lambda its: question(lite.RunsStub(its.channel)))
     except Unimplemented as error:
-        raise ClusterError("the node runs a release without workflows: upgrade it, or ask another") from error
+        raise ClusterError("the node runs a release without this command: upgrade it, or ask another") from error
 
 
 def _reference(actor: AddressableReference) -> shared.AddressableReferenceProto:
@@ -143,8 +145,8 @@ def show(*, actor: AddressableReference, id: str, limit: int, node: Remote, as_j
     one = run_document(found.run)
     if as_json:
         values = {"arguments": json.loads(found.arguments or "null"), "result": json.loads(found.result or "null")}
-        shown = [step_document(step) | {"result": json.loads(step.result or "null")} for step in steps]
-        print_json(one | values | {"steps": shown, "has_earlier_steps": bool(found.earlier)})
+        listed = [step_document(step) | {"result": json.loads(step.result or "null")} for step in steps]
+        print_json(one | values | {"steps": listed, "has_earlier_steps": bool(found.earlier)})
         return
     print_pairs((name, value) for name, value in _pairs(one, found) if value)
     print("\n… earlier steps are left out: raise --limit" if found.earlier else "")
@@ -164,6 +166,8 @@ def _pairs(one: dict[str, Any], found: lite.GetRunResponse) -> Iterator[tuple[st
         yield "expires", one["due_ms"] and moment(one["due_ms"])
     if one["status"] == "paused":
         yield "fix", "deploy code that fits its steps, then `orbit-lite workflows resume`; or `cancel` it"
+    elif one["status"] == "failed":
+        yield "fix", "correct the cause, then `orbit-lite workflows retry`; or `terminate` it"
 
 
 def _row(step: lite.RunStep) -> tuple[object, ...]:
@@ -202,3 +206,132 @@ def _change(done: str, *, actor: AddressableReference, id: str, node: Remote, as
     _ask_runs(node, lambda stub: stub.change_run(request))
     text = f"{quote(id)} is being {done}; `orbit-lite workflows show` tells how it goes on"
     print_result({done: id}, text, as_json=as_json)
+
+
+# ---------------------------------------------------------------- start
+
+
+@workflows.command(cls=WithDashes, short_help="Start runs.")
+@click.argument("actor_type", metavar="TYPE")
+@click.argument("words", nargs=-1, required=True, metavar="KEY METHOD [ARGS]...", callback=shown)
+@key_kind_option
+@click.option("--id", default="", metavar="ID", help="The run's id. If the actor has such a run, nothing starts.")
+@click.option("--keys", type=click.File(), metavar="FILE", help="In place of KEY: one key a line, or - for stdin.")
+@asks_node
+def start(
+    *, actor_type: str, words: tuple[str, ...], key_kind: str, id: str, keys: TextIO | None, node: Remote, as_json: bool
+) -> None:
+    """Start a run of the workflow METHOD of the actor TYPE:KEY, or of many, and do not wait for its end.
+
+    ARGS are read as by `invoke`. With --id, the command is safe to repeat.
+    """
+    from orbit_proto.orbit import lite
+
+    names, call = (words[:1], words[1:]) if keys is None else (filter(None, keys.read().splitlines()), words)
+    if not call:
+        raise click.UsageError("METHOD is missing")
+    actors = [actor_of(actor_type, name, key_kind) for name in names]
+    arguments, runs = json.dumps([*map(argument, call[1:])], ensure_ascii=False), []
+
+    async def send(stub: lite.RunsStub) -> None:
+        for actor in actors:
+            run = await stub.start_run(lite.StartRunRequest(_reference(actor), call[0], arguments, id))
+            runs.append({"actor": str(actor), "id": run.id, "status": run.status})
+            if not as_json:
+                print(f"run {quote(run.id)} of {quote(str(actor))} is {run.status}")
+
+    _ask_runs(node, send)
+    if as_json:
+        print_json(runs[0] if keys is None else {"runs": runs})
+
+
+# ---------------------------------------------------------------- retry and terminate
+
+
+def _chooses_runs(verb: Callable[..., int]) -> Callable[..., int]:
+    for decorate in (
+        asks_node,
+        click.option("--yes", is_flag=True, help="For many runs: do it. Without this, count the runs, and ask."),
+        click.option(
+            "--status", "statuses", type=click.Choice(_STATUSES), multiple=True, help="All runs of this status."
+        ),
+        click.option("--workflow", "method", default="", metavar="METHOD", help="All runs of this workflow."),
+        click.option("--type", "actor_type", default="", metavar="TYPE", help="All runs of this type."),
+        key_kind_option,
+        click.argument("named", nargs=-1, metavar="[TYPE KEY ID]"),
+    ):
+        verb = decorate(verb)
+    return verb
+
+
+@workflows.command(short_help="Let failed runs go on.")
+@click.option("--force", is_flag=True, help="Also if a run has made steps to clean up since its failure.")
+@_chooses_runs
+def retry(**options: Any) -> int:
+    """Retry the failed run ID of the actor TYPE:KEY, or many. Completed steps are kept; the failed one runs again."""
+    return _repair("retried", ("failed",), **options)
+
+
+@workflows.command(short_help="End runs without cleaning up.")
+@_chooses_runs
+def terminate(**options: Any) -> int:
+    """End the run ID of the actor TYPE:KEY, or many, and their children, without their `finally` blocks.
+
+    With --type it takes the open runs. `--status failed` gives up the failed ones.
+    """
+    return _repair("terminated", ("running", "waiting", "paused"), **options)
+
+
+def _repair(
+    done: str,
+    usual: tuple[str, ...],
+    *,
+    named: tuple[str, ...],
+    key_kind: str,
+    actor_type: str,
+    method: str,
+    statuses: tuple[str, ...],
+    yes: bool,
+    node: Remote,
+    as_json: bool,
+    force: bool = False,
+) -> int:
+    from orbit_lite._admin.data.runs import run_document
+    from orbit_proto.orbit import lite
+
+    is_bulk, refused = bool(actor_type or method or statuses), []
+    if len(named) != (0 if is_bulk else 3):
+        raise click.UsageError("name one run as TYPE KEY ID, or many by --type, --workflow or --status")
+    runs = [] if is_bulk else [lite.Run(_reference(actor_of(named[0], named[1], key_kind)), named[2])]
+
+    async def fetch(stub: lite.RunsStub) -> None:
+        request = lite.ListRunsRequest(type=actor_type, statuses=[*(statuses or usual)])
+        while True:
+            page = await stub.list_runs(request)
+            runs.extend(run for run in page.runs if method in ("", run.method))
+            if not page.cursor:
+                return
+            request.after = page.cursor
+
+    async def send(stub: lite.RunsStub) -> None:
+        for run in runs:
+            try:
+                await stub.repair_run(lite.RepairRunRequest(run.actor, run.id, done == "terminated", force))
+            except OrbitError as error:
+                if not is_bulk or error.code not in (Status.FAILED_PRECONDITION, Status.NOT_FOUND):
+                    raise
+                refused.append({"actor": run_document(run)["actor"], "id": run.id, "problem": error.message})
+
+    if is_bulk:
+        _ask_runs(node, fetch)
+        plan = f"{counted(len(runs), 'run')} would be {done}"
+        if not runs:
+            return Problem("no run matches", hint="see `orbit-lite workflows list`").show(as_json=as_json)
+        if not yes and (as_json or not confirm(f"{plan}. Go on?")):
+            return Problem(f"nothing was changed: {plan}", hint="--yes does it").show(as_json=as_json)
+    _ask_runs(node, send)
+    count = len(runs) - len(refused)
+    print_result({done: count, "refused": refused}, f"{done} {counted(count, 'run')}", as_json=as_json)
+    if refused and not as_json:
+        print_table(["actor", "id", "refused"], [tuple(one.values()) for one in refused], empty="")
+    return int(bool(refused))

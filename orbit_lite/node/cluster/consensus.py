@@ -74,7 +74,8 @@ class ReplicatedState:
 
     def __init__(self, records: RecordsMachine) -> None:
         self.directory, self.records, self.decisions = DirectoryMachine(), records, DecisionMachine()
-        self.restores = RestoresMachine(self.directory._begin_anew)
+        self.restores = RestoresMachine(self._note_restore)
+        self._restored_calls: int | None = None
         self.machines: StateMachines = {
             LiteKind.DIRECTORY: self.directory,
             ACTORS: records,
@@ -83,10 +84,22 @@ class ReplicatedState:
         }
         self._opened_at = 0  # the commit index in the store at this start
 
+    def _note_restore(self, index: int) -> None:
+        self.directory._begin_anew(index)
+        self._restored_calls = self.records.state.head.last_number
+
     @property
     def holds_calls(self) -> bool:
         """Whether scheduled calls must wait: a restore has paused them, or may have in an entry not yet applied."""
         return self.restores.is_paused or self.consensus.applied_index < self._opened_at
+
+    def _last_held_call(self) -> int | None:
+        """Return a number after which no call is a restored one; None unless paused. It is higher after a restart."""
+        if not self.restores.is_paused or self.consensus.applied_index < self._opened_at:
+            return None
+        if self._restored_calls is None:  # the restore came in a snapshot
+            self._restored_calls = self.records.state.head.last_number
+        return self._restored_calls
 
     def warnings(self) -> tuple[str, ...]:
         """Return a warning while scheduled calls are paused."""

@@ -159,6 +159,7 @@ def _look_at_runs(url: str, secure: bool) -> None:
     with browser.Browser(390, 800) as visitor:
         visitor.open(url)
         visitor.wait("document.querySelector('#nodes tr')")
+        visitor.wait("trouble.textContent === '1 run has failed.'")
         for token, answer in (("client", "needs the token"), ("operator", "as ann")) if secure else ():
             visitor.run(show)
             visitor.wait("document.querySelector('#runs-note').textContent.includes('needs the token')")

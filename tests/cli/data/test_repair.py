@@ -235,9 +235,9 @@ async def test_rename_moves_states_rows_calls_and_runs(orbit, store):
         await node.actor(Wallet, "bob").add(1)
         assert "both types have saved data for Wallet:bob" in (await ask("rename", "Purse", "Wallet", "--yes")).err
         await ask("delete", "Wallet", "bob", "--yes")
-        assert "2 actors, 6 rows, 3 scheduled calls, 1 open run" in (await ask("rename", "Purse", "Wallet")).out
+        assert "2 actors, 6 rows, 4 scheduled calls, 1 open run" in (await ask("rename", "Purse", "Wallet")).out
         told = await ask("rename", "Purse", "Wallet", "--yes")
-        assert told.out == "renamed Purse to Wallet: 2 actors, 6 rows, 3 scheduled calls, 1 open run\n", told.err
+        assert told.out == "renamed Purse to Wallet: 2 actors, 6 rows, 4 scheduled calls, 1 open run\n", told.err
         assert "nothing is saved" in (await ask("rename", "Purse", "Wallet", "--yes")).err
 
         assert await node.actor(Wallet, "ann").look() == [3, "ann", 3, 3]
@@ -374,7 +374,7 @@ async def test_check_names_what_new_code_would_not_load(orbit, store, monkeypatc
             told = await check(cls, Helper)
             assert (told.status, told.out) == (
                 0,
-                "checked 2 states, 3 rows, 1 scheduled call, 2 open runs: no problem\n",
+                "checked 2 states, 3 rows, 2 scheduled calls, 2 open runs: no problem\n",
             )
 
         told = await check(Broken, Helper, options=["--json"])

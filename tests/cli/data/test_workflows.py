@@ -11,7 +11,9 @@ from typing import Any
 
 import pytest
 
-from orbit_lite import ActorContext, OrbitNode, WorkflowCancelled, actor, workflow
+from orbit_lite import ActorContext, BlockingClient, OrbitNode, RunNotFound, WorkflowCancelled, actor, workflow
+from orbit_lite._actors.workflows import execution
+from orbit_lite._actors.workflows.control import reading
 from orbit_lite._admin.data import runs as _runs
 from orbit_lite.model import Role
 from orbit_lite.rpc import PermissionDenied
@@ -25,7 +27,7 @@ FIRST_STEP = "FIRST_STEP_OF_PARCELS"
 
 
 async def weigh(grams: int) -> int:
-    if grams < 0:
+    if grams < 0 and "SCALES_ARE_MENDED" not in os.environ:
         raise ValueError(ODD)
     return grams
 
@@ -41,6 +43,10 @@ class Parcel:
         if grams > 100:
             await self.context.wait("signed", timeout="3d")
         return grams
+
+    @workflow
+    async def forward(self, key: str, grams: int) -> int:
+        return await self.context.step("child", self.context.actor(Parcel, key).send, grams)
 
     async def sign(self) -> None:
         self.context.signal("signed")
@@ -122,7 +128,8 @@ async def test_listings_say_where_they_stop_and_go_on_from_there(
     orbit: Any, make_node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_runs, "_PAGE", 2)
-    monkeypatch.setattr(_runs, "_READS", 3)
+    monkeypatch.setattr(reading, "_PAGE", 2)
+    monkeypatch.setattr(reading, "_READS", 3)
     grams = {
         (key, id): 500 if key < "c" and id != "2" else 1 for key in "abcdefg" for id in "1234"[: 4 if key < "c" else 1]
     }
@@ -188,6 +195,7 @@ async def test_only_operators_see_and_change_runs(tmp_path: Path) -> None:
         for method, request in (
             (service.list_runs, lite.ListRunsRequest()),
             (service.get_run, lite.GetRunRequest()),
+            (service.repair_run, lite.RepairRunRequest()),
             (service.change_run, lite.ChangeRunRequest()),
         ):
             with pytest.raises(PermissionDenied):  # it is no call from this machine
@@ -206,3 +214,71 @@ async def test_the_scheduled_calls_of_runs_say_what_they_do_and_ended_runs_do_no
         assert "Parcel:p deletes an ended run" in shown
         assert "Parcel:p wakes a waiting run" in shown
         assert "waiting scheduled calls: 1" in (await ask("top")).out
+
+
+async def test_an_operator_starts_retries_and_terminates_runs_in_bulk(orbit, make_node, monkeypatch, tmp_path):
+    def failed(workflow):
+        with BlockingClient(node.url) as client:
+            with pytest.raises(RunNotFound):
+                client.get_run(client.actor(Parcel, "a").send, "other").status()
+            return [(run.actor.key.value, run.status()) for run in client.runs(workflow, status="failed")]
+
+    monkeypatch.setattr(reading, "_PAGE", 2)
+    async with make_node() as node:
+        ask = partial(asker(orbit, node), "workflows")
+        (tmp_path / "keys").write_text("a\nb\nc\n")
+        assert (await ask("start", "Parcel", "send", -1, "--keys", tmp_path / "keys", "--id", "r")).status == 0
+        assert (await ask("start", "Parcel2", "d", "send", 500, "--id", "r", "--json")).document["id"] == "r"
+        assert "has no workflow 'sign'" in (await ask("start", "Parcel", "a", "sign")).err
+        runs = [run async for run in node.runs(Parcel.send)]
+        for run in runs:
+            await until(run, "failed")
+        assert await asyncio.to_thread(failed, Parcel.send) == [(key, "failed") for key in "abc"]
+        assert await asyncio.to_thread(failed, Letter.send) == []
+        assert "3 runs have failed" in (await asker(orbit, node)("doctor")).out
+
+        monkeypatch.setenv("SCALES_ARE_MENDED", "1")
+        assert (await ask("retry", "Parcel", "a", "r")).status == 0
+        assert (await ask("terminate")).status == 2
+        assert "2 runs would be retried" in (await ask("retry", "--type", "Parcel")).err
+        told = await ask("retry", "--status", "failed", "--status", "waiting", "--yes", "--json")
+        assert (told.status, told.document["retried"], len(told.document["refused"])) == (1, 2, 1)
+        assert [await run.result() for run in runs] == [-1] * 3
+        assert "have failed" not in (await asker(orbit, node)("doctor")).out
+        assert (await ask("terminate", "--workflow", "send", "--yes")).out == "terminated 1 run\n"
+        assert [await run.status() async for run in node.runs(Letter.send)] == ["cancelled"]
+
+
+@pytest.mark.slow
+async def test_parents_and_children_go_on_after_restores(orbit, tmp_path, monkeypatch):
+    monkeypatch.setattr(execution, "_FIRST_LOOK", 500)
+    async with OrbitNode(port=0, data_dir=tmp_path / "old", actors=[Parcel]) as node:
+        ask, child = asker(orbit, node), node.actor(Parcel, "child")
+        run = await node.launch(node.actor(Parcel, "parent").forward, "child", 500, id="r")
+        while not [one async for one in node.runs(child.send, status="waiting")]:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert (await ask("backup", tmp_path / "backup")).status == 0
+        await child.sign()
+        assert await run.result() == 500
+        assert (await ask("restore", tmp_path / "backup", "--actor", "Parcel:parent", "--yes")).status == 0
+        assert await run.result() == 500
+    assert (
+        await asyncio.to_thread(orbit, "restore", tmp_path / "backup", "--data-dir", tmp_path / "new", "--paused")
+    ).status == 0
+    async with OrbitNode(port=0, data_dir=tmp_path / "new", actors=[Parcel]) as node:
+        assert await node.actor(Parcel, "new").forward("other", 1) == 1
+        await node.get_run(node.actor(Parcel, "parent").forward, "r").cancel()
+        [restored] = [one async for one in node.runs(node.actor(Parcel, "child").send)]
+        await until(restored, "cancelled")
+
+
+async def test_a_failed_run_with_a_key_is_exported_and_imported(orbit, tmp_path, monkeypatch):
+    async with OrbitNode(port=0, actors=[Parcel]) as old, OrbitNode(port=0, actors=[Parcel]) as new:
+        await until(await old.launch(old.actor(Parcel, "p", idempotency_key="k").forward, "child", -1), "failed")
+        (tmp_path / "export").write_text((await asker(orbit, old)("actors", "export")).out)
+        told = await asker(orbit, new)("actors", "import", tmp_path / "export")
+        assert told.status == 0, told.err
+        monkeypatch.setenv("SCALES_ARE_MENDED", "1")
+        run = await new.launch(new.actor(Parcel, "p", idempotency_key="k").forward, "child", -1)
+        await run.retry()
+        assert await run.result() == -1

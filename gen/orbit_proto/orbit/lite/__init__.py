@@ -2674,6 +2674,19 @@ class LogFeedBase(_orbit.ServiceBase):
         }
 
 
+@_orbit.message('orbit.lite.FindRunsRequest')
+class FindRunsRequest(_orbit.Message):
+    type: str = _orbit.field(1, 'string')
+    method: str = _orbit.field(2, 'string')
+    actor: '_in_orbit_shared.AddressableReferenceProto' = _orbit.field(3, 'message')
+    """Only the runs of this actor of the type."""
+
+    statuses: list[str] = _orbit.field(4, 'string')
+    """Empty means all."""
+
+    after: str = _orbit.field(5, 'string')
+
+
 @_orbit.message('orbit.lite.FindRequest')
 class FindRequest(_orbit.Message):
     type: str = _orbit.field(1, 'string')
@@ -2807,6 +2820,24 @@ class QueriesStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    async def find_runs(
+        self,
+        find_runs_request: 'FindRunsRequest',
+        *,
+        timeout: 'float | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'ListRunsResponse':
+        """Returns one page of a workflow's runs, each with its actor, id, method and status."""
+        return await self._unary_unary(
+            '/orbit.lite.Queries/FindRuns',
+            find_runs_request,
+            ListRunsResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
 
 class QueriesBase(_orbit.ServiceBase):
     """Finds saved actors by the fields of their state, and activates none. Any node of a cluster answers:
@@ -2832,6 +2863,15 @@ class QueriesBase(_orbit.ServiceBase):
         response = await self.list_indexes(request)
         await stream.send_message(response)
 
+    async def find_runs(self, find_runs_request: 'FindRunsRequest') -> 'ListRunsResponse':
+        """Returns one page of a workflow's runs, each with its actor, id, method and status."""
+        raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
+
+    async def __rpc_find_runs(self, stream: _typing.Any) -> None:
+        request = await stream.recv_message()
+        response = await self.find_runs(request)
+        await stream.send_message(response)
+
     def __mapping__(self) -> 'dict[str, _const.Handler]':
         return {
             '/orbit.lite.Queries/Find': _const.Handler(
@@ -2845,6 +2885,12 @@ class QueriesBase(_orbit.ServiceBase):
                 _const.Cardinality.UNARY_UNARY,
                 ListIndexesRequest,
                 ListIndexesResponse,
+            ),
+            '/orbit.lite.Queries/FindRuns': _const.Handler(
+                self.__rpc_find_runs,
+                _const.Cardinality.UNARY_UNARY,
+                FindRunsRequest,
+                ListRunsResponse,
             ),
         }
 
@@ -4429,6 +4475,40 @@ class ChangeRunResponse(_orbit.Message):
     pass
 
 
+@_orbit.message('orbit.lite.RepairRunRequest')
+class RepairRunRequest(_orbit.Message):
+    actor: '_in_orbit_shared.AddressableReferenceProto' = _orbit.field(1, 'message')
+    id: str = _orbit.field(2, 'string')
+    terminate: bool = _orbit.field(3, 'bool')
+    """End it without cleaning up. Otherwise it is retried, if it has failed."""
+
+    force: bool = _orbit.field(4, 'bool')
+    """Retry it even if it has cleaned up."""
+
+
+@_orbit.message('orbit.lite.StartRunRequest')
+class StartRunRequest(_orbit.Message):
+    actor: '_in_orbit_shared.AddressableReferenceProto' = _orbit.field(1, 'message')
+    method: str = _orbit.field(2, 'string')
+    """The workflow's name."""
+
+    arguments: str = _orbit.field(3, 'string')
+    """A JSON array. Empty means none."""
+
+    id: str = _orbit.field(4, 'string')
+    """If the actor has a run of this id, nothing starts, and the answer describes that one. Empty means a new id."""
+
+
+@_orbit.message('orbit.lite.StartRunResponse')
+class StartRunResponse(_orbit.Message):
+    id: str = _orbit.field(1, 'string')
+    status: str = _orbit.field(2, 'string')
+    result: str = _orbit.field(3, 'string')
+    """JSON, if it has completed."""
+
+    problem: str = _orbit.field(4, 'string')
+
+
 @_orbit.message('orbit.lite.CountPausedRunsRequest')
 class CountPausedRunsRequest(_orbit.Message):
     pass
@@ -4437,10 +4517,11 @@ class CountPausedRunsRequest(_orbit.Message):
 @_orbit.message('orbit.lite.CountPausedRunsResponse')
 class CountPausedRunsResponse(_orbit.Message):
     count: int = _orbit.field(1, 'uint64')
+    failed: int = _orbit.field(2, 'uint64')
 
 
 class RunsStub(_orbit.ServiceStub):
-    """Lets operators see, cancel and resume the runs of workflows. Any node answers for the whole cluster, and reading
+    """Lets operators see and repair the runs of workflows. Any node answers for the whole cluster, and reading
     activates no actor. Times are milliseconds since 1970; 0 means none.
     """
 
@@ -4496,6 +4577,41 @@ class RunsStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    async def repair_run(
+        self,
+        repair_run_request: 'RepairRunRequest',
+        *,
+        timeout: 'float | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'ChangeRunResponse':
+        return await self._unary_unary(
+            '/orbit.lite.Runs/RepairRun',
+            repair_run_request,
+            ChangeRunResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
+    async def start_run(
+        self,
+        start_run_request: 'StartRunRequest',
+        *,
+        timeout: 'float | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'StartRunResponse':
+        """Launches a run, and answers once it is saved. Any caller may, if the rules let it call the workflow."""
+        return await self._unary_unary(
+            '/orbit.lite.Runs/StartRun',
+            start_run_request,
+            StartRunResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
     async def count_paused_runs(
         self,
         count_paused_runs_request: 'CountPausedRunsRequest',
@@ -4504,7 +4620,7 @@ class RunsStub(_orbit.ServiceStub):
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> 'CountPausedRunsResponse':
-        """Counts up to 10,000 paused runs, and reads no others."""
+        """Counts up to 10,000 paused runs and as many failed ones, and reads no others."""
         return await self._unary_unary(
             '/orbit.lite.Runs/CountPausedRuns',
             count_paused_runs_request,
@@ -4516,7 +4632,7 @@ class RunsStub(_orbit.ServiceStub):
 
 
 class RunsBase(_orbit.ServiceBase):
-    """Lets operators see, cancel and resume the runs of workflows. Any node answers for the whole cluster, and reading
+    """Lets operators see and repair the runs of workflows. Any node answers for the whole cluster, and reading
     activates no actor. Times are milliseconds since 1970; 0 means none.
     """
 
@@ -4545,11 +4661,28 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.change_run(request)
         await stream.send_message(response)
 
+    async def repair_run(self, repair_run_request: 'RepairRunRequest') -> 'ChangeRunResponse':
+        raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
+
+    async def __rpc_repair_run(self, stream: _typing.Any) -> None:
+        request = await stream.recv_message()
+        response = await self.repair_run(request)
+        await stream.send_message(response)
+
+    async def start_run(self, start_run_request: 'StartRunRequest') -> 'StartRunResponse':
+        """Launches a run, and answers once it is saved. Any caller may, if the rules let it call the workflow."""
+        raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
+
+    async def __rpc_start_run(self, stream: _typing.Any) -> None:
+        request = await stream.recv_message()
+        response = await self.start_run(request)
+        await stream.send_message(response)
+
     async def count_paused_runs(
         self,
         count_paused_runs_request: 'CountPausedRunsRequest',
     ) -> 'CountPausedRunsResponse':
-        """Counts up to 10,000 paused runs, and reads no others."""
+        """Counts up to 10,000 paused runs and as many failed ones, and reads no others."""
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
 
     async def __rpc_count_paused_runs(self, stream: _typing.Any) -> None:
@@ -4576,6 +4709,18 @@ class RunsBase(_orbit.ServiceBase):
                 _const.Cardinality.UNARY_UNARY,
                 ChangeRunRequest,
                 ChangeRunResponse,
+            ),
+            '/orbit.lite.Runs/RepairRun': _const.Handler(
+                self.__rpc_repair_run,
+                _const.Cardinality.UNARY_UNARY,
+                RepairRunRequest,
+                ChangeRunResponse,
+            ),
+            '/orbit.lite.Runs/StartRun': _const.Handler(
+                self.__rpc_start_run,
+                _const.Cardinality.UNARY_UNARY,
+                StartRunRequest,
+                StartRunResponse,
             ),
             '/orbit.lite.Runs/CountPausedRuns': _const.Handler(
                 self.__rpc_count_paused_runs,

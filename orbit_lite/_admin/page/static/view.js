@@ -67,10 +67,13 @@ function headline(state) {
   const { nodes, leader } = state;
   const troubled = nodes.filter(node => node.state !== "up");
   if (state.has_consensus && !leader) return ["Nobody leads the cluster.", "Nothing can be saved."];
-  if (!troubled.length) return [["The node works.", "Both nodes work."][nodes.length - 1] ?? `All ${nodes.length} nodes work.`, ""];
+  const runs = [];
+  if (state.failed_runs) runs.push(`${count(state.failed_runs, "run has", "runs have")} failed.`);
+  if (state.paused_runs) runs.push(`${count(state.paused_runs, "run is", "runs are")} paused.`);
+  if (!troubled.length) return [["The node works.", "Both nodes work."][nodes.length - 1] ?? `All ${nodes.length} nodes work.`, runs.join(" ")];
   const words = troubled.slice(0, 3).map(node => `${unbroken(node.name)} is ${node.state}`);
   if (troubled.length > 3) words.push(`${troubled.length - 3} more`);
-  return [`${nodes.length - troubled.length} of ${nodes.length} nodes work.`, `${words.join(", ")}.`];
+  return [`${nodes.length - troubled.length} of ${nodes.length} nodes work.`, [`${words.join(", ")}.`, ...runs].join(" ")];
 }
 
 /* Keeps a name in one line. */

@@ -139,7 +139,7 @@ class Model:
             world.fail("endings", f"{run.id} was {before and before.status}, and is {run.status}: {run.problem}")
         elif run.status == "completed":
             self._check_seen(run, json.loads(run.result))
-        elif run.status == "cancelled":
+        elif run.status == "cancelled" and (before is not None or run.arguments):  # else it has never begun
             world.coverage["run cancelled"] += 1
             if not run.parent and run.id not in self.cancelled:
                 world.fail("cancellation", f"nobody has cancelled {run.id}")

@@ -107,8 +107,8 @@ class Worker:
             name = f"{place} {kind}"
             match kind, *details:
                 case "outside", _, seconds, failures:
-                    call = _outside, self._model, name, number, seconds, failures
-                    number = await context.step(name, *call, retries=failures, backoff=seconds)
+                    call = self._model, name, number, seconds, failures
+                    number = await context.step(name, _outside, *call, retries=failures, backoff=seconds)
                 case "method", *_:
                     number = await context.step(name, self.mark, name, number)
                 case "call", key, *_:

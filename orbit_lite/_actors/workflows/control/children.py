@@ -1,0 +1,161 @@
+"""Parents and their child runs.
+
+Scheduled calls start and cancel a child, and bring its end to the parent. But an operator may delete or restore either
+actor, so a waiting parent also reads its children's rows, at growing intervals. Scheduled calls take their time, so a
+cancellation also goes down the tree in direct calls, for which its caller waits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
+from orbit_lite._actors.workflows.runs import CHILD, ENDED, RunRow, Signal, StepRow
+from orbit_lite.errors import AddressableNotFound, InvocationFailed, quote
+from orbit_lite.model import AddressableReference, Json, RecordedCall
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model._limits import LARGEST_RUN_VALUE
+from orbit_lite.model.messages import WORKFLOW
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.service import Runs
+
+#: The names of the signals that have a parent look at its children now. The second also starts the missing ones.
+LOOK: Final = "\0look"
+RESUME: Final = "\0resume"
+#: Direct calls at once, for each parent.
+_AT_ONCE = 32
+#: Children that one turn cancels without the parent's code.
+_IN_A_TURN = 1_000
+#: Milliseconds until the next attempt, from which a child's start is scheduled anew.
+_STALE = 300_000
+
+
+class ChildRun(NamedTuple):
+    """`StepRow.child`. signal: the name under which its end comes. key: the `keyed_id` of its start, if any."""
+
+    actor: str
+    method: str
+    id: str
+    signal: str
+    key: str
+
+    def __str__(self) -> str:
+        return f"the child run {quote(self.id, 100)!r} of {quote(str(self.reference))}.{self.method}"
+
+    @property
+    def reference(self) -> AddressableReference:
+        return actor_from_text(self.actor)
+
+    @property
+    def call_name(self) -> str:
+        return f"child {self.id[-32:]}"
+
+    def call(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]") -> list[Json]:
+        """Return the arguments of WORKFLOW for "start", "cancel", "terminate", "retry" or "force"."""
+        origin: Json = [actor_to_text(runs.cell.reference), parent.id, self.signal]
+        how = {"start": False, "cancel": True}.get(operation, operation)  # as release 0.2.0 reads them
+        key = [self.key] if self.key and operation not in ("cancel", "terminate") else []
+        return ["child", self.method, self.id, arguments, origin, how, *key]
+
+    def send(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]") -> None:
+        """Schedule that call, in a turn."""
+        runs.schedule(self.call_name, runs.now(), *self.call(runs, parent, operation, arguments), to=self.reference)
+
+
+def tell_parents(runs: Runs, run: RunRow, parents: Sequence[list[str]]) -> None:
+    """Send the end of a child, or have its parents see why it does not end, in a turn."""
+    for actor, id, signal in filter(None, parents):
+        news = (signal, run.view()) if run.status in ENDED else (LOOK, None)
+        name = f"parent of {signal.removeprefix(CHILD)}"
+        runs.schedule(name, runs.now(), "signal", id, *news, to=actor_from_text(actor))
+
+
+def end_signal(name: str, parent: str, view: dict[str, Any]) -> Signal:
+    """Return the signal of a child's end. A result that would not fit as a JSON string follows the view as it is."""
+    if len(text := json.dumps(view)) > LARGEST_RUN_VALUE + 90_000:
+        text = json.dumps(view | {"result": ""}) + view["result"]
+    return Signal(name, text, run=parent)
+
+
+def view_in(value: str) -> dict[str, Any]:
+    """Return the view in the value of that signal."""
+    view, end = json.JSONDecoder().raw_decode(value)
+    return {**view, "result": view["result"] + value[end:]}
+
+
+class Finding(NamedTuple):
+    """What a parent sees of a child. is_stale: its start keeps failing. is_gone: it was started, and has no row."""
+
+    problem: str = ""
+    end: RunRow | None = None
+    is_stale: bool = False
+    is_gone: bool = False
+
+
+async def look_at(runs: Runs, children: Sequence[ChildRun]) -> list[Finding]:
+    """Read how children are doing. This activates nobody. Raises OrbitError."""
+    records, findings = runs.turns.records, []
+    calls: dict[str, RecordedCall] | None = None
+    for child in children:
+        await asyncio.sleep(0)
+        run = await saved_run(records, child.reference, child.id, child.key)
+        if calls is None and (run is None or run.status in ENDED):
+            await runs.turns.saved()
+            calls = {one.call.name: one for one in await runs.turns.scheduled()}
+            run = await saved_run(records, child.reference, child.id, child.key)  # its call may have ended just now
+        if (call := (calls or {}).get(child.call_name)) is not None:
+            found = Finding(
+                call.problem and f"{child} cannot start yet: {call.problem}",
+                is_stale=not call.at or call.at > runs.now() + _STALE,
+            )
+        elif run is None:
+            advice = "restore its actor, `resume` this run to start the child anew, or cancel this run"
+            found = Finding(f"{child} was deleted, has expired, or was lost in a restore: {advice}", is_gone=True)
+        elif run.status in ENDED:
+            found = Finding(end=run)
+        else:
+            found = Finding(run.problem and quote(f"{child} is {run.status}: {run.problem}", 2000))
+        findings.append(found)
+    return findings
+
+
+async def stop_children(runs: Runs, run: RunRow, operation: str, first: int = 0) -> str:
+    """Cancel or terminate the children of a run whose code cannot, in a turn. Return a remark for its `problem`."""
+    rows = [row for row in await runs.rows.steps(run) if row.kind == "child" and not row.is_outcome]
+    for row in rows[first : first + _IN_A_TURN]:
+        if row.child:
+            ChildRun(*row.child).send(runs, run, operation)
+    if len(rows) > first + _IN_A_TURN:
+        runs.schedule(f"children of {run.uid}", runs.now(), "children", run.id, operation, first + _IN_A_TURN)
+    unknown = ", ".join(repr(row.name) for row in rows if not row.child and row.status == "started")
+    return unknown and f". Release 0.2.0 has not saved where these children run, so they go on: {quote(unknown, 500)}"
+
+
+async def spread(runs: Runs, id: str, operation: str) -> bool:
+    """Wait until a run and its descendants have got a cancellation. Return False to be asked again."""
+    records, actor, pause = runs.turns.records, runs.cell.reference, 0.0
+    while (execution := runs.executions.get(id)) is not None and not execution.has_seen_cancel:
+        await asyncio.sleep(pause)
+        pause = min(2 * pause + 0.001, 0.1)
+    await runs.saved()
+    if (run := await saved_run(records, actor, id)) is None or (execution is None and run.status == "running"):
+        return run is None
+
+    def is_stopped(row: StepRow) -> bool:  # code that runs may shield a child, or start one to clean up
+        return row.status == "cancelled" or (row.status == "started" and run.status in ("paused", *ENDED))
+
+    async def work() -> None:
+        while children:
+            child = children.pop()
+            call = child.call(runs, run, operation)
+            with suppress(AddressableNotFound, InvocationFailed):  # it cannot run, and its scheduled call stays
+                while await runs.system.invoke(child.reference, WORKFLOW, call) == {"is_spreading": True}:
+                    pass
+
+    children = [ChildRun(*row.child) async for row in saved_steps(records, actor, run) if row.child and is_stopped(row)]
+    return not any(await asyncio.gather(*(work() for _ in children[:_AT_ONCE]), return_exceptions=True))

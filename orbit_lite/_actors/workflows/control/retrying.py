@@ -1,0 +1,119 @@
+"""Opens a failed run again: where its failure began, which of its rows stay, and which steps run once more."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+
+from orbit_lite._actors.workflows.control.children import ChildRun
+from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
+from orbit_lite._actors.workflows.history import LIMIT
+from orbit_lite._actors.workflows.runs import RunRow, StepRow
+from orbit_lite.errors import InvocationFailed, Status, quote
+from orbit_lite.model import Records
+
+_WORK = ("step", "child")
+
+
+class Onsets:
+    """The positions at which the exceptions in a workflow's code were first seen."""
+
+    def __init__(self) -> None:
+        self._seen: dict[int, tuple[int, BaseException]] = {}
+        self._cancelled: int | None = None  # since then, only cancelled tasks have asked for anything
+
+    def note(self, error: BaseException, position: int) -> None:
+        """Note an exception that the code gets."""
+        self._seen.setdefault(id(error), (position, error))
+
+    def note_request(self, position: int) -> None:
+        """Note the exception that the running code handles, if any."""
+        if (error := sys.exception()) is None:
+            self._cancelled = self._cancelled if self._cancelled == position else None
+            return
+        self.note(error, position)
+        if self._cancelled is None and isinstance(error, asyncio.CancelledError):
+            self._cancelled = position
+
+    def mark(self, run: RunRow, error: BaseException, position: int) -> None:
+        """Put into a run's row where the failure began that has ended it at a position."""
+        chain, left = dict[int, BaseException](), [error]
+        while left:
+            if id(one := left.pop()) not in chain:
+                chain[id(one)] = one
+                left += [inner for inner in (one.__cause__, one.__context__) if inner is not None]
+                left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+        last = position if self._cancelled is None else self._cancelled
+        run.failed_at = 1 + min([last, *(self._seen[key][0] for key in chain.keys() & self._seen.keys())])
+        run.has_timed_out = any(isinstance(one, TimeoutError) for one in chain.values())
+
+
+async def rows_for_retry(
+    records: Records, run: RunRow, history: Sequence[StepRow], *, force: bool
+) -> list[tuple[StepRow, StepRow | None]]:
+    """Return each row that changes, with what takes its place. Raises InvocationFailed, also for a descendant."""
+    point, doubt = _point_of_failure(run, history)
+    last = max((_asked(row) for row in history if _asked(row) < point and row.kind != "cancel"), default=0)
+    changes: list[tuple[StepRow, StepRow | None]] = []
+    cleanup, now, how = [], records.now(), "force" if force else "retry"
+    for row in history:
+        if row.kind in ("cancel", "patch"):
+            changes += [(row, None)] if row.kind == "cancel" and run.status == "cancelled" else []
+        elif _asked(row) >= point:
+            cleanup += [repr(row.name)] if row.kind in _WORK and (row.is_outcome or row.attempts) else []
+            kept = row if row.status == "completed" else _reopened(row, now, how)
+            changes.append(
+                (row, replace(kept, is_added=True, is_spare=True) if row.kind in _WORK or row.result else None)
+            )
+        elif (
+            (row.status == "failed" and row.number >= last)
+            or (not row.is_outcome and row.number >= point)
+            or (run.has_timed_out and row.target == LIMIT and row.number == point - 1)
+        ):
+            doubt = f"would repeat an effect of the step {quote(row.name)!r}" if row.is_applied else doubt
+            changes.append((row, _reopened(row, now, how)))
+    if cleanup:
+        doubt = f"has made steps since its failure, which may have undone others: {quote(', '.join(cleanup), 300)}"
+    if doubt and not force:
+        problem = f"run {quote(run.id)!r} {doubt}. To retry it anyway, give force=True or --force"
+        raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
+    for child in (ChildRun(*row.child) for row, _ in changes if row.child and not force):
+        if (its := await saved_run(records, child.reference, child.id, child.key)) is None:
+            problem = f"{child} is gone. To start it anew, give force=True or --force"
+            raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
+        if its.status in ("failed", "cancelled"):
+            await rows_for_retry(
+                records, its, [row async for row in saved_steps(records, child.reference, its)], force=False
+            )
+    return changes
+
+
+def _asked(row: StepRow) -> int:
+    """Return the position at which the code has asked for a row, or for one of release 0.2.0 the latest possible."""
+    return row.after if row.branch else row.number if row.is_outcome else 0
+
+
+def _reopened(row: StepRow, now: int, how: str) -> StepRow:
+    """Return the row of a request that begins anew, with all its retries or the whole of its time limit."""
+    new = replace(row, status="started", error="", problem="", is_applied=False, attempts=0)
+    if row.kind in _WORK:
+        return replace(new, due=0, spent=row.spent + row.attempts + 1, retry=how if row.kind == "child" else "")
+    if (row.target == LIMIT or row.kind == "wait" or not row.branch) and (row.hint or row.due):
+        new.due = now + int(row.hint or row.due - row.began)
+    return new
+
+
+def _point_of_failure(run: RunRow, history: Sequence[StepRow]) -> tuple[int, str]:
+    """Return the position from which a run has only cleaned up, and what is in doubt if it has not saved that."""
+    cancel = next((row.number + 1 for row in history if row.kind == "cancel"), 0)
+    if cancel and run.status == "cancelled":  # by the failure of its parent
+        return cancel, ""
+    if run.failed_at > cancel + bool(cancel):  # else its cleanup has failed, and is what goes on
+        return run.failed_at - 1, ""
+    work = [row for row in history if row.kind in _WORK and row.is_outcome]
+    failed = [row for row in work if row.status == "failed"]
+    doubt = "" if failed == work[-1:] else "has not saved whether it has cleaned up"
+    is_cause = failed and (not doubt or failed[-1].problem.partition(":")[0] in run.problem)
+    return max((row.number + 1 for row in (failed if is_cause else history) if row.is_outcome), default=0), doubt

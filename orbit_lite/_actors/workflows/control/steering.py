@@ -1,0 +1,161 @@
+"""What callers, operators and parents ask of a run: to cancel, resume, retry or terminate it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, cast
+
+from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.workflows.control.children import (
+    LOOK,
+    RESUME,
+    end_signal,
+    spread,
+    stop_children,
+    tell_parents,
+)
+from orbit_lite._actors.workflows.control.retrying import rows_for_retry
+from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow
+from orbit_lite.errors import (
+    InvocationFailed,
+    OrbitError,
+    RunNotFound,
+    Status,
+    quote,
+)
+from orbit_lite.model.records import FAILED_RUN, delivery_of
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.service import Runs
+
+_View = dict[str, Any]
+
+#: Followers to which one turn can send a result. Further ones find it when they look.
+_MOST_FOLLOWERS = 3
+#: Milliseconds before a run expires, from which it may be deleted.
+_LAST_MOMENT = 1_000
+
+
+class Steering:
+    """Each method runs in a turn, and may raise OrbitError."""
+
+    def __init__(self, runs: Runs) -> None:
+        self._runs = runs
+
+    async def steer(self, operation: str, run: RunRow, *, is_repeat: bool = False) -> None:
+        """is_repeat: it is the same request. Only a second one ends a paused run without its `finally` blocks."""
+        if operation in ("retry", "force"):
+            if run.status != "failed":
+                problem = f"run {quote(run.id)!r} is {run.status}, and only a failed one can be retried"
+                raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
+            await self._retry(run, force=operation == "force")
+        elif operation == "terminate":
+            await self._terminate(run)
+        elif run.status in ENDED:
+            pass
+        elif operation == "resume":
+            signal = RESUME if run.status == "waiting" else LOOK
+            if run.id not in self._runs.executions:
+                tell_parents(self._runs, run, [run.parent, *run.followers] if run.problem else [])
+                run.status, run.problem, run.losses = "running", "", 0
+                self._runs.rows.save(run)
+            self._runs.wake(run.id, signal=signal)
+        elif not (is_repeat and run.status == "paused" and await self._runs.rows.first_signal(run, CANCEL)):
+            self._runs.rows.cancel(run, self._runs.now())
+            self._runs.wake(run.id, signal=CANCEL)
+
+    async def _retry(self, run: RunRow, *, force: bool) -> None:
+        if run.due <= self._runs.now() + _LAST_MOMENT:  # some of its steps may be gone
+            raise RunNotFound(f"run {quote(run.id)!r} has expired")
+        for old, new in await rows_for_retry(
+            self._runs.turns.records, run, await self._runs.rows.steps(run), force=force
+        ):
+            if new is None:
+                self._runs.rows.drop_step(run, old)
+            else:
+                self._runs.rows.save_step(run, new, None)
+        while run.status == "cancelled" and (cancel := await self._runs.rows.first_signal(run, CANCEL)):
+            self._runs.rows.take_signal(cancel[0])
+        run.status, run.problem, run.raised, run.retried = "running", "", "", self._runs.now()
+        run.ended = run.due = run.losses = run.failed_at = 0
+        self._runs.rows.add(run)
+        self._runs.record(FAILED_RUN + run.id)
+        self._runs.wake(run.id)
+
+    async def _terminate(self, run: RunRow) -> None:
+        how = "terminated" + await stop_children(self._runs, run, "terminate") if run.status != "completed" else ""
+        if run.status == "failed":
+            self._runs.record(FAILED_RUN + run.id)
+            self._runs.rows.add(run)
+            how += f" after it had failed: {run.problem}"
+        elif run.status in ENDED:
+            return
+        if (execution := self._runs.executions.pop(run.id, None)) is not None:
+            execution.stop()  # if this turn is rolled back, the run's recovery begins another
+        self._runs.note_cancellation(run, how)
+        self._runs.halt(run)
+        self._runs.announce(run, is_durable=False)
+
+    def spread(self, operation: str, id: str, view: _View) -> _View:
+        """Let the running call wait, after its turn, until a cancellation has reached all descendants."""
+        call = cast(ActorCall, current_call.get())
+        if operation not in ("cancel", "terminate") or call.transaction is not None or delivery_of(call.id):
+            return view
+
+        async def work() -> None:
+            try:
+                with suppress(OrbitError):  # its callers ask again
+                    for tell in waiting if await spread(self._runs, id, operation) else ():
+                        tell()
+            finally:
+                del self._runs.spreading[id, operation]
+            self._runs.rest()
+
+        end = self._runs.workflows.waits[call] = self._runs.cell.loop.create_future()
+        if not (waiting := self._runs.spreading.setdefault((id, operation), [])):
+            Context().run(self._runs.tasks.spawn, work(), f"{operation} the children of {self._runs.cell.reference}")
+        waiting.append(lambda: None if end.done() else end.set_result(view))
+        return view | {"is_spreading": True}
+
+    async def start_child(self, method: str, id: str, text: str, parent: list[str], *, retry: str, key: str) -> None:
+        """Start or retry a child, and see that its parent hears of its end."""
+        try:
+            run = await self._runs.start(method, id, text, parent, key=key)
+            if retry and run.status in ("failed", "cancelled"):
+                run.arguments = run.arguments or text
+                await self._retry(run, force=retry == "force")
+            elif retry and run.status != "completed" and await self._runs.rows.is_cancelled(run):
+                raise InvocationFailed.because("it is still cleaning up after its cancellation")
+        except InvocationFailed as error:
+            if error.code is not Status.FAILED_PRECONDITION:  # a deploy may mend it
+                raise
+            run = RunRow(id, method, "", "", "failed", problem=error.message)
+        if run.status in ENDED:
+            tell_parents(self._runs, run, [parent])
+        elif parent not in (run.parent, *run.followers):
+            for row in (run, getattr(self._runs.executions.get(run.id), "run", run)):
+                if run.id == id:
+                    row.parent = parent
+                elif parent not in row.followers:
+                    row.followers = [*row.followers, parent][:_MOST_FOLLOWERS]
+            self._runs.rows.save(run)
+
+    async def stop_child(self, method: str, id: str, parent: list[str], operation: str) -> _View:
+        """Cancel or terminate a child."""
+        if (run := await self._runs.rows.run(id)) is None:  # its start may still be on its way
+            now = self._runs.now()
+            run = RunRow(id, method, id[-16:], "", created=now, began=now, parent=parent)
+            run.launcher = await self._runs.workflows.launchers.of_new_run(parent)
+            self._runs.rows.add(run)
+            self._runs.note_cancellation(run, "cancelled before it began")
+            self._runs.halt(run)
+        await self.steer(operation, run, is_repeat=True)
+        return self.spread(operation, id, {})
+
+    async def hear_of_child(self, id: str, name: str, view: Any) -> None:
+        """Give a parent what `tell_parents` has sent."""
+        if name != LOOK:
+            self._runs.send(end_signal(name, id, view))
+        elif (run := await self._runs.rows.run(id)) is not None and run.status in ("running", "waiting"):
+            self._runs.wake(id, signal=LOOK)

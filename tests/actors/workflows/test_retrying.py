@@ -1,0 +1,202 @@
+"""A failed run can be found, retried or given up."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from orbit_lite import InvocationFailed, ParseError, RunNotFound, WorkflowCancelled, step_key
+from orbit_lite.testing import virtual_time
+
+pytestmark = pytest.mark.real_loop
+
+
+class Shop:
+    """Its step "ship" and its `typo` fail until it is mended."""
+
+    def __init__(self):
+        self.done, self.keys, self.is_broken = [], [], True
+
+    async def do(self, what, seconds):
+        await asyncio.sleep(seconds)
+        if what == "ship":
+            self.keys.append(step_key())
+            self.typo()
+        self.done.append(what)
+
+    def step(self, me, what, seconds=1):
+        return me.context.step(what, self.do, what, seconds, retries=1)
+
+    def typo(self):
+        if self.is_broken:
+            raise NameError
+
+
+async def plain(me, shop):
+    await shop.step(me, "ship")
+
+
+async def typo(me, shop):
+    with suppress(ValueError):
+        await me.context.step("handled", int, "x")
+    await me.context.sleep(1)
+    shop.typo()
+    await shop.step(me, "ship")
+
+
+async def wrong_argument(me, shop):
+    await me.context.step("parse", int, "x" if shop.is_broken else "1")
+    await shop.step(me, "ship")
+
+
+async def in_limit(me, shop):
+    async with asyncio.timeout(60):
+        await shop.step(me, "ship")
+
+
+async def too_slow(me, shop):
+    await asyncio.wait_for(shop.step(me, "ship", 100 if shop.is_broken else 1), 60)
+
+
+async def in_group(me, shop):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(shop.step(me, "ship"))
+        group.create_task(me.context.step("slow", asyncio.sleep, 100))
+        group.create_task(me.context.sleep(100))
+
+
+async def unlinked(me, shop):
+    if any(await asyncio.gather(shop.step(me, "ship"), me.context.sleep(9), return_exceptions=True)):
+        raise RuntimeError
+
+
+async def children(me, _):
+    flow = me.context.actor(type(me), "2").flow
+    await asyncio.gather(me.context.step("a", flow, "plain"), me.context.step("b", flow, "sleeper"))
+
+
+async def refunds(me, shop):
+    try:
+        await shop.step(me, "ship")
+    except NameError:
+        await shop.step(me, "undo")
+        raise RuntimeError from None
+
+
+async def typo_and_finally(me, shop):
+    async def undo():
+        await shop.step(me, "undo")
+
+    try:
+        await typo(me, shop)
+    finally:
+        await asyncio.shield(undo())
+
+
+async def raises_later(me, shop):
+    if error := (await asyncio.gather(shop.step(me, "ship"), return_exceptions=True))[0]:
+        await shop.step(me, "undo")
+        raise error
+
+
+async def sibling_cleans_up(me, shop):
+    async def hold():
+        try:
+            await me.context.sleep(100)
+        except asyncio.CancelledError:
+            await shop.step(me, "undo")
+            raise
+
+    await asyncio.gather(hold(), typo(me, shop))
+
+
+async def child_cleans_up(me, _):
+    await me.context.step("a", me.context.actor(type(me), "2").flow, "refunds")
+
+
+CLEAN = [refunds, typo_and_finally, raises_later, sibling_cleans_up, child_cleans_up]
+
+
+@pytest.mark.parametrize(
+    "body", [plain, typo, wrong_argument, in_limit, too_slow, in_group, unlinked, children, *CLEAN]
+)
+@virtual_time
+async def test_a_retry_keeps_what_was_done_and_asks_after_a_cleanup(node, body):
+    async def flow(me):
+        await shop.step(me, "charge")
+        await body(me, shop)
+        await me.context.sleep("1h")
+
+    shop, force = Shop(), body in CLEAN
+    node.scripts.update(plain=lambda me: plain(me, shop), refunds=lambda me: refunds(me, shop))
+    node.scripts.update(sleeper=lambda me: me.context.sleep("5h"))
+    run = await node.start(flow)
+    for is_broken in (True, False):
+        await asyncio.sleep(3600)
+        await node.restart()
+        assert [one.id async for one in node.runs(node.job.flow, status="failed")] == [run.id]
+        shop.is_broken = is_broken
+        if force and is_broken:
+            with pytest.raises(InvocationFailed, match=r"since its failure.*'undo'"):
+                await run.retry()
+        await run.retry(force=force)
+    await run.result(timeout="6h")
+    assert shop.done == ["charge", *["undo"] * force, "ship"]
+    assert shop.keys == shop.keys[:1] * (5 if len(shop.keys) > 1 else 1)
+    assert await node._wiring.kept._count_failed(10) == 0
+    with pytest.raises(InvocationFailed, match="is completed, and only a failed one"):
+        await run.retry()
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+@virtual_time
+async def test_a_retry_repeats_no_call_of_a_method(node, in_transaction):
+    async def pay(me):
+        add = me.context.actor(node.Account, "a").add
+        await (me.context.transact(add, 1) if in_transaction else add(1))
+        shop.typo()
+
+    shop = Shop()
+    run = await node.start(lambda me: me.context.step("pay", me.call, node.script(pay)))
+    await asyncio.sleep(3600)
+    shop.is_broken = False
+    if in_transaction:
+        with pytest.raises(InvocationFailed, match="would repeat an effect of the step 'pay'"):
+            await run.retry()
+    else:
+        await run.retry()
+        await run.result()
+    assert await node.cents("a") == 101
+
+
+@virtual_time
+async def test_terminate_ends_a_cleanup_and_gives_up_a_failed_run(node):
+    async def flow(me):
+        try:
+            await me.context.wait("never")
+        finally:
+            await shop.step(me, "undo", 100)
+
+    shop = Shop()
+    runs = [await node.start(one) for one in (flow, lambda me: plain(me, shop), lambda me: plain(me, shop))]
+    waiting = asyncio.create_task(runs[0].result())
+    await runs[0].cancel()
+    await asyncio.sleep(10)
+    assert await node._wiring.kept._count_failed(10) == 2
+    for run, result in zip(runs, [waiting, runs[1].result()], strict=False):
+        await run.terminate()
+        with pytest.raises(WorkflowCancelled, match="was terminated"):
+            await asyncio.wait_for(result, 1)
+    assert await node._wiring.kept._count_failed(10) == 1
+    await asyncio.sleep(2 * 86_400)
+    assert (shop.done, await node.records.recorded(node.job._reference)) == ([], [])
+    with pytest.raises(RunNotFound):
+        await runs[2].retry()
+
+
+@virtual_time
+async def test_a_listing_refuses_what_it_cannot_mean(node):
+    with pytest.raises(ParseError, match="'faild' is no status"):
+        await anext(node.runs(node.Job.flow, status="faild"))
+    with pytest.raises(TypeError, match="with @workflow"):
+        await anext(node.runs(node.Job.note))
