@@ -178,7 +178,7 @@ class Collection(Declarable):
         __deepcopy__ = __copy__
 
         def __iter__(self):
-            yield self._refuse("for")  # if the error comes any earlier, PyPy replaces it in `first, *rest = …`
+            self._refuse("for")
 
         def __contains__(self, _):
             self._refuse("in")

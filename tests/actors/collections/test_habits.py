@@ -4,6 +4,7 @@ import asyncio
 import gc
 import inspect
 import re
+import sys
 from collections.abc import Iterator, MappingView
 from contextlib import suppress
 from functools import partial
@@ -52,7 +53,7 @@ LIST = {
     "__getitem__": [f"r = x[{part}]" for part in ("0", "-1", "3", "-4", ":", "1:", "-9:2", "2:1", "::-1", "'a'")],
     "__iadd__": ["x += [4]", "x += range(2)", "x += y"],
     "__imul__": ["x *= 2"],
-    "__iter__": ["r = [*x]", "r, *_ = x", "r = max(x)", "x, y = y, x"],
+    "__iter__": ["r = [*x]", "r = max(x)", "x, y = y, x"],
     "__len__": ["r = len(x)", "r = not x"],
     "__mul__": ["r = x * 2"],
     "__rmul__": ["r = 2 * x"],
@@ -70,6 +71,8 @@ LIST = {
     "reverse": ["x.reverse()"],
     "sort": ["x.sort()"],
 }
+if sys.implementation.name != "pypy":  # which replaces any TypeError here by "cannot unpack non-iterable"
+    LIST["__iter__"].append("r, *_ = x")
 
 
 ADVICE = r"`.*(await|async for|self\.[xy]).*`"
