@@ -24,6 +24,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import IO, BinaryIO, Final, TypeAlias
 
+from orbit_lite._files import replacing, sync_directory
 from orbit_lite._text import moment
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import LiteCommand, LogEntry
@@ -44,7 +45,7 @@ from orbit_lite.raft.machines import large_machines_in
 from orbit_lite.raft.pieces import END, close, head_of, pieces_in
 from orbit_lite.raft.replica import parts_of
 from orbit_lite.storage.database import STATES
-from orbit_lite.storage.files import as_store_failure, replacing, sync_directory
+from orbit_lite.storage.files import as_store_failure
 from orbit_lite.storage.raft_log import create_store
 from orbit_lite.storage.refounding import begun_anew, last_term, latest_configuration
 from orbit_lite.storage.rows import _dump_entries, _load_entries, dump_snapshot, load_snapshot

@@ -22,13 +22,14 @@ from orbit_lite._backup.archive import Archive, ArchiveWriter, Base, Batch, NotK
 from orbit_lite._backup.file import Progress, read_backup
 from orbit_lite._backup.moments import is_intact
 from orbit_lite._backup.take import KeyPlace, download
+from orbit_lite._files import as_io_error, make_directory
 from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, Status, TimeoutError
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.raft.transfer import in_thread
 from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
-from orbit_lite.storage.files import Lock, as_io_error, make_directory
+from orbit_lite.storage.files import Lock
 from orbit_proto.orbit import lite
 
 #: Seconds between two polls of a member, and without entries until other members are asked for them, too.

@@ -14,6 +14,7 @@ from orbit_lite._backup.file import Backup, Progress, add_keys, begin_writing, s
 from orbit_lite._backup.keys import Keys
 from orbit_lite._backup.past import Past
 from orbit_lite._backup.verify import Checked
+from orbit_lite._files import as_io_error, replacing
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite.background import create_task
 from orbit_lite.errors import ConfigurationError, ConnectError, OrbitError, TimeoutError
@@ -26,7 +27,6 @@ from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
 from orbit_lite.storage import BackupReport, SqliteLogStore, describe
 from orbit_lite.storage._data_dir import CLUSTER_FILE, raft_directory
-from orbit_lite.storage.files import as_io_error, replacing
 
 #: Seconds in which a node must have copied its state, before it sends anything; and for the whole transfer.
 _PREPARATION, _TRANSFER = 3600.0, 86_400.0

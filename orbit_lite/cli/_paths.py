@@ -44,7 +44,7 @@ class DataDir(UserPath):
     """The folder of a stopped node. What the verb creates in it goes to the folder's owner."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        from orbit_lite.storage.files import keeping_owner
+        from orbit_lite._files import keeping_owner
 
         folder = super().convert(value, param, ctx)
         if ctx is not None and not ctx.resilient_parsing:
@@ -68,7 +68,7 @@ def is_stream(file: Path) -> bool:
 @contextmanager
 def writing(file: Path) -> Iterator[IO[bytes]]:
     """Open stdout, or a file that appears when it is whole. With stdout, the verb prints to stderr from then on."""
-    from orbit_lite.storage.files import as_io_error, replacing
+    from orbit_lite._files import as_io_error, replacing
 
     with as_io_error(f"cannot write {file}"):
         if is_stdout(file):
@@ -100,7 +100,7 @@ def seekable(file: Path, *, is_output: bool = False) -> Iterator[Path]:
     import shutil
     import tempfile
 
-    from orbit_lite.storage.files import as_io_error
+    from orbit_lite._files import as_io_error
 
     if is_output and is_stdout(file) and is_terminal():
         raise ParseError("stdout is a terminal: name a file, or a pipe")

@@ -11,10 +11,10 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._files import as_io_error
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
 from orbit_lite.security.cluster_file import write_private
-from orbit_lite.storage.files import as_io_error
 
 ORIGIN_FILE: Final = "restored.json"
 _FORMAT: Final = 1

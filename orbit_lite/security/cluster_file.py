@@ -26,11 +26,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._files import as_io_error, make_directory, replacing
 from orbit_lite._text import decode, trim, wide_encoding
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import Identity
 from orbit_lite.model._formats import check_format
-from orbit_lite.storage.files import as_io_error, make_directory, replacing
 
 __all__ = ["ClusterFile", "blocks", "check_pem", "header", "read_private", "write_private"]
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from orbit_lite._files import as_io_error, replacing
 from orbit_lite._text import decode
 from orbit_lite.errors import ConfigurationError, IoError, ParseError
 from orbit_lite.model import NodeId
 from orbit_lite.model._formats import check_format
-from orbit_lite.storage.files import as_io_error, replacing
 
 #: The file in `data_dir` with the certificates of a node.
 CLUSTER_FILE: Final = "cluster.pem"

@@ -52,11 +52,12 @@ from pathlib import Path
 from threading import RLock
 from typing import Final, NoReturn
 
+from orbit_lite._files import make_directory, put_in_place
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
 from orbit_lite.raft import StoreCorrupt, StoreFailed, StoreLocked
 from orbit_lite.storage._vacuum import vacuum
-from orbit_lite.storage.files import Lock, as_store_failure, make_directory, put_in_place
+from orbit_lite.storage.files import Lock, as_store_failure
 from orbit_lite.storage.mark import Mark, problem_with
 from orbit_lite.storage.rows import Damaged, State, StateText, checksum, dump_state, load_state
 

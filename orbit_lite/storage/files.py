@@ -6,15 +6,13 @@ Use local file systems only: on NFS and the like, neither locks nor syncs are re
 from __future__ import annotations
 
 import os
-import secrets
-import stat
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import IO
 
-from orbit_lite.errors import IoError, OrbitError
+from orbit_lite._files import make_directory, replacing, sync_directory
+from orbit_lite.errors import OrbitError
 from orbit_lite.raft import StoreFailed, StoreLocked
 
 __all__ = ["Lock", "make_directory", "replacing", "sync", "sync_directory"]
@@ -62,113 +60,6 @@ class Lock:
 
     def release(self) -> None:
         os.close(self._descriptor)
-
-
-def make_directory(path: Path, *, mode: int = 0o777) -> None:
-    """Create the directory and its missing parents, durably. mode: not applied to the parents. Raises OSError."""
-    if not path.is_dir():
-        make_directory(path.parent)
-        path.mkdir(mode, exist_ok=True)
-        sync_directory(path.parent)
-
-
-@contextmanager
-def replacing(path: Path) -> Iterator[IO[bytes]]:
-    """Open a new file that gets the name `path` once it is durable, unless this raises. Raises OSError.
-
-    Only its owner may read it, because it holds the content of a store, or a key. Its temporary name is unique, so
-    nobody can pre-create it, and several processes can replace the same file. A link leads to the file that is
-    replaced, which keeps its owner. A pipe or a device cannot be replaced, and is written to.
-    """
-    try:
-        old = path.stat()  # raises for a link that the system forbids to follow
-    except FileNotFoundError:
-        old = None
-    if old is not None and not stat.S_ISREG(old.st_mode):
-        with path.open("wb") as stream:
-            yield stream
-        return
-    path = path.resolve()
-    draft = path.with_name(f"{path.name}.{secrets.token_hex(4)}.new")
-    try:
-        with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-            if old is not None and _may_give_away(path.parent):
-                with suppress(OSError):  # a file system without owners, or a container without the right
-                    os.fchown(file.fileno(), old.st_uid, old.st_gid)
-            yield file
-            file.flush()
-            os.fsync(file.fileno())
-        draft.replace(path)
-        sync_directory(path.parent)
-    finally:
-        draft.unlink(missing_ok=True)
-
-
-def _may_give_away(folder: Path) -> bool:
-    """Return whether this is root, and owners in the folder mean something: in /tmp, anyone can plant a file."""
-    return hasattr(os, "geteuid") and os.geteuid() == 0 and not folder.stat().st_mode & stat.S_IWOTH
-
-
-@contextmanager
-def keeping_owner(folder: Path) -> Iterator[None]:
-    """Give what root creates in a folder meanwhile to its owner, or to the owner of the folder that it is created in.
-
-    Else a service could not open its data after `sudo orbit-lite restore`. Raises IoError.
-    """
-    with as_io_error(folder):
-        nested = [folder := Path(os.path.realpath(folder)), *folder.parents]
-        depth = next(depth for depth, one in enumerate(nested) if os.path.exists(one))
-        owner, top = nested[depth].stat(), nested[max(0, depth - 1)]
-        is_needed = owner.st_uid != 0 and _may_give_away(nested[depth])
-        before = {path for path, _, _ in _owned_by_root(top)} if is_needed else set()
-    try:
-        yield
-    finally:
-        with as_io_error(top, f"Give it to its service: chown -R {owner.st_uid}:{owner.st_gid} {top}"):
-            for path, name, parent in _owned_by_root(top) if is_needed else ():
-                if path not in before:
-                    os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
-
-
-def _owned_by_root(top: Path) -> Iterator[tuple[Path, str, int]]:
-    """Yield root's folders and files, each with its name and its folder's descriptor. No link leads elsewhere."""
-    for folder, _, names, descriptor in os.fwalk(top) if top.is_dir() else ():
-        for name in (".", *names):
-            with suppress(FileNotFoundError):
-                about = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
-                if about.st_uid == 0 and (name == "." or about.st_nlink == 1):
-                    yield Path(folder, name), name, descriptor
-
-
-def put_in_place(draft: Path, path: Path) -> None:
-    """Make a closed file durable, and then give it the name `path`, durably. Raises OSError."""
-    with draft.open("r+b") as file:
-        os.fsync(file.fileno())
-    draft.replace(path)
-    sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Windows does that itself, and cannot open directories."""
-    try:
-        descriptor = os.open(path, os.O_RDONLY)
-    except PermissionError:
-        return
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-@contextmanager
-def as_io_error(subject: object, advice: str = "") -> Iterator[None]:
-    """Raise an error of the system as an IoError that names its subject, such as a file."""
-    try:
-        yield
-    except OrbitError:
-        raise
-    except OSError as error:
-        raise IoError(f"{subject}: {error.strerror or error}{advice and f'. {advice}'}") from error
 
 
 @contextmanager

@@ -26,7 +26,8 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from orbit_lite.storage.files import put_in_place, sync
+from orbit_lite._files import put_in_place
+from orbit_lite.storage.files import sync
 
 __all__ = ["Mark", "problem_with"]
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from orbit_lite._admin.data.exporting import chunks_of
 from orbit_lite._backup.file import IN_DATABASE, Progress, needed_states
 from orbit_lite._backup.moments import Moment
+from orbit_lite._files import as_io_error, replacing
 from orbit_lite._store.dump import Snapshot, parts_of
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite.errors import ConfigurationError
@@ -23,7 +24,6 @@ from orbit_lite.raft import StoreFailed
 from orbit_lite.raft.pieces import pieces_in
 from orbit_lite.storage import SqliteLogStore, describe, restore_machines
 from orbit_lite.storage._data_dir import raft_directory
-from orbit_lite.storage.files import as_io_error, replacing
 
 
 @contextmanager

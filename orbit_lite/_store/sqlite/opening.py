@@ -14,10 +14,10 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from orbit_lite._files import make_directory, replacing, sync_directory
 from orbit_lite._store.sqlite.tables import Damaged, SqliteTables
 from orbit_lite.raft import StoreFailed
 from orbit_lite.storage.database import is_damage
-from orbit_lite.storage.files import make_directory, replacing, sync_directory
 
 __all__ = ["DRAFT", "distrust", "draft_in", "open_draft", "open_tables"]
 

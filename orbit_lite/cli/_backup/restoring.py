@@ -105,10 +105,10 @@ def restore_node(
     """Create a data directory from a backup, and print the result. said: the node's settings. Raises OrbitError."""
     from orbit_lite._backup.moments import open_moment
     from orbit_lite._backup.restore import restore
+    from orbit_lite._files import keeping_owner
     from orbit_lite.node import NodeConfig, load_config
     from orbit_lite.node.settings.naming import identified
     from orbit_lite.node.settings.values import derived_seed_id
-    from orbit_lite.storage.files import keeping_owner
 
     environ = {name: os.environ[name] for name in ("ORBIT_DATA_DIR", "ORBIT_NODE_ID") if name in os.environ}
     config = load_config(environ=environ, overrides=said, search=()).config

@@ -82,7 +82,7 @@ def backup(
     """
     from orbit_lite._backup.archive import is_archive
     from orbit_lite._backup.take import KeyPlace
-    from orbit_lite.storage.files import keeping_owner
+    from orbit_lite._files import keeping_owner
 
     if follow and (verify or replace or data_dir is not None):
         raise click.UsageError("--follow takes none of --verify, --replace and --data-dir")
