@@ -10,19 +10,22 @@ import inspect
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing
 from functools import wraps
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
+from orbit_lite._actors import workflows
 from orbit_lite._actors.idempotency import keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.registry import ActorType, actor_type_of
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.declaring import OWNER, is_workflow
-from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import ConfigurationError, InvocationFailed, quote
 from orbit_lite.model import AddressableReference, Json, Key
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.handle import Target
 
 __all__ = ["Proxy", "invoke_once", "proxy_to", "target_of"]
 
@@ -160,7 +163,7 @@ def target_of(function: Any) -> Target:
             function.close()
         raise Misuse("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
     method = getattr(getattr(owner, function.__name__), _METHOD)
-    return Target(
+    return workflows.handle.Target(
         owner._caller, owner._reference, method, owner._actor_type.errors, owner._timeout, owner._idempotency_key
     )
 
@@ -170,7 +173,7 @@ def class_target(function: Any, caller: ActorCaller) -> Target:
     if (actor_type := actor_type_of(getattr(function, OWNER, object))) is None:
         raise Misuse("give a method with @workflow of an actor's class: runs(Order.fulfil)")
     method = actor_type.methods[function.__name__].typed()
-    return Target(caller, AddressableReference.of(actor_type.name, None), method, actor_type.errors)
+    return workflows.handle.Target(caller, AddressableReference.of(actor_type.name, None), method, actor_type.errors)
 
 
 def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:

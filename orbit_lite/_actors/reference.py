@@ -7,10 +7,11 @@ import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
 from orbit_lite import _compat
+from orbit_lite._actors import workflows
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.idempotency import keyed_id
 from orbit_lite._actors.ports import ActorCaller
@@ -22,10 +23,6 @@ from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, fir
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.turns.writers import Turns
-from orbit_lite._actors.workflows import requests
-from orbit_lite._actors.workflows.handle import WorkflowRun, run_id
-from orbit_lite._actors.workflows.loop import refuse_in_workflow, running_workflow
 from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
@@ -34,6 +31,11 @@ from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model._updates import Topic
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.shards import split_shard
+
+if TYPE_CHECKING:
+    import orbit_lite._actors.workflows.requests  # noqa: F401  # `workflows` loads it on first use
+    from orbit_lite._actors.turns.writers import Turns
+    from orbit_lite._actors.workflows.handle import WorkflowRun
 
 __all__ = ["ActorAccess", "ActorContext", "ActorRef", "transaction_id"]
 
@@ -220,16 +222,16 @@ class ActorAccess:
         id: a name among the runs of that actor. If it has such a run, that one is returned, and nothing starts. In the
         actor's own method, or in a transaction, the run is saved with their changes or not at all.
         """
-        target, name = target_of(workflow), None if id is None else run_id(id)
+        target, name = target_of(workflow), None if id is None else workflows.handle.run_id(id)
         arguments = arguments_for(target.method, args)
         if (runs := target.own_runs()) is not None:
             run = await runs.start(target.method.name, name, arguments, key=target.keyed_id(name, arguments))
-            return WorkflowRun(target, run.id)
-        return WorkflowRun(target, (await target.start(name, arguments))["id"])
+            return workflows.handle.WorkflowRun(target, run.id)
+        return workflows.handle.WorkflowRun(target, (await target.start(name, arguments))["id"])
 
     def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:
         """Return the handle of a run, as in `get_run(order.fulfil, "order-77")`. This does not call the actor."""
-        return WorkflowRun(target_of(workflow), run_id(id))
+        return workflows.handle.WorkflowRun(target_of(workflow), workflows.handle.run_id(id))
 
     async def runs(
         self, workflow: Callable[..., Awaitable[_Result]], /, *, status: str | Sequence[str] | None = None
@@ -247,7 +249,7 @@ class ActorAccess:
         while statuses or status is None:
             found, cursor = await self._way()._query(FindRuns(name, target.method.name, only, statuses, cursor))
             for actor, run in found:
-                yield WorkflowRun(replace(target, reference=actor), run.id)
+                yield workflows.handle.WorkflowRun(replace(target, reference=actor), run.id)
             if not cursor:
                 return
 
@@ -358,7 +360,7 @@ class ActorContext(ActorAccess):
 
     def deactivate(self) -> None:
         """Deactivate this actor once the calls in its mailbox have run; the next call reactivates it."""
-        refuse_in_workflow("deactivate its actor")
+        workflows.loop.refuse_in_workflow("deactivate its actor")
         self._retire()
 
     def later(
@@ -476,20 +478,20 @@ class ActorContext(ActorAccess):
             retry_if: gets the exception as it was raised, and returns whether to use one of the `retries`.
             timeout: for each attempt. By default none, and five minutes for a step that holds actors.
         """
-        return requests.step(
+        return workflows.requests.step(
             self, name, function, args, retries=retries, retry_if=retry_if, backoff=backoff, timeout=limit_of(timeout)
         )
 
     def sleep(self, duration: Duration) -> Coroutine[Any, Any, None]:
         """In a workflow, wait for a time, such as "3d". A crash does not change when it is up."""
-        return requests.sleep(duration)
+        return workflows.requests.sleep(duration)
 
     def wait(self, name: str, *, timeout: Duration | None = None, type: Any = Any) -> Coroutine[Any, Any, Any]:
         """In a workflow, return the value of the next `signal` of this name, or None if the time runs out.
 
         type: the value's class, if it is no JSON value.
         """
-        return requests.wait(name, timeout, type)
+        return workflows.requests.wait(name, timeout, type)
 
     def signal(self, name: str, value: object = True, *, run: str | UUID | int | None = None, type: Any = None) -> None:
         """Send a value to this actor's runs that are open now, or to the one with the id `run`.
@@ -497,28 +499,30 @@ class ActorContext(ActorAccess):
         It is saved with the running method's changes, or not at all. Each run keeps it until it calls `wait`.
         type: the value's, if that cannot be seen in it, as for a generic class.
         """
-        self._runs().send(requests.signal(name, value, "" if run is None else run_id(run), type))
+        self._runs().send(
+            workflows.requests.signal(name, value, "" if run is None else workflows.handle.run_id(run), type)
+        )
 
     def start_over(self, *args: object) -> NoReturn:
         """In a workflow, forget the run's steps, and begin it again with these arguments. It keeps its signals."""
-        requests.start_over(args)
+        workflows.requests.start_over(args)
 
     def patched(self, name: str) -> bool:
         """In a workflow, return False if the run had passed this place before the code had this call, and else True.
 
         In a loop, that holds for each round. Later places with the same name get the answer of the first.
         """
-        return requests.running_replay("patched").patched(requests.check_name(name, "patch"))
+        return workflows.requests.running_replay("patched").patched(workflows.requests.check_name(name, "patch"))
 
     def now(self) -> datetime:
         """Return the time, in UTC. In a workflow's own code it is when its last step or wait ended, in every replay."""
-        if (loop := running_workflow()) is not None:
+        if (loop := workflows.loop.running_workflow()) is not None:
             return datetime.fromtimestamp(loop.time(), UTC)
         return datetime.fromtimestamp(time.time() if self.recorder is None else self.recorder.records.now() / 1000, UTC)
 
     def uuid(self) -> UUID:
         """Return a new UUID. In a workflow's own code it is the same in every replay, and unfit for a secret."""
-        return uuid.uuid4() if (loop := running_workflow()) is None else loop.replay.uuid()
+        return uuid.uuid4() if (loop := workflows.loop.running_workflow()) is None else loop.replay.uuid()
 
     def _runs(self) -> Any:
         if self.recorder is None:

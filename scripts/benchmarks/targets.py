@@ -237,9 +237,9 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("PyPy: server alone, p99 of typical calls, 64 in flight", slowest, 5, 2, more=False, unit="ms")
     first = value("startup", "import and first call", "ms")
     yield Target("import and first call, over bare asyncio", first, 200, more=False, unit="ms")
-    for name, most, goal in (("Channel", 1.3, 1.0), ("OrbitClient", 2.0, 1.3)):
-        cpu = times(first_reply.SCENARIO, first_reply.CASE, "cpu_ms", name, "grpclib")
-        yield Target(f"CPU from the start to the first reply, {name} against grpclib", cpu, most, goal, more=False)
+    for client, bound, aim in (("Channel", 1.3, 1.0), ("OrbitClient", 2.0, 1.3)):
+        cpu = times(first_reply.SCENARIO, client, "cpu_ms", theirs="grpclib")
+        yield Target(f"CPU from the start to the first reply, {client} against grpclib", cpu, bound, aim, more=False)
 
 
 def directory_targets() -> Iterator[Target]:

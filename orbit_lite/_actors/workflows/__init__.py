@@ -15,3 +15,7 @@
 
 `orbit_lite._actors.workflows.runs` has the rows.
 """
+
+from orbit_lite import _lazy
+
+_lazy.offer(__name__)  # most clients need none of the modules

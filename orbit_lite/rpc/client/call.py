@@ -42,7 +42,6 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.timers import Timer
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.compression import IDENTITY
-from orbit_lite.rpc.wire.details import decoded
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, rpc_error
 from orbit_lite.rpc.wire.framing import MessageReader, frame_message, framer
 from orbit_lite.rpc.wire.headers import Outcome, encoding_of, read_outcome, read_response
@@ -622,6 +621,8 @@ class ClientCall(Generic[Q, R]):
         raise self._failure
 
     def _details_of(self, outcome: Outcome) -> Any:
+        from orbit_lite.rpc.wire.details import decoded  # noqa: PLC0415
+
         return decoded(outcome.details, self.method.reply_type)
 
     def _expire(self) -> None:

@@ -14,7 +14,6 @@ from functools import lru_cache
 from orbit_lite.errors import OrbitError, ParseError, SerializationError, Status, quote
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.wire.compression import ACCEPTED, GZIP, IDENTITY, accepts
-from orbit_lite.rpc.wire.details import decode_details, encode_details
 from orbit_lite.rpc.wire.errors import StatusReply, rpc_error
 from orbit_lite.rpc.wire.metadata import (
     NOTHING,
@@ -178,6 +177,8 @@ def trailer_headers(reply: StatusReply, on_loss: Callable[[OrbitError], None] = 
         headers.append(("grpc-message", message))
     if reply.details:
         try:
+            from orbit_lite.rpc.wire.details import encode_details  # noqa: PLC0415
+
             details = encode_details(reply.status, decode_message(message), reply.details)  # they repeat the message
             headers.append(details_header(details))
         except OrbitError as error:
@@ -344,6 +345,8 @@ def _read_outcome(block: HeaderBlock) -> Outcome:
     details = Metadata.decode([("details-bin", fields[DETAILS])]).get("details-bin") if DETAILS in fields else None
     if not isinstance(details, bytes):
         return Outcome(Status(int(text)), message, (), metadata)
+    from orbit_lite.rpc.wire.details import decode_details  # noqa: PLC0415
+
     return Outcome(Status(int(text)), message, decode_details(details), metadata, details)
 
 

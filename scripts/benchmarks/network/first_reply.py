@@ -11,9 +11,9 @@ from functools import partial
 
 import orbit_lite
 from benchmarks.processes import environment
-from benchmarks.run import Run, Step
+from benchmarks.run import OURS, Run, Step
 
-SCENARIO, CASE = "first-reply", "a new process"
+SCENARIO, CASES = "first-reply", ("Channel", "OrbitClient")
 
 _FRAME = """
 import asyncio, sys, time
@@ -66,7 +66,10 @@ def measure(run: Run) -> None:
         variables = environment({"PYTHONPYCACHEPREFIX": bytecode, "PYTHONDONTWRITEBYTECODE": ""})
         found = asyncio.run(run_programs([PROGRAMS[name] for name in names], variables))
     for name, (seconds, *modules) in list(zip(names, found, strict=True))[len(PROGRAMS) :]:  # the first ones compile
-        run.results.add(SCENARIO, CASE, name, {"cpu_ms": float(seconds) * 1e3, "modules": len(modules)})
+        figures = {"cpu_ms": float(seconds) * 1e3, "modules": len(modules)}
+        for case in CASES:
+            if name in (case, "grpclib"):
+                run.results.add(SCENARIO, case, OURS if name == case else name, figures)
 
 
 async def run_programs(programs: list[str], variables: dict[str, str] | None = None) -> list[list[str]]:
