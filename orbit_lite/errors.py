@@ -12,7 +12,7 @@ configuration, internal …), so a program can handle kinds and need not know tr
 
 An error keeps its class across a cluster: its `orb_code` travels with it, and `kind_of` finds the class.
 
-This module imports nothing else of the library; `orbit_lite.rpc` has the tables that translate HTTP and HTTP/2 codes.
+Only `kind_of` imports other modules of ours; `orbit_lite.rpc` has the tables that translate HTTP and HTTP/2 codes.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from __future__ import annotations
 import builtins
 import contextlib
 import enum
+import importlib
 import json
 import re
 from collections.abc import Mapping, Sequence
@@ -141,10 +142,26 @@ class Executed(enum.Enum):
 
 #: `orb_code` → class of a peer's error: the class that declares the code, or its parent (see `OrbitError.is_believed`).
 _KINDS_BY_CODE: dict[str, type[OrbitError]] = {}
+#: The other modules that declare codes, with the beginnings of those. A process may get an error before it needs them.
+_DECLARED_IN = {
+    "codec._json.messages": ("ORB-1507",),
+    "codec.declarations": ("ORB-1505", "ORB-1506"),
+    "codec.errors": ("ORB-1503", "ORB-1504"),
+    "directory.replicated.directory": ("ORB-1307",),
+    "directory.replicated.registration": ("ORB-1306",),
+    "etcd.errors": ("ORB-1340",),
+    "raft.core.errors": ("ORB-30",),
+    "rpc.wire.errors": ("ORB-20",),
+    "rpc.wire.metadata": ("ORB-1508",),
+}
 
 
 def kind_of(orb_code: str) -> type[OrbitError] | None:
-    """Return the class of a peer's error with this code, or None if no module that declares the code was imported."""
+    """Return the class of a peer's error with this code, or None if this release has none."""
+    if orb_code not in _KINDS_BY_CODE:
+        for module, beginnings in _DECLARED_IN.items():
+            if orb_code.startswith(beginnings):
+                importlib.import_module(f"orbit_lite.{module}")
     return _KINDS_BY_CODE.get(orb_code)
 
 

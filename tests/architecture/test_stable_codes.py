@@ -5,12 +5,14 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
 
 import orbit_lite
-from orbit_lite.errors import OrbitError
+from orbit_lite.errors import _DECLARED_IN, OrbitError
 from orbit_lite.telemetry.codes import CODES, FAMILIES
 
 
@@ -19,7 +21,12 @@ def kinds() -> list[type[OrbitError]]:
     """Every class of error in the package."""
     for module in pkgutil.walk_packages(orbit_lite.__path__, "orbit_lite."):
         if not module.name.startswith(
-            ("orbit_lite.testing.", "orbit_lite.security._signing.pyca", "orbit_lite.__main__")
+            (
+                "orbit_lite.testing.",
+                "orbit_lite.security._signing.pyca",
+                "orbit_lite.__main__",
+                "orbit_lite._pyinstaller.",
+            )
         ):
             importlib.import_module(module.name)
     return [kind for kind in below(OrbitError) if kind.__module__.startswith("orbit_lite.")]
@@ -50,3 +57,11 @@ def test_every_code_is_explained_under_the_name_of_its_class(kinds: list[type[Or
     assert {code: explanation.name for code, explanation in CODES.items()} == own
     assert list(CODES) == sorted(CODES)
     assert {code[: len("ORB-10")] for code in CODES} == FAMILIES.keys()
+
+
+def test_the_class_of_a_peers_error_does_not_depend_on_what_was_imported(kinds) -> None:
+    for kind in kinds:
+        if "orb_code" in vars(kind) and kind.__module__ != "orbit_lite.errors":
+            assert kind.orb_code.startswith(_DECLARED_IN[kind.__module__.removeprefix("orbit_lite.")])
+    program = "from orbit_lite.errors import kind_of; print(kind_of('ORB-3001').__name__, kind_of('ORB-3099'))"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "NotLeader None\n"
