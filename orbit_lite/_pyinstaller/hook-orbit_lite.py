@@ -1,10 +1,16 @@
 """Tells PyInstaller what no import statement shows: the modules that load by name, the page, and the descriptors."""
 
-from PyInstaller.utils.hooks import can_import_module, collect_data_files, collect_submodules, copy_metadata
+from typing import Any
 
 _LEFT_OUT = ("orbit_lite._pyinstaller", "orbit_lite.testing")
 
-hiddenimports = collect_submodules("orbit_lite", lambda name: not name.startswith(_LEFT_OUT))
-hiddenimports += collect_submodules("orbit_proto")
-hiddenimports += filter(can_import_module, ("opentelemetry.propagate", "opentelemetry.trace"))
-datas = collect_data_files("orbit_lite") + collect_data_files("orbit_proto") + copy_metadata("betterproto")
+
+def hook(api: Any) -> None:
+    """Add them to a build."""
+    from PyInstaller.utils import hooks  # noqa: PLC0415  # tools that import every module need no PyInstaller
+
+    for package in ("orbit_lite", "orbit_proto"):
+        api.add_imports(*hooks.collect_submodules(package, lambda name: not name.startswith(_LEFT_OUT)))
+        api.add_datas(hooks.collect_data_files(package))
+    api.add_imports(*filter(hooks.can_import_module, ("opentelemetry.propagate", "opentelemetry.trace")))
+    api.add_datas(hooks.copy_metadata("betterproto"))

@@ -13,6 +13,7 @@ import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from pkgutil import resolve_name
+from types import SimpleNamespace
 from typing import Annotated
 
 import pytest
@@ -70,10 +71,12 @@ def test_the_hook_for_pyinstaller_has_the_files_and_the_modules_that_load_by_nam
     pytest.importorskip("PyInstaller")
     points = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["entry-points"]
     (folder,) = resolve_name(points["pyinstaller40"]["hook-dirs"])()
-    hook = runpy.run_path(f"{folder}/hook-orbit_lite.py")
+    imports, datas = set(), []
+    api = SimpleNamespace(add_imports=lambda *names: imports.update(names), add_datas=datas.extend)
+    runpy.run_path(f"{folder}/hook-orbit_lite.py")["hook"](api)
     modules = {f"orbit_lite.{name}" for name in (*RELOCATED.values(), "_compat.rpc") if not name.startswith("testing")}
-    assert modules <= set(hook["hiddenimports"])
-    files = {Path(place, Path(file).name).as_posix() for file, place in hook["datas"]}
+    assert modules <= imports
+    files = {Path(place, Path(file).name).as_posix() for file, place in datas}
     assert {"orbit_lite/_admin/page/static/index.html", "orbit_proto/descriptors.binpb"} <= files
 
 
