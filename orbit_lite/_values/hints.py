@@ -14,6 +14,7 @@ from typing import Annotated, Any, ForwardRef, Literal, get_args, get_origin
 from orbit_lite._values.base import ARGUMENT, Converter, Run
 from orbit_lite._values.fields import with_arguments
 from orbit_lite._values.plain import Constraints, Misfit, Named, shown
+from orbit_lite.model import Json
 
 #: The classes of annotated-types, with the attribute that holds the bound, and the test of a value against that.
 _TESTS: dict[str, tuple[str, Callable[[Any, Any], object]]] = {
@@ -39,7 +40,7 @@ def prepared(hint: Any, module: str | None = None) -> Any:
         return prepared(hint.__value__, hint.__module__)
     if isinstance(hint, str | ForwardRef):
         name = hint if isinstance(hint, str) else hint.__forward_arg__
-        return Named(name, module, prepared) if module and name != "Json" else hint
+        return Named(name, module, prepared) if module and name not in ("Json", Json) else hint
     if getattr(origin, "_name", "") in ("Required", "NotRequired", "ReadOnly"):
         return prepared(args[0], module)
     if origin is not Annotated:

@@ -105,9 +105,9 @@ ANYTHING = Plain("a JSON value", frozenset({NoneType, bool, int, float, str, lis
 
 def plain_of(annotation: object, within: tuple[Named, ...] = ()) -> Plain | None:
     """Return the values of a plain annotation, or None for any other. within: the aliases that enclose it."""
-    if isinstance(annotation, Named):  # only its converter can check the values
-        is_plain = annotation in within or plain_of(annotation.value(), (*within, annotation))
-        return Plain(annotation.name, frozenset()) if is_plain else None
+    if isinstance(annotation, Named):  # unless it allows all JSON, only its converter can check the values
+        whole = ANYTHING if annotation in within else plain_of(annotation.value(), (*within, annotation))
+        return whole if whole is None or whole is ANYTHING else Plain(annotation.name, frozenset())
     if annotation is Any or annotation is object or _is_json(annotation):
         return ANYTHING
     origin, args = get_origin(annotation), get_args(annotation)
