@@ -51,6 +51,7 @@ PYPY = (
     "actors/workflows/test_pythons.py",
     "actors/workflows/test_replay.py",
     "actors/workflows/test_waiting.py",
+    "release/test_shop.py::test_runs_go_on_under_pypy",
     "node/test_node.py",
 )
 #: Files and tests that take PyPy long, and check logic that is the same everywhere. `pypy_full` runs them, too.

@@ -1,5 +1,6 @@
 """This version goes on with the collections, indexes, events and runs of each release, wherever it saved them."""
 
+import sys
 import uuid
 from decimal import Decimal
 
@@ -106,6 +107,12 @@ async def check_all(caller):
     await check_accounts(caller)
     await check_rows(caller)
     await check_runs(caller)
+
+
+@pytest.mark.skipif(sys.implementation.name == "cpython", reason="the next test includes it")
+async def test_runs_go_on_under_pypy(files):
+    async with shop_node(data_dir=files / "lone") as node:
+        await check_runs(node)
 
 
 async def test_a_lone_node_goes_on(files):

@@ -123,7 +123,7 @@ def _read(saved: Any) -> Any:
 
 def _with_text(error: Any, text: str) -> Any:
     """Return a copy of an exception that cannot make its text without the values that were not saved."""
-    cls = _subclass(type(error))
+    cls = _subclass(error.__class__)
     copy = cls.__new__(cls, *error.args)
     for name in (*values_of(error), "args", "__cause__", "__context__"):
         with suppress(AttributeError, TypeError):

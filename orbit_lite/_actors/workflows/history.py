@@ -153,6 +153,7 @@ class History:
         for row in old:
             earlier = bisect_right(outcomes, (row.began, row.number - 1), key=attrgetter("at", "number"))
             row.after = min(outcomes[earlier - 1].number + 1, row.number) if earlier else 0
+        self._old_timers = {(row.name, row.due - row.began): row for row in old if row.kind == "sleep" and row.due}
         self.has_old_rows = bool(old)
         self.required = {id: row for id, row in self.unasked.items() if _is_required(row)}
         self._expected = deque(sorted((row for row in self.unasked.values() if not row.is_added), key=_order))
@@ -218,7 +219,7 @@ class History:
     def _match_group(self, level: int, key: object, group: list[Request], found: dict[Request, StepRow]) -> None:
         """Pair equal requests with as many rows that were asked for together, or else each with a row of its branch."""
         if level not in self._indexes:
-            index, sizes = self._indexes[level] = defaultdict(deque), Counter()
+            index, sizes = self._indexes.setdefault(level, (defaultdict(deque), Counter()))
             for row in sorted((row for row in self.unasked.values() if row.branch), key=_order):
                 index[own := self._key(level, row)].append(row)
                 index[own, row.branch].append(row)
@@ -296,6 +297,13 @@ class History:
                 row = None
             if one.kind != "sleep":
                 self._check_old_order(one, row)
+            elif (
+                row is not None
+                and row.is_outcome
+                and (rival := self._old_timers.get((one.name, one.due - one.began)))
+                and _id_of(rival) in self.unasked
+            ):
+                self.required[_id_of(rival)] = rival  # if nothing else asks for it, a timer before it was removed
             if row is not None and _fits_old(one, row):
                 self._take(one, row, found)
             elif row is not None:

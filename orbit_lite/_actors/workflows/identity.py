@@ -67,7 +67,7 @@ def _function(function: Any) -> str:
             with suppress(ValueError):  # the variable has no value yet
                 if function.__name__ == "<lambda>" or not isinstance(cell.cell_contents, int | float):  # a counter
                     bound.append(cell.cell_contents)
-    fixed = [one for one in bound if one is not None and type(one).__hash__ not in (None, object.__hash__)]
+    fixed = [one for one in bound if one is not None and one.__class__.__hash__ not in (None, object.__hash__)]
     return f"{getattr(function, '__name__', '')} {fixed and _whole(fixed, set(), set())}"
 
 

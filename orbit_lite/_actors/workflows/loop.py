@@ -116,7 +116,7 @@ class WorkflowLoop(CustomLoop):
             leave_task(outer, task)
         set_running_loop(self)
         hooks = sys.get_asyncgen_hooks()
-        sys.set_asyncgen_hooks(self._generators.append, id)  # kept, so that the garbage collector ends none
+        sys.set_asyncgen_hooks(self._generators.append, lambda _: None)  # kept, so the garbage collector ends none
         try:
             return work()
         finally:

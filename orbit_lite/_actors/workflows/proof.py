@@ -154,7 +154,7 @@ class _Trial:
         last: dict[object, tuple[int, int]] = {}
         added: dict[str, tuple[int, Request]] = {}  # the last one of a branch or its descendants
         for index, (branch, place, position, one) in enumerate(visits):
-            step = one if one in self.answered and one is not None and one.work is not None else None
+            step = one if one in self.answered and one.work is not None else None
             key = branch, place, step.name if step is not None and place in shared else ""
             before, then = last.get(key, (index, position))
             since, found = (index, step) if key[2] else added.get(branch, (-1, None))

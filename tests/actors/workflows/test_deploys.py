@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import sys
 from contextlib import suppress
 from dataclasses import make_dataclass
 
@@ -144,6 +145,24 @@ async def test_equal_steps_keep_their_outcomes_after_a_new_task_or_step(node, ne
 
 
 @virtual_time
+async def test_equal_steps_of_an_unknown_python_pause_until_they_are_resumed(node, new, any_rows):
+    async def draw():
+        return await new.do("draw")
+
+    async def flow(me):
+        new.context = me.context
+        await asyncio.gather(asyncio.wait_for(draw(), DAY), draw())
+        await me.context.sleep(60)
+
+    run = await node.start(flow)
+    await asyncio.sleep(600)
+    is_in_doubt = any_rows != "now" and sys.version_info >= (3, 12)
+    assert ("If the run began on 3.11" in (await run.status()).problem) == is_in_doubt
+    await run.resume()
+    assert (await run.result(), new.effects) == (None, ["draw"] * 2)
+
+
+@virtual_time
 async def test_a_client_whose_attributes_change_confuses_no_steps(node, new):
     class Client:
         token = ""
@@ -246,6 +265,19 @@ async def test_a_changed_sleep_is_neither_early_nor_slept_again(node, new, befor
     clock = asyncio.get_running_loop().time
     ended = await new.go(code, then=3000)
     assert max(600, round(ended, -1)) == ends
+
+
+@pytest.mark.parametrize("seconds", [60, 500, DAY])
+@virtual_time
+async def test_a_limit_does_not_get_the_end_of_a_removed_sleep(node, new, seconds, any_rows):
+    async def code():
+        if not new.is_new:
+            await asyncio.sleep(500)
+        answer = await asyncio.wait_for(new.context.wait("go"), seconds)
+        await new.context.step("again", new.context.signal, "go")
+        return answer
+
+    assert await new.go(code, after=510, then=10) == (True if any_rows == "now" else "paused")
 
 
 @pytest.mark.parametrize("test", [bool, lambda got: not got, lambda got: got == "x", lambda got: got is not None])

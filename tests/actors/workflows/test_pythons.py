@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 
 import orbit_lite
+import orbit_proto
 from orbit_lite import OrbitNode, actor, step_key, workflow
 
 DAY = 86_400
@@ -76,7 +77,8 @@ async def finish(folder):
 
 
 def test_runs_of_another_python_end_with_what_they_saw_there(tmp_path):
-    paths = os.pathsep.join([str(Path(orbit_lite.__file__).parents[1]), *site.getsitepackages()])
+    own = [str(Path(package.__file__).parents[1]) for package in (orbit_lite, orbit_proto)]
+    paths = os.pathsep.join([*own, *site.getsitepackages()])
     command = [os.environ.get("ORBIT_FIRST_PYTHON", sys.executable), __file__, str(tmp_path)]
     there = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": paths, "PYTHONHASHSEED": "77"})
     assert asyncio.run(finish(tmp_path)) == json.loads(there)
