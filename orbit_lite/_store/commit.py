@@ -8,18 +8,22 @@ from dataclasses import replace
 from typing import Final
 
 from orbit_lite._store.answers import Failure, failure_in
-from orbit_lite.converters.records import actor_to_text, change_to_proto
+from orbit_lite._store.entry import write_commit
+from orbit_lite.converters.records import (
+    UNWRITABLE,
+    actor_to_text,
+    change_items,
+)
 from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model import Change, ChangeSet
 from orbit_lite.model._limits import change_problem
-from orbit_lite.model._rows import IndexKey, SpaceChange, size_of
+from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry.tracing import Moment
-from orbit_proto.orbit import lite
 
-#: Most bytes that the encoding adds to an answer, a row or an index key, and to a change or a space besides its name.
-_PER_ITEM: Final = 12
-_PER_CHANGE: Final = 80
+#: Most bytes that any version adds to an item, and to the only change of a commit.
+PER_ITEM: Final = 5
+_PER_CHANGE: Final = 100
 #: Answers up to this many characters are always kept.
 _SHORT: Final = 1_000
 
@@ -87,7 +91,7 @@ class Commit:
             return False
         try:
             size = (self._size or _PER_CHANGE + 4 * len(self.actors[0]) + _size(earlier)) + _size(change)
-        except OrbitError:  # one of them cannot be written, and must fail alone
+        except (OrbitError, *UNWRITABLE):  # one of them cannot be written, and must fail alone
             return False
         if size + len(change.state or b"") > room:
             return False
@@ -145,8 +149,8 @@ class Commit:
             spaces[name] = SpaceChange(rows, first.is_cleared, max(first.floor, change.floor), header)
         return spaces
 
-    def encode(self, room: int) -> bytes:
-        """Return the commit as a piece of an entry: concatenating messages merges them. No change joins it afterwards.
+    def encode(self, room: int, is_packed: bool) -> bytes:
+        """Return the commit for an entry; see `write_commit`. No change joins it afterwards.
 
         If it is larger than `room` bytes, its long answers are not kept. Raises SerializationError, also for a
         single state that is larger, and for rows past their limits.
@@ -155,8 +159,10 @@ class Commit:
             if self.version == 3 and not self._size:  # merged changes are checked already
                 for change in self.changes:
                     _check(change)
-            data = self._write()
-            self.data = self._write() if len(data) > room and self._shorten(room) else data
+            data = write_commit(self.set, self.changes, self.actors, is_packed=is_packed)
+            if len(data) > room and self._shorten(room):
+                data = write_commit(self.set, self.changes, self.actors, is_packed=is_packed)
+            self.data = data
         return self.data
 
     def _shorten(self, room: int) -> bool:
@@ -167,14 +173,6 @@ class Commit:
         for at, change in answered:
             self.changes[at] = replace(change, answers=_shortened(change.answers), repeated=_shortened(change.repeated))
         return bool(answered)
-
-    def _write(self) -> bytes:
-        changes = [change_to_proto(change, actor) for change, actor in zip(self.changes, self.actors, strict=True)]
-        told = self.set
-        commit = lite.RecordsCommit(changes, told.transaction, told.result, told.begun)
-        if told.nested:
-            commit.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
-        return bytes(lite.RecordsEntry(commits=[commit]))
 
 
 def _checked_keys(change: Change) -> list[IndexKey]:
@@ -187,22 +185,11 @@ def _check(change: Change) -> None:
 
 
 def _size(change: Change) -> int:
-    """Return the most bytes that a change takes in an entry, without actor and state. Raises SerializationError."""
-    size = 0
+    """Return the most bytes that a change takes in an entry, without actor and state. Raises if it has none."""
     if change.spaces or change.index_keys:
         _check(change)
-        for name, space in change.spaces.items():
-            size += _PER_CHANGE + 4 * len(name) + len(space.floor) + len(space.header or b"")
-            size += _PER_ITEM * len(space.rows) + size_of(space.rows)
-        size += sum([_PER_ITEM + 4 * len(name) + len(key or b"") for name, key, _, _ in change.index_keys])
-    if not change.repeated and not change.later and not change.cancelled:  # for speed
-        for call, answer in change.answers.items():
-            if not call.isascii() or not answer.isascii():
-                break
-            size += _PER_ITEM + len(call) + len(answer)
-        else:
-            return size
-    return len(bytes(change_to_proto(replace(change, state=None), "")))
+    _, _, _, *items = change_items(change, "")
+    return PER_ITEM * len(items) + len(b"".join(items))
 
 
 def _shortened(answers: Mapping[str, str]) -> dict[str, str]:

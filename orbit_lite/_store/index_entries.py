@@ -14,7 +14,7 @@ from heapq import merge
 from itertools import chain, filterfalse
 
 from orbit_lite._store.layers import OVERHEAD, Layers, Position, Recent, SortedKeys
-from orbit_lite.converters.records import pack_index_keys, unpack_index_keys
+from orbit_lite.converters.records import StoredChange, pack_index_keys, unpack_index_keys
 from orbit_lite.errors import quote
 from orbit_proto.orbit import lite
 
@@ -107,7 +107,7 @@ class IndexEntries:
         kept = [key for key in unpack_index_keys(self.packed(actor)) if key.is_reserved or key.name not in names]
         self.replace(actor, pack_index_keys([*kept, *new]))
 
-    def refusal(self, changes: Sequence[lite.RecordChange]) -> lite.RefusedCommit | None:
+    def refusal(self, changes: Sequence[StoredChange]) -> lite.RefusedCommit | None:
         """Return why a unique key forbids a commit, or None. Only the keys after all of its changes count."""
         after = {one.actor: None if one.state is None else one.index_keys for one in changes if one.version != one.read}
         gained = [(actor, name, key) for actor, packed in after.items() for name, key in self._gained(actor, packed)]

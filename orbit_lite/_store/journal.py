@@ -7,8 +7,8 @@ quick disk leaves no time for changes to arrive. So a busy journal also waits wh
 An entry that may have been lost is resent with the same number, so the machine detects duplicates. So a commit is
 either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
 
-An entry has the oldest version that can express it, so a cluster that uses nothing new can go back to an older release.
-The first commit that needs a newer version waits until the log has confirmed that all members read it.
+Entries are packed (version 4) once the log has confirmed that all members read that. Until then an entry has the oldest
+version that can express it, and the first commit that needs a newer one waits for such a confirmation.
 
 A commit that is larger than an entry travels in parts, one such commit at a time. The parts have no effect until a last
 entry names them. Commits of other actors pass one that waits for either reason.
@@ -27,12 +27,13 @@ from typing import Any, Final, Protocol
 
 from orbit_lite._runtime.futures import settle
 from orbit_lite._store.answers import NOTE, RESTORED, UNDONE, Failure
-from orbit_lite._store.commit import Commit
+from orbit_lite._store.commit import PER_ITEM, Commit
+from orbit_lite._store.entry import Draft, name_parts
 from orbit_lite._store.machine import ACTORS, MOVED
 from orbit_lite._store.ports import Store
-from orbit_lite._store.rules import ENTRY_VERSION, RecordsState, Result
+from orbit_lite._store.rules import RecordsState, Result
 from orbit_lite.background import spawn
-from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
+from orbit_lite.converters.records import ENTRY_VERSION, actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.errors import (
     CommitRefused,
     ConfigurationError,
@@ -41,6 +42,7 @@ from orbit_lite.errors import (
     IndexNotReady,
     OrbitError,
     ParseError,
+    SerializationError,
     StateUnavailable,
     StateUnknown,
     TransactionAborted,
@@ -69,6 +71,8 @@ _LONGEST_QUESTION: Final = LONGEST_ID + 1024
 #: Seconds to wait for the members' versions, and for this node to catch up before a transaction with an id.
 _VERSION_PATIENCE: Final = 10.0
 _READ_PATIENCE: Final = 1.0
+#: Seconds between two questions whether all members read packed entries.
+_VERSION_PAUSE: Final = 10.0
 #: Turns of the loop without a new change after which a busy journal sends: a call needs some from its socket to here.
 _QUIET_TURNS: Final = 4
 #: Most seconds for which it waits while they keep coming. It waits no longer than the last entry took, either.
@@ -76,7 +80,7 @@ _LONGEST_GATHERING: Final = 0.01
 
 
 class Log(Protocol):
-    """The part of RaftConsensus that the journal needs."""
+    """The part of RaftConsensus that the journal needs. No other node reads a log that has `_is_private`."""
 
     async def propose(self, machine: str, data: bytes, *, version: int = ..., timeout: float | None = ...) -> bytes:
         """See `RaftConsensus.propose`. An empty entry has no effect on the records."""
@@ -84,33 +88,30 @@ class Log(Protocol):
 
 @dataclass(slots=True)
 class _Question:
-    """A claim, an abort or an update. piece: its bytes in an entry. answer: the new epoch, the outcome, or None.
+    """Items for the list `kind` of a `Draft`. answer: the outcome of the first abort, or else the entry's index."""
 
-    aborts: how many ids it aborts; the first one's outcome is the answer.
-    """
-
-    piece: bytes
+    kind: str
+    items: list[bytes]
     answer: asyncio.Future[Any]
-    aborts: int
 
 
 @dataclass(slots=True)
 class _Entry:
-    """An entry in flight. pieces: its bytes. left: room for more. partial: the commit of which it has a part."""
+    """An entry in flight. left: room for more. partial: the commit of which it has a part."""
 
-    pieces: list[bytes]
     left: int
-    version: int = 1
+    draft: Draft = field(default_factory=Draft)
+    is_empty: bool = True
     partial: Commit | None = None
     commits: list[Commit] = field(default_factory=list)
     questions: list[_Question] = field(default_factory=list)
 
-    def add(self, piece: bytes) -> bool:
-        """Add bytes if they fit, or if they are the first. Return whether they were added."""
-        if len(piece) > self.left and len(self.pieces) > 1:
+    def reserve(self, size: int) -> bool:
+        """Take the room for an item if it fits, or if it is the first. Return whether it may be added."""
+        if size > self.left and not self.is_empty:
             return False
-        self.pieces.append(piece)
-        self.left -= len(piece)
+        self.left -= size + PER_ITEM
+        self.is_empty = False
         return True
 
     def settle(self, reply: lite.RecordsReply) -> None:
@@ -120,8 +121,8 @@ class _Entry:
             settle(commit.waiting, _error_of(refused[position]) if position in refused else None)
         outcomes = iter(reply.outcomes)
         for question in self.questions:
-            if question.aborts:
-                outcome, *_ = islice(outcomes, question.aborts)
+            if question.kind == "aborts":
+                outcome, *_ = islice(outcomes, len(question.items))
                 settle([question.answer], Outcome(outcome.is_committed, outcome.result))
             else:
                 settle([question.answer], reply.epoch)
@@ -152,10 +153,13 @@ class Journal:
         self._name = name
         self._clock = clock
         self._now = now
-        #: What an entry has for its pieces.
-        self._room = max_bytes - len(bytes(lite.RecordsEntry(name, 1 << 63, 1 << 63, version=ENTRY_VERSION)))
+        #: What an entry has for its items.
+        self._room = max_bytes - len(Draft().write(name, 0, 0, is_packed=True)) - PER_ITEM
         self._read = read
         self._version = 1  # all members read entries up to this version
+        self._is_packed: bool = getattr(log, "_is_private", False)
+        self._may_pack = False  # set by a node whose settings allow packed entries in the Raft log
+        self._packing: asyncio.Task[None] | None = None
         self._compatible_with: str | None = None  # the node's setting
         self._upgrading: asyncio.Task[None] | None = None
         self._partial: Commit | None = None  # the commit whose parts are being sent
@@ -253,7 +257,7 @@ class Journal:
         name = actor_to_text(actor)
         if (released := self._held.get(name)) is not None:
             await released.wait()
-        epoch = await self._ask(lite.RecordsEntry(claims=[name]))
+        epoch = await self._ask("claims", _encoded(name))
         self._claimed += 1
         if (life := await self._store.read(lambda state: state.life(name, epoch))) is None:
             raise _refusal("another node has claimed the actor since")
@@ -261,26 +265,25 @@ class Journal:
 
     async def _claim_all(self, actors: Sequence[str]) -> list[int]:
         """Claim actors for an operator, even held or prepared ones. Return their epochs. Raises OrbitError."""
-        size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + 4))
+        size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + PER_ITEM))
         groups = [list(actors[start : start + size]) for start in range(0, len(actors), size)]
-        epochs = await asyncio.gather(*(self._ask(lite.RecordsEntry(claims=group)) for group in groups))
+        epochs = await asyncio.gather(*(self._ask("claims", _encoded(*group)) for group in groups))
         return [epoch for group, epoch in zip(groups, epochs, strict=True) for _ in group]
 
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
         aborts = [transaction, _final(transaction)] if is_final else [transaction]
-        outcome: Outcome = await self._ask(lite.RecordsEntry(aborts=aborts))
+        outcome: Outcome = await self._ask("aborts", _encoded(*aborts))
         return outcome
 
     async def update(self, update: lite.RecordedCallUpdate) -> None:
         """Note how an attempt to make a scheduled call ended. Raises OrbitError."""
-        await self._ask(lite.RecordsEntry(updates=[update]))
+        await self._ask("updates", [bytes(update)])
 
-    async def _ask(self, question: lite.RecordsEntry) -> Any:
-        piece = bytes(question)
-        if len(piece) > _LONGEST_QUESTION:
-            raise ParseError(f"names have {len(piece)} bytes, and at most {_LONGEST_QUESTION} are possible")
+    async def _ask(self, kind: str, items: list[bytes]) -> Any:
+        if (size := sum(map(len, items))) > _LONGEST_QUESTION:
+            raise ParseError(f"names have {size} bytes, and at most {_LONGEST_QUESTION} are possible")
         answer = asyncio.get_running_loop().create_future()
-        self._questions.append(_Question(piece, answer, len(question.aborts)))
+        self._questions.append(_Question(kind, items, answer))
         self._arrived += 1
         self._wake()
         return await answer
@@ -323,7 +326,7 @@ class Journal:
                 began, is_shared, self._arrived = now(), self._arrived > 1, 0
                 try:
                     with joint("entry", [since for commit in entry.commits for since in commit.moments]):
-                        reply = await self._decide(b"".join(entry.pieces))
+                        reply = await self._decide(self._write(entry))
                     if reply.is_moved:
                         raise StateUnavailable(MOVED)
                     self._refused += len(reply.refused)
@@ -352,7 +355,7 @@ class Journal:
 
     def _take(self) -> _Entry | None:
         """Return the next entry, with as much pending work as fits; None: all of it waits for the members' versions."""
-        entry = _Entry([bytes(lite.RecordsEntry(self._name, self._number + 1, self._clock()))], self._room)
+        entry = _Entry(self._room)
         passed: list[Commit] = []  # they stay in the queue, and so do later commits of their actors
         blocked: set[str] = set()
         while self._commits:
@@ -365,27 +368,31 @@ class Journal:
             if piece is None:
                 passed.append(self._commits.popleft())
                 blocked.update(commit.actors)
-            elif entry.add(piece):
+            elif entry.reserve(len(piece)):
+                entry.draft.commits.append(piece)
                 self._remove(commit)
                 entry.commits.append(commit)
-                entry.version = max(entry.version, commit.version)
+                entry.draft.version = max(entry.draft.version, commit.version)
             else:
                 break
         self._commits.extendleft(reversed(passed))
-        self._take_questions(entry)
-        if len(entry.pieces) == 1:
-            return None
-        if entry.version > 1:
-            entry.pieces.append(bytes(lite.RecordsEntry(version=entry.version)))
+        if self._questions:
+            self._take_questions(entry)
+        return None if entry.is_empty else entry
+
+    def _write(self, entry: _Entry) -> bytes:
+        """Give an entry the next number, and return its bytes."""
+        if self._packing is None and self._may_pack:
+            self._packing = spawn(self._begin_to_pack(), "packed entries")
         self._number += 1
-        return entry
+        return entry.draft.write(self._name, self._number, self._clock(), is_packed=self._is_packed)
 
     def _piece(self, commit: Commit, entry: _Entry) -> bytes | None:
         """Return what commits the changes in this entry, or None if they must wait. Raises OrbitError.
 
         Of a commit that is too large, the next part goes into the entry. It leaves half of the room to others.
         """
-        data = commit.encode(self._room)
+        data = commit.encode(self._room, self._is_packed)
         is_whole = len(data) <= self._room or not self._store._needs_parts
         if not is_whole:
             commit.version = max(commit.version, 2)
@@ -403,10 +410,11 @@ class Journal:
             return None
         size = max(1, self._room // 2)
         if not (part := data[commit.parts * size : (commit.parts + 1) * size]):
-            return bytes(lite.RecordsEntry(commits=[lite.RecordsCommit(parts=commit.parts)]))
-        if entry.add(bytes(lite.RecordsEntry(part=lite.RecordsPart(commit.parts, part)))):
+            return name_parts(commit.parts)
+        if entry.reserve(len(part)):
+            entry.draft.part = commit.parts, part
             commit.parts += 1
-            entry.version = max(entry.version, 2)
+            entry.draft.version = max(entry.draft.version, 2)
             self._partial = entry.partial = commit
         else:
             entry.left = 0  # else later commits could keep it waiting for ever
@@ -415,11 +423,13 @@ class Journal:
     def _take_questions(self, entry: _Entry) -> None:
         """Add the questions that fit to an entry."""
         waiting, self._questions = self._questions, []
-        asked = set[bytes]()
+        asked = set[tuple[object, ...]]()
         for question in waiting:
             # Two claims of an actor go into two entries: each life's epoch is its entry's index.
-            if question.piece not in asked and entry.add(question.piece):
-                asked.add(question.piece)
+            items, key = question.items, (question.kind, *question.items)
+            if key not in asked and entry.reserve(sum(map(len, items)) + PER_ITEM * len(items)):
+                asked.add(key)
+                getattr(entry.draft, question.kind).extend(items)
                 entry.questions.append(question)
             else:
                 self._questions.append(question)
@@ -449,6 +459,15 @@ class Journal:
 
     # ------------------------------------------------------------ versions
 
+    async def _begin_to_pack(self) -> None:
+        """Ask until the log confirms that all members read packed entries. No commit waits for this."""
+        while not self._is_packed:
+            try:
+                await self._log.propose(ACTORS, b"", version=ENTRY_VERSION, timeout=_VERSION_PAUSE / 5)
+                self._is_packed, self._version = True, ENTRY_VERSION
+            except OrbitError:
+                await asyncio.sleep(_VERSION_PAUSE)
+
     async def _upgrade(self, version: int) -> None:
         """Have the log confirm that all members read a version of entries, or refuse the commits that need it."""
         try:
@@ -465,7 +484,7 @@ class Journal:
                 else:
                     self._refuse(commit, _refusal(problem, retryable=not is_old))
         else:
-            self._version = version
+            self._version = max(self._version, version)
         finally:
             self._upgrading = None
         self._wake()
@@ -507,7 +526,7 @@ class Journal:
     async def close(self) -> None:
         """Fail everything that is not decided. Later changes are refused."""
         self._is_closed = True
-        tasks = [task for task in (self._sending, self._upgrading) if task is not None]
+        tasks = [task for task in (self._sending, self._upgrading, self._packing) if task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -527,6 +546,13 @@ def _kept(state: RecordsState, id: str, actor: str = "") -> tuple[Result | None,
     if (result := state.result(id, actor)) is None or result[2] is None:
         return result, False
     return result, state.result(RESTORED, actor, after=result[1]) is not None
+
+
+def _encoded(*names: str) -> list[bytes]:
+    try:
+        return list(map(str.encode, names))
+    except UnicodeEncodeError as error:
+        raise SerializationError(f"{quote(error.object)!r}: surrogates have no UTF-8 form") from error
 
 
 def _final(transaction: str) -> str:

@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, NoReturn, TypeVar
 
 from orbit_lite._store.dump import Snapshot
+from orbit_lite._store.entry import Entry, read_entry
 from orbit_lite._store.ports import Counts
 from orbit_lite._store.reading import answer
-from orbit_lite._store.rules import ENTRY_VERSION, Recent, RecordsState, Result, StoredCall
+from orbit_lite._store.rules import Recent, RecordsState, Result, StoredCall
 from orbit_lite._store.sqlite.opening import distrust, draft_in, open_draft, open_tables
 from orbit_lite._store.sqlite.snapshot import reading
 from orbit_lite._store.sqlite.tables import Damaged, SqliteTables, dump_head, index_of
-from orbit_lite.converters.records import change_from_proto
+from orbit_lite.converters.records import ENTRY_VERSION
 from orbit_lite.errors import InternalError, StateUnavailable
 from orbit_lite.model import Life, LiteCommand, LogEntry, TransactionEnd
 from orbit_lite.model._limits import LARGEST_TRANSACTION
@@ -64,6 +65,8 @@ class RecordsMachine:
     reports_commits = _needs_parts = _is_batched = True
     #: The names of the versions of entries that `compatible_with` holds back.
     _withheld: frozenset[str] = frozenset()
+    #: A member that is down may come back with an earlier release, so its last answer does not count for these.
+    _optional = (f"{ACTORS}.v4",)
 
     def __init__(self, folder: Path | None = None, *, owner: str = "") -> None:
         """Raises StoreFailed; ConfigurationError for a file of a newer format."""
@@ -116,7 +119,7 @@ class RecordsMachine:
 
     def apply(self, index: int, data: bytes) -> bytes:
         """Apply an entry. Raises StoreFailed, StoreCorrupt, ParseError: then this node cannot continue."""
-        entry = lite.RecordsEntry.FromString(data)
+        entry = read_entry(data)
         last_number = self.state.head.last_number
         self.advance_clock()  # else each member would add the same pause to the clock
         try:
@@ -137,9 +140,11 @@ class RecordsMachine:
             self.on_recorded()
         return reply
 
-    def _tell_ends(self, index: int, entry: lite.RecordsEntry, data: bytes) -> None:
+    def _tell_ends(self, index: int, entry: Entry, data: bytes) -> None:
         """Tell the listeners which of their transactions an entry has ended. data: its reply."""
         for listener, wanted in self._listeners:
+            if not wanted:
+                continue
             commits = [(at, commit) for at, commit in enumerate(entry.commits) if commit.transaction in wanted]
             aborts = [(at, transaction) for at, transaction in enumerate(entry.aborts) if transaction in wanted]
             if not (commits or aborts) or (reply := lite.RecordsReply.FromString(data)).epoch != index:
@@ -147,7 +152,7 @@ class RecordsMachine:
             refused = {commit.position for commit in reply.refused}
             for position, commit in commits:
                 if position not in refused:
-                    listener(TransactionEnd(commit.transaction, index, list(map(change_from_proto, commit.changes))))
+                    listener(TransactionEnd(commit.transaction, index, [one.to_change() for one in commit.changes]))
             for position, transaction in aborts:
                 if not reply.outcomes[position].is_committed:
                     listener(TransactionEnd(transaction, index))
@@ -358,6 +363,8 @@ class LoneLog:
 
     check: raises OrbitError when the node is not alone.
     """
+
+    _is_private = True
 
     def __init__(self, machine: RecordsMachine, check: Callable[[], None] = lambda: None) -> None:
         self._machine = machine

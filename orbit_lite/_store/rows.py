@@ -13,9 +13,8 @@ from hashlib import blake2b
 from typing import Final
 
 from orbit_lite._store.layers import OVERHEAD, Layers, StoredSpace
-from orbit_lite.converters.records import spaces_from_proto
+from orbit_lite.converters.records import StoredChange
 from orbit_lite.model._rows import SpaceChange, size_of
-from orbit_proto.orbit import lite
 
 #: Stands for a space that does not exist.
 NO_SPACE: Final = StoredSpace(b"", 0, b"", b"")
@@ -37,7 +36,7 @@ def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
     }
 
 
-def new_space_id(change: lite.RecordChange, name: str) -> bytes:
+def new_space_id(change: StoredChange, name: str) -> bytes:
     """Return the id of a space that a change creates or clears. An actor's epoch and version never repeat together."""
     seed = f"{change.epoch} {change.version} {len(name)} {name}{change.actor}"
     return blake2b(seed.encode(), digest_size=16).digest()
@@ -87,10 +86,10 @@ class Rows:
 
     # ------------------------------------------------------------ changes
 
-    def apply(self, change: lite.RecordChange) -> None:
+    def apply(self, change: StoredChange) -> None:
         """Change the spaces of an actor."""
         spaces = dict(self.spaces(change.actor))
-        for name, changed in spaces_from_proto(change.spaces).items():
+        for name, changed in change.spaces.items():
             space = spaces.pop(name, NO_SPACE)
             if changed.is_cleared and space is not NO_SPACE:
                 self._layers.recent.dropped[space.id] = None

@@ -15,18 +15,19 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from heapq import merge
 from typing import Final
 
 from orbit_lite._store.answers import failure_in
+from orbit_lite._store.entry import Entry, StoredCommit, read_commit
 from orbit_lite._store.index_entries import IndexEntries
 from orbit_lite._store.layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
 from orbit_lite._store.rows import NO_SPACE, Rows
-from orbit_lite.converters.records import check_fields, unpack_index_keys
-from orbit_lite.errors import ParseError, quote
+from orbit_lite.converters.records import StoredChange, unpack_index_keys
+from orbit_lite.errors import quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
 from orbit_lite.model._rows import Space
 from orbit_lite.model.records import delivery_of
@@ -44,15 +45,9 @@ __all__ = [
     "Tables",
 ]
 
-#: The newest version of entries. 2: nested transactions, and commits in parts. 3: rows and index keys.
-ENTRY_VERSION: Final = 3
-
 #: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
-
-#: Fields that most changes lack. Reading an absent list creates it.
-_RARE: Final = frozenset({"repeated", "cancelled", "later"})
 
 
 @dataclass(slots=True)
@@ -76,12 +71,6 @@ class Head:
     calls: int = 0
     parked: int = 0
     moved_to: str = ""
-
-
-def _check_version(entry: lite.RecordsEntry) -> None:
-    if entry.version > ENTRY_VERSION:
-        raise ParseError(f"its version is {entry.version}, and this node knows up to {ENTRY_VERSION}: upgrade it")
-    check_fields(entry)
 
 
 def _parts_of(author: str) -> StoredSpace:
@@ -192,16 +181,13 @@ class RecordsState(Layers):
 
     # ------------------------------------------------------------ entries
 
-    def apply(self, index: int, entry: lite.RecordsEntry) -> bytes:
-        """Apply an entry and return the reply. Raises ParseError for an entry of a newer version.
-
-        Afterwards the entry has the commits that its parts stood for.
-        """
-        _check_version(entry)
+    def apply(self, index: int, entry: Entry) -> bytes:
+        """Apply an entry and return the reply. Afterwards the entry has the commits that its parts stood for."""
         head = self.head
         self._advance(index, entry.now_ms)
-        if not entry.number and not head.moved_to and not (entry.move.only_if_empty and (head.records or head.calls)):
-            head.moved_to = entry.move.store
+        move = None if entry.number or head.moved_to else entry.move
+        if move is not None and not (move.only_if_empty and (head.records or head.calls)):
+            head.moved_to = move.store
             for author in head.authors if head.moved_to else ():
                 self._take_parts(author)
         last, _, reply = head.authors.get(entry.journal, (0, 0, b""))
@@ -209,13 +195,10 @@ class RecordsState(Layers):
             return reply if entry.number == last else b""
         if head.moved_to:
             return bytes(lite.RecordsReply(is_moved=True))
-        for position, commit in enumerate(entry.commits):
-            if commit.parts and len(parts := self._take_parts(entry.journal)) == commit.parts:
-                whole = lite.RecordsEntry.FromString(b"".join(parts))
-                _check_version(whole)
-                [entry.commits[position]] = whole.commits
         refused = []
         for position, commit in enumerate(entry.commits):
+            if commit.parts and len(parts := self._take_parts(entry.journal)) == commit.parts:
+                commit = entry.commits[position] = read_commit(b"".join(parts))  # noqa: PLW2901
             if (refusal := self._refusal(commit)) is None:
                 self._commit(commit)
             else:
@@ -223,11 +206,11 @@ class RecordsState(Layers):
                 refused.append(refusal)
         for actor in entry.claims:
             self._claim(actor)
-        outcomes = [self._abort(transaction) for transaction in entry.aborts]
+        outcomes = list(map(self._abort, entry.aborts))
         for update in entry.updates:
             self._update(update)
-        if "part" in vars(entry):
-            self._keep_part(entry.journal, entry.part)
+        if entry.part is not None:
+            self._keep_part(entry.journal, *entry.part)
         reply = bytes(lite.RecordsReply(index, refused, outcomes))
         head.authors[entry.journal] = entry.number, self._span, reply
         return reply
@@ -259,14 +242,14 @@ class RecordsState(Layers):
 
     # ------------------------------------------------------------ commits
 
-    def _keep_part(self, author: str, part: lite.RecordsPart) -> None:
+    def _keep_part(self, author: str, position: int, part: bytes) -> None:
         """Keep a part of a commit, unless the one before it is gone."""
         space = _parts_of(author)
-        if not part.position:
+        if not position:
             self._take_parts(author)
-        elif self.rows.get(space, (part.position - 1).to_bytes(4)) is None:
+        elif self.rows.get(space, (position - 1).to_bytes(4)) is None:
             return
-        self.rows.write(space.id, {part.position.to_bytes(4): part.data})
+        self.rows.write(space.id, {position.to_bytes(4): part})
 
     def _take_parts(self, author: str) -> list[bytes]:
         """Delete an author's parts, and return them."""
@@ -275,7 +258,7 @@ class RecordsState(Layers):
         self.rows.write(space.id, dict.fromkeys(parts))
         return [part or b"" for part in parts.values()]
 
-    def _refusal(self, commit: lite.RecordsCommit) -> lite.RefusedCommit | None:
+    def _refusal(self, commit: StoredCommit) -> lite.RefusedCommit | None:
         """Return why none of a commit's changes may be applied, or None."""
         if reason := self._conflict(commit):
             return lite.RefusedCommit(reason=reason)
@@ -284,14 +267,14 @@ class RecordsState(Layers):
                 return self.indexes.refusal(commit.changes)
         return None
 
-    def _conflict(self, commit: lite.RecordsCommit) -> str:
+    def _conflict(self, commit: StoredCommit) -> str:
         """Return how a commit conflicts with earlier entries, or an empty text."""
         if commit.parts:
             return "its first parts came too long ago"
         changes, transaction = commit.changes, commit.transaction
         if transaction and (problem := self._problem_with(transaction, commit.begun)):
             return problem
-        for inner in vars(commit).get("nested", ()):
+        for inner in commit.nested:
             if problem := self._problem_with(inner.id, inner.begun):
                 return f"nested transaction {quote(inner.id)}: {problem}"
         for change in changes:
@@ -304,13 +287,13 @@ class RecordsState(Layers):
             return "it changes an actor twice"
         return ""
 
-    def _commit(self, commit: lite.RecordsCommit) -> None:
+    def _commit(self, commit: StoredCommit) -> None:
         for change in commit.changes:
             self._change(change)
-        for inner in vars(commit).get("nested", ()):
-            self._remember(inner.id, "", inner.result)
+        for inner in commit.nested:
+            self._remember(inner.id, inner.result)
         if commit.transaction:
-            self._remember(commit.transaction, "", commit.result)
+            self._remember(commit.transaction, commit.result)
 
     def _problem_with(self, transaction: str, begun: int) -> str:
         """Return why an attempt cannot commit, or an empty text. begun: its coordinator knew the results up to then."""
@@ -321,46 +304,47 @@ class RecordsState(Layers):
             return "a transaction of this id has committed before"
         return "it was aborted"
 
-    def _change(self, change: lite.RecordChange) -> None:
-        actor, state = change.actor, change.state
-        recent, present = self.recent, vars(change)  # reading an absent list creates it
-        if change.version != change.read:
-            recent.records[actor] = None if state is None else (change.epoch, change.version, state)
-            self.head.records += (state is not None) - (change.read > 0)  # version 0: there was none
+    def _change(self, change: StoredChange) -> None:
+        actor, epoch, read, version, state, answers, repeated, later, cancelled, spaces, keys = change
+        recent = self.recent
+        if version != read:
+            recent.records[actor] = None if state is None else (epoch, version, state)
+            self.head.records += (state is not None) - (read > 0)  # version 0: there was none
             recent.weight += OVERHEAD + len(state or b"")
-            self.indexes.replace(actor, None if state is None else change.index_keys)
+            self.indexes.replace(actor, None if state is None else keys)
             if state is None:
                 self.rows.delete(actor)
-            elif present.get("spaces"):
+            elif spaces:
                 self.rows.apply(change)
-        elif change.read and change.index_keys:
-            self.indexes.fill(actor, change.index_keys)
-        if answers := present.get("answers"):
-            for call, result in zip(answers[::2], answers[1::2], strict=True):
-                if not self._is_delivery(call, result):
-                    self._remember(call, actor, result)
-        if not _RARE.isdisjoint(present):
-            self._change_calls(actor, change)
-
-    def _change_calls(self, actor: str, change: lite.RecordChange) -> None:
-        """Note the answers to calls that came more than once, and what the actor has cancelled and scheduled."""
-        recent = self.recent
-        if change.repeated:
-            pairs = zip(change.repeated[::2], change.repeated[1::2], strict=True)
-            new = [(self._span, call, result) for call, result in pairs if not self._is_delivery(call, result)]
-            for _, call, result in new:
-                self._remember(call, actor, result)
-            if new:
+        elif read and keys:
+            self.indexes.fill(actor, keys)
+        if answers:
+            self._keep_answers(actor, answers)
+        if repeated:
+            self._keep_answers(actor, repeated)
+            if new := [(self._span, *answer) for answer in repeated.items() if delivery_of(answer[0]) is None]:
                 recent.repeated[actor] = [*self.repeated(actor), *new][-MOST_REPEATED:]
-        for name in change.cancelled:
-            if (number := self._number(actor, name)) is not None:
-                self._drop(number)
-        for later in change.later:
-            self._record(actor, later)
+        for name in cancelled:
+            self._cancel(actor, name)
+        for call in later:
+            self._cancel(actor, call[0])
+            self.head.last_number += 1
+            self.head.calls += 1
+            recent.keep(actor, lite.RecordedCall(*call, self.head.last_number, at_ms=max(1, call[4])))
 
-    def _remember(self, call: str, actor: str, result: str | None) -> None:
+    def _keep_answers(self, actor: str, answers: Mapping[str, str]) -> None:
+        """The answer to a scheduled call need not be kept: the call is removed or retried."""
+        recent, span, index = self.recent, self.head.now_ms // SPAN_MS, self.head.index
+        for call, result in answers.items():
+            if (delivery := delivery_of(call)) is None:
+                recent.results[call, actor] = span, index, result
+                recent.weight += OVERHEAD + len(result)
+            elif failure_in(result) is None:
+                self._answered(*delivery)
+
+    def _remember(self, transaction: str, result: str | None) -> None:
         head, recent = self.head, self.recent
-        recent.results[call, actor] = head.now_ms // SPAN_MS, head.index, result
+        recent.results[transaction, ""] = head.now_ms // SPAN_MS, head.index, result
         recent.weight += OVERHEAD + len(result or "")
 
     def _claim(self, actor: str) -> None:
@@ -385,19 +369,14 @@ class RecordsState(Layers):
         result = self.result(transaction)
         if result is not None and (text := result[2]) is not None:
             return lite.TransactionOutcome(is_committed=True, result=text)
-        self._remember(transaction, "", None)
+        self._remember(transaction, None)
         return lite.TransactionOutcome()
 
     # ------------------------------------------------------------ scheduled calls
 
-    def _record(self, actor: str, call: lite.RecordedCall) -> None:
-        if (number := self._number(actor, call.name)) is not None:
+    def _cancel(self, actor: str, name: str) -> None:
+        if (number := self._number(actor, name)) is not None:
             self._drop(number)
-        number = self.head.last_number = self.head.last_number + 1
-        stored = lite.RecordedCall.FromString(bytes(call))  # the entry keeps its own
-        stored.number, stored.at_ms = number, max(1, call.due_ms)
-        self.head.calls += 1
-        self.recent.keep(actor, stored)
 
     def _drop(self, number: int) -> None:
         if (stored := self.call(number)) is not None:
@@ -406,14 +385,6 @@ class RecordsState(Layers):
             self.head.parked -= not call.at_ms
             self.recent.calls[number] = self.recent.numbers.setdefault(actor, {})[call.name] = None
             self.recent.weight += OVERHEAD
-
-    def _is_delivery(self, call_id: str, result: str) -> bool:
-        """Note the answer to a scheduled call, which need not be kept: the call is then removed or retried."""
-        if (delivery := delivery_of(call_id)) is None:
-            return False
-        if failure_in(result) is None:
-            self._answered(*delivery)
-        return True
 
     def _answered(self, number: int, due_ms: int) -> None:
         """Drop a scheduled call that was answered, or move it to its next time."""

@@ -1,20 +1,20 @@
-"""Convert changes, lives and scheduled calls to the messages in the log, and back.
+"""Convert changes and scheduled calls to what the log and other nodes get, and back.
 
-An actor is text in these messages, with the kind of its key: `Account:s:alice`. Each change of each durable actor takes
-this way on every node, so there is one message for a change, and answers are a flat list.
+An actor is text there, with the kind of its key: `Account:s:alice`. Every member reads every change, so a change is
+*packed*: a list of byte strings, which `struct` and `io` split without a step of Python for each. Earlier releases read
+and write a `lite.RecordChange`.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from io import BytesIO
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
 
 from orbit_lite.errors import ParseError
-from orbit_lite.model import (
-    Change,
-    LaterCall,
-)
+from orbit_lite.model import Change, LaterCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_proto.orbit import lite
@@ -28,13 +28,115 @@ __all__ = [
     "change_to_proto",
 ]
 
-#: Fields that changes of transactions mostly lack.
-_RARE: Final = frozenset({"answers", "repeated", "later", "cancelled", "spaces"})
+#: The newest version of entries. 2: nested transactions, and commits in parts. 3: rows and index keys. 4: packed.
+ENTRY_VERSION: Final = 4
+#: Begins a packed list.
+PACKED: Final = b"\x04"
+#: What packing raises for a value of the wrong type or range, and unpacking for other bytes.
+UNWRITABLE: Final = (struct.error, ValueError, TypeError, AttributeError, OverflowError)
+UNREADABLE: Final = (struct.error, ValueError, StopIteration)
+#: epoch, read, version, whether there is a state, and the counts of answers, repeated, later, cancelled and spaces.
+_CHANGE: Final = struct.Struct("<QQQ?5I")
+#: is_cleared, whether there is a header, and the counts of deleted and written rows.
+_SPACE: Final = struct.Struct("<??II")
 #: The fields that hold messages, at any depth of an entry.
 _INNER: Final = frozenset({"commits", "updates", "move", "part", "changes", "nested", "later", "spaces"})
 #: What precedes the name and the key of a packed index key: flags, and their sizes.
 _INDEX_KEY: Final = struct.Struct(">BHH")
 _UNIQUE, _NO_KEY, _RESERVED = 1, 2, 4
+
+
+class StoredChange(NamedTuple):
+    """A `Change` as the store takes it: actors are text, index keys are bytes, and a `LaterCall` is its fields."""
+
+    actor: str
+    epoch: int
+    read: int
+    version: int
+    state: bytes | None
+    answers: Mapping[str, str]
+    repeated: Mapping[str, str]
+    later: Sequence[tuple[str, str, str, str, int, str]]
+    cancelled: Sequence[str]
+    spaces: Mapping[str, SpaceChange]
+    index_keys: bytes
+
+    def to_change(self) -> Change:
+        """Raises ParseError for an actor that cannot be read."""
+        calls, cancelled, spaces, keys = self[7:]
+        later = tuple([LaterCall(call[0], actor_from_text(call[1]), *call[2:]) for call in calls])
+        return Change(actor_from_text(self.actor), *self[1:7], later, cancelled, spaces, unpack_index_keys(keys))
+
+
+def pack(items: Sequence[bytes]) -> bytes:
+    """Return `PACKED`, the count of the items, the size of each, and then the items."""
+    return b"".join([PACKED, struct.pack(f"<I{len(items)}I", len(items), *map(len, items)), *items])
+
+
+def unpack(data: bytes) -> Iterator[bytes]:
+    """Return the items that `pack` got. Raises one of UNREADABLE."""
+    count = int.from_bytes(data[1:5], "little")
+    sizes, stream = struct.unpack_from(f"<{count}I", data, 5), BytesIO(data)
+    if stream.seek(5 + 4 * count) + sum(sizes) != len(data):
+        raise ValueError("its size is not that of its items")
+    return map(stream.read, sizes)
+
+
+def change_items(change: Change, actor: str) -> list[bytes]:
+    """Return a change as items to pack. actor: its text form. Raises one of UNWRITABLE."""
+    counts = map(len, (change.answers, change.repeated, change.later, change.cancelled, change.spaces))
+    items = [
+        _CHANGE.pack(change.epoch, change.read, change.version, change.state is not None, *counts),
+        change.state or b"",
+        actor.encode(),
+        *map(str.encode, chain(*change.answers.items(), *change.repeated.items())),
+    ]
+    for call in change.later:
+        items += map(str.encode, (call.name, actor_to_text(call.target), call.method, call.arguments))
+        items += call.due.to_bytes(8), call.every.encode()
+    items += map(str.encode, change.cancelled)
+    for name, space in change.spaces.items():
+        deleted = [key for key, value in space.rows.items() if value is None]
+        written = [row for row in space.rows.items() if row[1] is not None]
+        numbers = _SPACE.pack(space.is_cleared, space.header is not None, len(deleted), len(written))
+        items += numbers, name.encode(), space.floor, space.header or b"", *deleted, *chain[Any](*written)
+    items.append(pack_index_keys(change.index_keys) if change.index_keys else b"")
+    return items
+
+
+def next_change(items: Iterator[bytes]) -> StoredChange:
+    """Take what `change_items` returned from the items. Raises one of UNREADABLE."""
+    epoch, read, version, has_state, answers, repeated, later, cancelled, spaces = _CHANGE.unpack(next(items))
+    state, texts = next(items), map(bytes.decode, items)
+    return StoredChange(
+        next(texts),
+        epoch,
+        read,
+        version,
+        state if has_state else None,
+        dict(zip(islice(texts, answers), texts, strict=False)) if answers else {},
+        dict(zip(islice(texts, repeated), texts, strict=False)) if repeated else {},
+        _next_calls(items, later) if later else (),
+        tuple(islice(texts, cancelled)) if cancelled else (),
+        _next_spaces(items, spaces) if spaces else {},
+        next(items),
+    )
+
+
+def _next_calls(items: Iterator[bytes], count: int) -> tuple[tuple[str, str, str, str, int, str], ...]:
+    texts = map(bytes.decode, items)
+    return tuple(islice(zip(texts, texts, texts, texts, map(int.from_bytes, items), texts, strict=False), count))
+
+
+def _next_spaces(items: Iterator[bytes], count: int) -> dict[str, SpaceChange]:
+    spaces = {}
+    for _ in range(count):
+        numbers, name, floor, header = islice(items, 4)
+        is_cleared, has_header, deleted, written = _SPACE.unpack(numbers)
+        rows: dict[bytes, bytes | None] = dict.fromkeys(islice(items, deleted))
+        rows.update(zip(islice(items, written), items, strict=False))
+        spaces[name.decode()] = SpaceChange(rows, is_cleared, floor, header if has_header else None)
+    return spaces
 
 
 def _flat(answers: Mapping[str, str]) -> list[str]:
@@ -77,21 +179,24 @@ def check_fields(message: object) -> None:
 def change_from_proto(proto: lite.RecordChange) -> Change:
     """Raises ParseError for an actor that cannot be read, and for fields of a newer version."""
     check_fields(proto)
-    actor = actor_from_text(proto.actor)
-    if _RARE.isdisjoint(vars(proto)) and not proto.index_keys:  # to read a list that is not there makes one
-        return Change(actor, proto.epoch, proto.read, proto.version, proto.state)
-    return Change(
-        actor,
+    return stored_from_proto(proto).to_change()
+
+
+def stored_from_proto(proto: lite.RecordChange) -> StoredChange:
+    """Raises ValueError for a key without a value."""
+    get = vars(proto).get  # reading an absent list creates it
+    return StoredChange(
+        proto.actor,
         proto.epoch,
         proto.read,
         proto.version,
         proto.state,
-        _paired(proto.answers),
-        _paired(proto.repeated),
-        tuple(call_from_proto(call) for call in proto.later),
-        tuple(proto.cancelled),
-        spaces_from_proto(proto.spaces),
-        unpack_index_keys(proto.index_keys),
+        _paired(get("answers", ())),
+        _paired(get("repeated", ())),
+        tuple([(one.name, one.target, one.method, one.arguments, one.due_ms, one.every) for one in get("later", ())]),
+        tuple(get("cancelled", ())),
+        {space.name: _space_from_proto(space) for space in get("spaces", ())},
+        proto.index_keys,
     )
 
 
@@ -101,16 +206,10 @@ def _space_to_proto(name: str, space: SpaceChange) -> lite.SpaceChange:
     return lite.SpaceChange(name, written, deleted, space.is_cleared, space.floor, space.header)
 
 
-def spaces_from_proto(protos: Iterable[lite.SpaceChange]) -> dict[str, SpaceChange]:
-    """Raises ValueError for a key without a value."""
-    spaces = {}
-    for proto in protos:
-        present = vars(proto)  # reading an absent list creates it
-        rows: dict[bytes, bytes | None] = dict.fromkeys(present.get("deleted", ()))
-        written = present.get("rows", ())
-        rows.update(zip(written[::2], written[1::2], strict=True))
-        spaces[proto.name] = SpaceChange(rows, proto.is_cleared, proto.floor, proto.header)
-    return spaces
+def _space_from_proto(proto: lite.SpaceChange) -> SpaceChange:
+    rows: dict[bytes, bytes | None] = dict.fromkeys(proto.deleted)
+    rows.update(zip(proto.rows[::2], proto.rows[1::2], strict=True))
+    return SpaceChange(rows, proto.is_cleared, proto.floor, proto.header)
 
 
 def pack_index_keys(keys: Iterable[IndexKey]) -> bytes:
@@ -140,14 +239,7 @@ def unpack_index_keys(packed: bytes) -> tuple[IndexKey, ...]:
 
 
 def call_to_proto(call: LaterCall) -> lite.RecordedCall:
-    return lite.RecordedCall(
-        name=call.name,
-        target=actor_to_text(call.target),
-        method=call.method,
-        arguments=call.arguments,
-        due_ms=call.due,
-        every=call.every,
-    )
+    return lite.RecordedCall(call.name, actor_to_text(call.target), call.method, call.arguments, call.due, call.every)
 
 
 def call_from_proto(proto: lite.RecordedCall) -> LaterCall:

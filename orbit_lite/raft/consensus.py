@@ -327,7 +327,7 @@ class RaftConsensus:
                 await requests.introduce(name, deadline)
             return await requests.propose(command, deadline)
         except OrbitError:
-            self.metrics.proposals_failed += 1
+            self.metrics.proposals_failed += bool(data) or version == 1  # else it only asked for a version
             raise
 
     async def read(self, timeout: Duration | None = 30.0) -> None:

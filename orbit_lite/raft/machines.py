@@ -168,6 +168,8 @@ class Machines:
         machines = _with_versions(machines)
         #: Versions that this node applies, but does not offer. So no member begins to use them.
         self._withheld = {kind for machine in machines.values() for kind in getattr(machine, "_withheld", ())}
+        #: Versions for which no command waits. So they can wait until every member answers.
+        self._optional = {kind for machine in machines.values() for kind in getattr(machine, "_optional", ())}
         for name, machine in machines.items():
             if not is_kind(name) or name in _OWN:
                 raise ConfigurationError(

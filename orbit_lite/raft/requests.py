@@ -96,7 +96,9 @@ class Requests:
             if self._core.role is not Role.LEADER and kind not in _BUILT_IN:
                 await self.read(deadline)  # a node that joins or lags does not know all members yet
             late = f"not all members said in time whether they have state machine {kind!r}"
-            await self._in_time(driver.peers.check_kind(kind), deadline, late)
+            await self._in_time(
+                driver.peers.check_kind(kind, kind in driver.replica.machines._optional), deadline, late
+            )
         if self._core.role is Role.LEADER:
             driver.replica.check_room()
             term, index = self._core.propose([command], driver.now(), timestamp_ms=unix_ms())

@@ -166,7 +166,8 @@ async def roll(cluster, old, options, has_raft):
     ):
         await cluster.stop(name)
         await cluster.progress(kinds=5, calls=3)
-        serve(cluster, name, code, *options[name])
+        held = {"ORBIT_COMPATIBLE_WITH": "0.1.0"} if has_raft and name == "n1" else {}  # else its way back would end
+        serve(cluster, name, code, *options[name], **held)
         await cluster.ready(name)
         other = old if code is NEW else NEW  # the command line of the other version
         if has_raft and number in (0, 2):  # first a new node leads old ones, then an old node leads a new one

@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite._store import journal as journal_module
+from orbit_lite._store.entry import read_entry
 from orbit_lite._store.rules import SPAN_MS
 from orbit_lite.errors import CommitRefused, DrainingError, ParseError, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Outcome
@@ -201,6 +202,8 @@ async def test_a_stopped_node_says_so_when_it_is_asked_for_an_outcome(journal: J
 class MixedLog(LoneLog):
     """Answers a question for version 2 with `answer`. entries: all others."""
 
+    _is_private = False
+
     def __init__(self, machine: RecordsMachine) -> None:
         super().__init__(machine)
         self.answer: asyncio.Future[bytes] = asyncio.Future()
@@ -264,8 +267,8 @@ def test_a_node_stops_at_a_field_that_it_does_not_know(place: str) -> None:
 
 
 def test_a_node_stops_at_an_entry_of_a_newer_version() -> None:
-    with pytest.raises(ParseError, match="its version is 4"):
-        RecordsMachine().apply(1, bytes(lite.RecordsEntry("j", 1, version=4)))
+    with pytest.raises(ParseError, match="its version is 5"):
+        RecordsMachine().apply(1, bytes(lite.RecordsEntry("j", 1, version=5)))
 
 
 async def test_a_final_abort_that_a_lagging_node_has_not_applied_does_not_end_a_later_transaction() -> None:
@@ -339,7 +342,7 @@ class PartsLog(LoneLog):
             self._machine.restore_pieces(*old.snapshot())
             old.close()
         reply = await super().propose(machine, data)
-        if lite.RecordsEntry.FromString(data).part.position == self.fails_at:
+        if (part := read_entry(data).part) and part[0] == self.fails_at:
             self.fails_at = None
             raise ProposalLost("the leader changed", retryable=False)
         return reply

@@ -18,6 +18,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, TypeAlias, cast
 
+from orbit_lite._store.entry import Entry
 from orbit_lite._store.index_entries import IndexEntries, reservations_of
 from orbit_lite._store.layers import StoredSpace, Tables
 from orbit_lite._store.postgres.keys import entry_rows, guard_of, past, stored_entries
@@ -41,6 +42,7 @@ from orbit_lite._store.postgres.schema import (
 from orbit_lite._store.postgres.seen import Seen, SeenRecords
 from orbit_lite._store.rows import pack_spaces, unpack_spaces
 from orbit_lite._store.rules import SPAN_MS, Answer, Head, Recent, Record, RecordsState, Result, StoredCall
+from orbit_lite.converters.records import StoredChange
 from orbit_lite.model._actor_text import PLAIN, key_of
 from orbit_lite.model._rows import ScanActors
 from orbit_proto.orbit import lite
@@ -111,12 +113,10 @@ def rows_of(recent: Recent, index: int, span: int) -> Iterator[_Changed]:
         yield DROPPED, space, (space, past(space) if floor is None else space + floor)
 
 
-def _stale(
-    state: RecordsState, entry: lite.RecordsEntry, reply: bytes, loaded: Container[bytes]
-) -> Iterator[tuple[str, int]]:
+def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[bytes]) -> Iterator[tuple[str, int]]:
     """Yield actor and epoch of the activations that have given a refused transaction a version that is not stored."""
 
-    def differs(change: lite.RecordChange) -> bool:
+    def differs(change: StoredChange) -> bool:
         if change.version == change.read and change.later:  # a step's receipt, which holds no lock and tries again
             return False
         record = state.record(change.actor)
@@ -129,12 +129,12 @@ def _stale(
             yield from ((change.actor, change.epoch) for change in commit.changes if differs(change))
 
 
-def _expected(change: lite.RecordChange, seen: SeenRecords) -> Seen | None:
+def _expected(change: StoredChange, seen: SeenRecords) -> Seen | None:
     """Return the record on which a change probably builds, or None if it has to be read.
 
     Rows are counted before the statement. So one with spaces must have been seen: its commit may be under way.
     """
-    if not change.read or (seen.is_plain(change.actor) and not change.index_keys and "spaces" not in vars(change)):
+    if not change.read or (seen.is_plain(change.actor) and not change.index_keys and not change.spaces):
         return _PLAIN_RECORD
     record = seen.get(change.actor)
     return record if record is not None and record[:2] == (change.epoch, change.read) else None
@@ -183,7 +183,7 @@ class Excerpt:
 
     # ------------------------------------------------------------ entries
 
-    def presume(self, entry: lite.RecordsEntry, seen: SeenRecords) -> None:
+    def presume(self, entry: Entry, seen: SeenRecords) -> None:
         """Assume that the rows are as the entry's commits expect, so that most entries need no read."""
         found, records = self.found, _BY_ID[self._records]
         found[_BY_ID[JOURNALS], key_of(entry.journal)] = ()
@@ -200,7 +200,7 @@ class Excerpt:
                     key = key_of(change.actor)
                     found[records, key] = [(key, change.epoch, change.read, None, b"", *record[2:])]
 
-    def apply(self, entry: lite.RecordsEntry, last_number: int) -> tuple[bytes, Writes | None]:
+    def apply(self, entry: Entry, last_number: int) -> tuple[bytes, Writes | None]:
         """Return the reply to an entry, and the writes that apply it; None: it was applied before.
 
         Both are valid only if nothing is `missing`. last_number: scheduled calls get the numbers after it.
@@ -215,7 +215,7 @@ class Excerpt:
             for table in (self._records, TRANSACTIONS, CALLS)
         }
         earlier = [row[1] for rows in read.values() for row in rows.values()]
-        begun = [one.begun for commit in entry.commits for one in (commit, *vars(commit).get("nested", ()))]
+        begun = [max([one.begun, *(inner.begun for inner in one.nested)]) for one in entry.commits]
         index = 1 + max([self.now_ms * 1000, *earlier, *begun])
         reply = state.apply(index, entry)
         is_new = author is None or entry.number > author[1]

@@ -25,6 +25,7 @@ from contextlib import AbstractContextManager, suppress
 from typing import Final, TypeVar, cast
 
 from orbit_lite._store.dump import Snapshot
+from orbit_lite._store.entry import Entry, read_entry
 from orbit_lite._store.ports import Counts
 from orbit_lite._store.postgres.connection import Conflict
 from orbit_lite._store.postgres.database import Database
@@ -91,6 +92,7 @@ class PostgresStore:
     """
 
     reports_commits = _needs_parts = False
+    _is_private = True
 
     def __init__(self, database: Database, check_members: Callable[[], Awaitable[None]]) -> None:
         self.database = database
@@ -140,8 +142,8 @@ class PostgresStore:
         if not data:  # a question for a version: no other node reads this node's entries, only what they write
             await self._excerpt_for(version)
             return b""
-        entry = lite.RecordsEntry.FromString(data)
-        has_calls = any("later" in vars(change) for commit in entry.commits for change in commit.changes)
+        entry = read_entry(data)
+        has_calls = any(change.later for commit in entry.commits for change in commit.changes)
         for attempt in range(_ATTEMPTS):
             try:
                 excerpt, reply, writes = await self._decide(entry, has_calls=has_calls, presumes=not attempt)
@@ -165,9 +167,7 @@ class PostgresStore:
                 await asyncio.sleep(_PAUSE.after(attempt, random.random()))
         raise StateUnavailable(f"other nodes keep changing the same rows in {self.database}")
 
-    async def _decide(
-        self, entry: lite.RecordsEntry, *, has_calls: bool, presumes: bool
-    ) -> tuple[Excerpt, bytes, Writes | None]:
+    async def _decide(self, entry: Entry, *, has_calls: bool, presumes: bool) -> tuple[Excerpt, bytes, Writes | None]:
         """Return the excerpt for an entry, and what its `apply` returns."""
         last_number = 0
         if has_calls or not presumes:

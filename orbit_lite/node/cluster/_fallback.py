@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from orbit_lite._store.entry import read_entry
 from orbit_lite._store.machine import ACTORS
 from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.background import Tasks
@@ -235,7 +236,7 @@ class _Log:
         reply, self.index = await self._fallback.others.decide(machine, data, version)  # a duplicate has no effect
         if machine == ACTORS and reply:  # actors here still wait for their transactions
             index = lite.RecordsReply.FromString(reply).epoch
-            self._records._tell_ends(index, lite.RecordsEntry.FromString(data), reply)
+            self._records._tell_ends(index, read_entry(data), reply)
         return reply
 
 

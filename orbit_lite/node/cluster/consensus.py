@@ -14,11 +14,10 @@ from orbit_lite._admin.status.readiness import ConsensusFacts
 from orbit_lite._backup.machine import PAUSED, RESTORES, RESUME, RestoresMachine
 from orbit_lite._backup.online import LogFeedService, backup
 from orbit_lite._store.machine import ACTORS, RecordsMachine
-from orbit_lite._store.rules import ENTRY_VERSION
 from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite._two_phase.machine import DecisionMachine
 from orbit_lite.background import Tasks
-from orbit_lite.converters.records import actor_from_text
+from orbit_lite.converters.records import ENTRY_VERSION, actor_from_text
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
 from orbit_lite.model import Identity, LiteCommand, LiteKind, NodeId

@@ -13,8 +13,10 @@ from typing import cast
 from orbit_lite._store.journal import MOVED, Journal
 from orbit_lite._store.machine import LoneLog, RecordsMachine
 from orbit_lite._two_phase.holds import HoldingJournal
+from orbit_lite.converters.records import ENTRY_VERSION
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory
+from orbit_lite.model._formats import allowed_version
 from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._fallback import Fallback, FallbackJournal
@@ -96,6 +98,7 @@ class RaftStorage(Storage):
             read=lambda seconds: raft.consensus.read(timeout=seconds),
             is_in_doubt=raft.decisions.is_in_doubt,
         )
+        self.records._may_pack = allowed_version("entries", ENTRY_VERSION, node.config.compatible_with) >= ENTRY_VERSION
         self.part = Part("records", drain=self.records.drain, close=self.records.close)
 
     @property

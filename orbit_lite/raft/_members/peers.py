@@ -101,15 +101,15 @@ class Peers:
 
     # ------------------------------------------------------------ what members can apply
 
-    async def check_kind(self, kind: str) -> None:
+    async def check_kind(self, kind: str, needs_all: bool = False) -> None:
         """Return once it is known that all members can apply entries of this kind.
 
-        For a member that is down, its last answer applies. Raises MachineMissing when one cannot apply them,
-        ProposalDropped when one does not answer and has said nothing to this node before.
+        For a member that is down, its last answer applies, unless `needs_all`. Raises MachineMissing when one cannot
+        apply them, ProposalDropped when one does not answer and has said nothing to this node before.
         """
         survey = self._surveys.get(kind)
         if survey is None:
-            survey = self._surveys[kind] = self.spawn(self._survey(kind))
+            survey = self._surveys[kind] = self.spawn(self._survey(kind, needs_all))
         await asyncio.wait([survey])  # cancelling this call does not interrupt the survey
         problem = NotLeader(f"{self._node_id} stops") if survey.cancelled() else survey.result()
         if problem is not None:
@@ -117,7 +117,7 @@ class Peers:
                 del self._surveys[kind]
             raise problem
 
-    async def _survey(self, kind: str) -> OrbitError | None:
+    async def _survey(self, kind: str, needs_all: bool) -> OrbitError | None:
         """Return why entries of this kind cannot be proposed, or None."""
         if self._asking is None:
             return None
@@ -129,7 +129,7 @@ class Peers:
             except OrbitError as error:
                 if kind in frozenset(LiteKind):  # members of every version have the built-in kinds
                     continue
-                if (before := self._asking.heard_from(node_id)) is None:
+                if needs_all or (before := self._asking.heard_from(node_id)) is None:
                     return ProposalDropped(
                         f"{node_id} does not answer, so nobody knows whether it has state machine {kind!r}; start it, "
                         f"or remove it from the cluster: {error.message}"

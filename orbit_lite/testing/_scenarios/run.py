@@ -24,6 +24,7 @@ from typing import Any
 from unittest.mock import patch
 
 from orbit_lite._actors.workflows.runs import ENDED
+from orbit_lite._store.entry import read_entry
 from orbit_lite._store.machine import ACTORS
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.testing._scenarios.client import PatientClient
@@ -37,7 +38,6 @@ from orbit_lite.testing.simulation.actors._cluster import Cluster
 from orbit_lite.testing.simulation.actors._stored import Commits, changes_in
 from orbit_lite.testing.simulation.actors.log import Proposal
 from orbit_lite.testing.simulation.actors.member import Member
-from orbit_proto.orbit import lite
 
 #: How often each fault is drawn, and its words.
 _FAULTS = {
@@ -243,7 +243,7 @@ class ScenarioSimulation(Cluster):
         self._moment(member, f"after the step {name!r}")
 
     def _before_commit(self, proposal: Proposal) -> bool:
-        changes = changes_in(lite.RecordsEntry.FromString(proposal.data).commits) if proposal.machine == ACTORS else ()
+        changes = changes_in(read_entry(proposal.data).commits) if proposal.machine == ACTORS else ()
         if not changes:
             return False
         when = f"before a commit of {changes[0].actor.addressable_type}"

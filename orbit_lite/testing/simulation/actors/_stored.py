@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterable
 from typing import Any, cast
 
+from orbit_lite._store.entry import StoredCommit, read_entry
 from orbit_lite._store.machine import RecordsMachine
 from orbit_lite._store.reading import answer
 from orbit_lite._store.rules import RecordsState
-from orbit_lite.converters.records import change_from_proto
 from orbit_lite.model import AddressableReference, Change
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._rows import ActorPage, RowPage, ScanActors, ScanIndex, ScanRows
@@ -26,7 +26,7 @@ class Commits:
 
     def apply(self, index: int, data: bytes) -> list[Change]:
         """Take an entry, and return the changes that have taken effect, except those that came in parts."""
-        reply, entry = self.records.apply(index, data), lite.RecordsEntry.FromString(data)
+        reply, entry = self.records.apply(index, data), read_entry(data)
         if entry.number <= self._numbers.get(entry.journal, 0):
             return []
         self._numbers[entry.journal] = entry.number
@@ -35,11 +35,9 @@ class Commits:
         return changes_in(commits)
 
 
-def changes_in(commits: Iterable[lite.RecordsCommit]) -> list[Change]:
+def changes_in(commits: Iterable[StoredCommit]) -> list[Change]:
     """Return the changes of commits, without the actors that they have only read."""
-    return [
-        change_from_proto(one) for commit in commits for one in commit.changes if one.version != one.read or one.later
-    ]
+    return [one.to_change() for commit in commits for one in commit.changes if one.version != one.read or one.later]
 
 
 def values_in(state: RecordsState, actor: AddressableReference, space: str) -> list[Any]:
