@@ -19,12 +19,13 @@ from orbit_lite._text import ip_of
 from orbit_lite.directory.placement import Placement
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model.identifiers import REMEMBERED_ACTORS
 from orbit_lite.rpc.endpoint import Endpoint
 
 __all__ = ["KnownHomes", "Way"]
 
 #: Maximum number of cached homes, and of learned nodes.
-MAX_HOMES = 10_000
+MAX_HOMES = REMEMBERED_ACTORS
 MAX_LEARNED = 1_000
 
 P = TypeVar("P")

@@ -28,6 +28,8 @@ Position: TypeAlias = tuple[bytes, str]
 
 #: Bytes that a change or a row takes in memory besides its texts and its value, roughly.
 OVERHEAD: Final = 400
+#: Most actors whose epoch and version stay in memory once they are written. Each takes about 200 bytes.
+_MOST_VERSIONS: Final = 100_000
 
 _Key = TypeVar("_Key", bytes, Position)
 _Found = TypeVar("_Found", bound=tuple[Any, ...])
@@ -177,6 +179,21 @@ class Layers:
         self.recent = Recent(index)
         self.before = Recent(index)
         self.skipped = 0
+        self._versions: dict[str, Record | None] = {}  # records of the layers before `before`, without their states
+
+    def begin_layer(self, index: int) -> None:
+        """Make the recent changes those before. The tables must have all earlier ones."""
+        if len(self._versions) > _MOST_VERSIONS:
+            self._versions.clear()
+        self._versions |= {actor: one and (one[0], one[1], None) for actor, one in self.before.records.items()}
+        self.before, self.recent, self.skipped = self.recent, Recent(index), 0
+
+    def version_of(self, actor: str) -> Record | None:
+        """Return the actor's record, perhaps without its state. For an actor in use, this does not read the tables."""
+        for records in (self.recent.records, self.before.records, self._versions):
+            if actor in records:
+                return records[actor]
+        return self.tables.record(actor)
 
     def record(self, actor: str) -> Record | None:
         """Return the actor's record, or None if it has neither a record nor a claim."""

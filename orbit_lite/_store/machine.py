@@ -189,7 +189,7 @@ class RecordsMachine:
 
     def is_alive(self, actor: str, epoch: int) -> bool:
         """See Store."""
-        record = self.ask(lambda state: state.record(actor))
+        record = self.ask(lambda state: state.version_of(actor))
         return record is not None and record[0] == epoch
 
     def counts(self) -> Counts:

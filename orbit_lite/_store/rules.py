@@ -89,7 +89,7 @@ class RecordsState(Layers):
 
     def take_recent(self) -> Recent:
         """Return what has changed since the last call. It must be in the tables before the next call."""
-        self.before, self.recent, self.skipped = self.recent, Recent(self.head.index), 0
+        self.begin_layer(self.head.index)
         return self.before
 
     # ------------------------------------------------------------ look-ups
@@ -278,7 +278,7 @@ class RecordsState(Layers):
             if problem := self._problem_with(inner.id, inner.begun):
                 return f"nested transaction {quote(inner.id)}: {problem}"
         for change in changes:
-            record = self.record(change.actor)
+            record = self.version_of(change.actor)
             if record is None or record[0] != change.epoch:
                 return f"{quote(change.actor)} has begun another life since"
             if record[1] != change.read:

@@ -16,7 +16,7 @@ import betterproto
 from orbit_lite import codec
 from orbit_lite.codec.plan import raw_state
 from orbit_lite.codec.wire import ONE_BYTE, varint
-from orbit_lite.converters.presence import build, domain, enum_number
+from orbit_lite.converters.presence import domain, enum_number
 from orbit_lite.errors import SerializationError
 from orbit_lite.fast import FAST
 from orbit_lite.model import (
@@ -31,6 +31,7 @@ from orbit_lite.model import (
     NoKey,
     StringKey,
 )
+from orbit_lite.model.identifiers import REMEMBERED_ACTORS
 from orbit_lite.model.messages import PREPARE, WORKFLOW
 
 __all__ = [
@@ -45,7 +46,7 @@ __all__ = [
 ]
 
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
-_TYPE, _KEY, _METHOD = b"\x0a", b"\x12", b"\x2a"
+_TYPE, _KEY, _NUMBER, _SHORT_NUMBER, _METHOD = b"\x0a", b"\x12", b"\x18", b"\x20", b"\x2a"
 _KEY_TAG, _ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _KEY[0], _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
 #: The first byte of a scheduled call's id.
 _RECORDED = ord("@")
@@ -63,9 +64,8 @@ _KEYS: dict[str, type[StringKey | Int64Key | Int32Key]] = {
     "short_number": Int32Key,
 }
 _ATTEMPTS = {attempt.value: attempt for attempt in Attempt}
-_FIELDS = {kind.kind: name for name, kind in _KEYS.items()}
 #: How many pairs of actor and method are cached. Pairs from peers are cached only from messages up to _SHORT bytes.
-_REMEMBERED = 4_096
+_REMEMBERED = REMEMBERED_ACTORS
 _SHORT = 200
 #: The bytes that name an actor and a method at the start of a message → both.
 _KNOWN: dict[bytes, tuple[AddressableReference, str]] = {}
@@ -171,11 +171,13 @@ def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int]
 def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
     state = raw_state(_decoder_of(_Call)(data))  # holds only fields that are set, with the right types
     addressable_type, method = state.get("type", ""), state.get("method", "")
-    reference = domain("type", AddressableReference.of, addressable_type, state.get("key") or _key(state))
+    reference = domain(
+        "type", AddressableReference.of, addressable_type, state.get("key") or state.get("number") or _key(state)
+    )
     if FAST and len(data) <= _SHORT and method not in (PREPARE, WORKFLOW):
         if len(_KNOWN) >= _REMEMBERED:
             _KNOWN.clear()
-        _KNOWN[_named(reference, method)] = reference, method
+        _KNOWN[_named.__wrapped__(reference, method)] = reference, method
     attempt = enum_number(state, "attempt", _ATTEMPTS) if "attempt" in state else Attempt.FIRST
     call = InvocationRequest(
         reference, method, state.get("arguments") or b"[]", call_id=state.get("call_id", ""), attempt=attempt
@@ -211,10 +213,12 @@ def read_result(data: bytes) -> tuple[str, tuple[str, str] | None]:
 @lru_cache(_REMEMBERED)
 def _named(reference: AddressableReference, method: str) -> bytes:
     key = reference.key
-    if FAST and type(key) is StringKey and method:
-        return _field(_TYPE, reference.addressable_type) + _field(_KEY, key.key) + _field(_METHOD, method)
-    named = {} if isinstance(key, NoKey) else {_FIELDS[key.kind]: key.value}
-    return codec.encode(build(_Call, type=reference.addressable_type, method=method, **named))
+    named = _field(_TYPE, reference.addressable_type)
+    if isinstance(key, StringKey):
+        named += _field(_KEY, key.key)
+    elif isinstance(key, (Int64Key, Int32Key)):
+        named += (_NUMBER if isinstance(key, Int64Key) else _SHORT_NUMBER) + varint(key.key % (1 << 64))
+    return named + _field(_METHOD, method) if method else named
 
 
 def _field(tag: bytes, value: JsonText) -> bytes:

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from functools import lru_cache
 from typing import Final
 
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model.identifiers import AddressableReference, Int32Key, Int64Key, Key, NoKey, StringKey
 
 _KINDS: Final[Mapping[type[Key], str]] = {StringKey: "s", Int32Key: "i", Int64Key: "l", NoKey: "n"}
-_REMEMBERED_TEXT: Final = 200
 #: Bytes of a text that PostgreSQL stores unhashed.
 PLAIN: Final = 1024
 
@@ -33,29 +31,21 @@ def key_of(text: str) -> bytes:
 
 def actor_from_text(text: str) -> AddressableReference:
     """Read what `actor_to_text` returned. Raises ParseError."""
-    return _read_once(text) if len(text) <= _REMEMBERED_TEXT else _read(text)
-
-
-def _read(text: str) -> AddressableReference:
     name, _, rest = text.partition(":")
     kind, colon, value = rest.partition(":")
-    key: Key
+    key: Key | str | int
     try:
         match kind:
             case "s":
-                key = StringKey(value)
+                key = value
             case "i":
                 key = Int32Key(int(value))
             case "l":
-                key = Int64Key(int(value))
+                key = int(value)
             case "n" if colon and not value:
                 key = NoKey()
             case _:
                 raise ValueError("unknown kind of key")
+        return AddressableReference.of(name, key)
     except ValueError as error:
         raise ParseError(f"actor {quote(text)!r}: {error}") from error
-    return AddressableReference(name, key)
-
-
-#: For speed: a transaction's actors are read from the replies of their nodes, and again from its commit.
-_read_once = lru_cache(4_096)(_read)

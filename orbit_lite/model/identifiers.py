@@ -34,6 +34,8 @@ NO_KEY_TEXT = "no-key"
 
 #: Characters in a node's key and namespace together: every peer stores them, and every message may carry them.
 LONGEST_NODE_ID = 255
+#: The size of each cache of actors' names and homes. A call of an actor that they lack costs a few percent more.
+REMEMBERED_ACTORS = 32_768
 
 
 def _check_text(what: str, text: object) -> None:
@@ -293,7 +295,8 @@ class AddressableReference(_Hashed):
     @classmethod
     def of(cls, addressable_type: str, key: Key | str | int | None = None) -> AddressableReference:
         """Return a reference for a plain key value, see `Key.of`."""
-        if type(key) is str and type(addressable_type) is str and len(addressable_type) + len(key) <= _REMEMBERED_TEXT:
+        is_short = (type(key) is str and len(key) <= _REMEMBERED_TEXT) or type(key) is int
+        if is_short and type(addressable_type) is str and len(addressable_type) <= _REMEMBERED_TEXT:
             return _referred_once(addressable_type, key)
         return cls(addressable_type, Key.of(key))
 
@@ -309,10 +312,10 @@ class AddressableReference(_Hashed):
         return f"{self.addressable_type}:{self.key}"
 
 
-@lru_cache(4_096)
-def _referred_once(addressable_type: str, key: str) -> AddressableReference:
+@lru_cache(REMEMBERED_ACTORS)
+def _referred_once(addressable_type: str, key: str | int) -> AddressableReference:
     """For speed: programs name an actor anew for each call, and dictionaries find the same object without `__eq__`."""
-    return AddressableReference(addressable_type, StringKey(key))
+    return AddressableReference(addressable_type, StringKey(key) if isinstance(key, str) else Int64Key(key))
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -19,7 +19,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from benchmarks import report, summary
 from benchmarks.actors.actors import actors
 from benchmarks.actors.commit import commit, cost, release, stages
-from benchmarks.actors.durable import durable, records, state_in_database, transactions
+from benchmarks.actors.durable import durable, many, records, state_in_database, transactions
 from benchmarks.actors.live import live
 from benchmarks.actors.rows import rows
 from benchmarks.actors.shards import shards
@@ -67,6 +67,7 @@ SCENARIOS = {
     "actors": actors,
     "shards": shards,
     "durable": durable,
+    "many": many,
     "commit": commit,
     "release": release,
     "cost": cost,

@@ -120,6 +120,7 @@ PEER = {
     "actors": "ray",
     "idle": "the other installation",
     "durable": "a put",
+    "many": "over 1,000 actors",
     "commit": "PostgreSQL",
     "release": "the other installation",
     "cost": "the other installation",

@@ -306,3 +306,19 @@ for _ in range(5):
 """
     spoiling = {**os.environ, "MALLOC_PERTURB_": "165"}  # glibc overwrites freed memory
     assert subprocess.run([sys.executable, "-c", program], env=spoiling).returncode == 0
+
+
+def test_a_change_of_an_actor_in_use_is_checked_without_the_tables():
+    def is_taken(number, read, state):
+        change = lite.RecordChange(ACTORS[0], 1, read, read + 1, state)
+        for _ in range(3):
+            machine.flush()
+        machine._tables.record = None
+        reply = machine.apply(number, bytes(lite.RecordsEntry("n1/1", number, 1, [lite.RecordsCommit([change])])))
+        return not lite.RecordsReply.FromString(reply).refused
+
+    machine = RecordsMachine()
+    machine.apply(1, claim(1, ACTORS[0]))
+    changes = [(0, b"first"), (0, b"stale"), (1, None), (1, b"after the deletion")]
+    assert [is_taken(number, *one) for number, one in enumerate(changes, 2)] == [True, False, True, False]
+    machine.close()

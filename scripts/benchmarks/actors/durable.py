@@ -2,7 +2,8 @@
 
 `durable`: calls that change an actor, and plain puts into the same log. `transactions`: two actors on different nodes,
 and two updates of a database. Their programs are nodes themselves, as most are, or a client of the cluster. `records`:
-the cost of records that nobody uses. `state`: the same nodes with their records in PostgreSQL.
+the cost of records that nobody uses. `state`: the same nodes with their records in PostgreSQL. `many`: calls
+over many actors, and over a twentieth of them.
 
 Both sides keep their default settings, and their files are on the same file system. The nodes and the server run where
 the system puts them.
@@ -32,6 +33,8 @@ STATE, ON_DATABASE = "state", "state in PostgreSQL"
 MEMBERS = 3
 IN_FLIGHT = 64
 DIFFERENT, ONE, ALONE = "different actors, 64 in flight", "one actor, 64 in flight", "1 in flight"
+MANY, FEW = "many", "over 1,000 actors"
+SPREAD = "over 20,000 actors, 64 in flight"
 UNIFORM, HOT = "uniform, 64 in flight", "10 % on one hot actor, 64 in flight"
 BY_CLIENT = "uniform, 64 in flight, the client is no node"
 #: By scenario: case, work, and calls in flight.
@@ -47,6 +50,7 @@ CASES = {
         (HOT, "hot by nodes", IN_FLIGHT),
         (BY_CLIENT, "uniform", IN_FLIGHT),
     ),
+    MANY: ((SPREAD, "different", IN_FLIGHT), (SPREAD, "few", IN_FLIGHT)),
     STATE: (
         (DIFFERENT, "different", IN_FLIGHT),
         (ONE, "one", IN_FLIGHT),
@@ -55,6 +59,7 @@ CASES = {
     ),
 }
 ACCOUNTS, QUICK_ACCOUNTS = 5_000, 200
+MANY_ACCOUNTS = 20_000
 IDLE, QUICK_IDLE = 1_000_000, 20_000
 IDLE_RECORDS = "records that are not active"
 
@@ -179,6 +184,12 @@ def durable(run: Run) -> Iterator[Step]:
     yield from steps(run, DURABLE, run.of_kind(OURS))
 
 
+def many(run: Run) -> Iterator[Step]:
+    for contender in run.of_kind(OURS):
+        run.results.note(MANY, contender.name, f"{MEMBERS} nodes; all actors are active, and are called in turn")
+    yield from steps(run, MANY, run.of_kind(OURS))
+
+
 def transactions(run: Run) -> Iterator[Step]:
     contenders = run.of_kind(OURS)
     setting = f"{ACCOUNTS:,} accounts; {MEMBERS} nodes, and one server of PostgreSQL"
@@ -206,12 +217,12 @@ def state_in_database(run: Run) -> Iterator[Step]:
 def steps(run: Run, scenario: str, contenders: list[Contender]) -> Iterator[Step]:
     """Yield the steps of a scenario. All cases belong to one repeat, because some figures compare them."""
     state = State()
-    yield f"{scenario}: start", partial(state.start, run, contenders)
+    yield f"{scenario}: start", partial(state.start, run, contenders, MANY_ACCOUNTS if scenario == MANY else ACCOUNTS)
     for repeat, contender in run.interleaved(contenders):
         for case, work, in_flight in CASES[scenario]:
-            if work == "put" and contender.pypy:
+            if work in ("put", "few") and contender.pypy:
                 continue
-            name = PUT if work == "put" else contender.name
+            name = {"put": PUT, "few": FEW}.get(work, contender.name)
             measure = partial(state.measure, run, contender, work, in_flight, is_first=repeat == 0)
             yield f"{scenario}: {case}, {name}", partial(keep, run, scenario, case, name, measure)
     yield f"{scenario}: end", state.end
@@ -227,9 +238,9 @@ class State:
     def __init__(self) -> None:
         self._sides: dict[str, Side] = {}
 
-    def start(self, run: Run, contenders: list[Contender]) -> None:
+    def start(self, run: Run, contenders: list[Contender], accounts: int) -> None:
         run.closing.append(self.end)
-        accounts = QUICK_ACCOUNTS if run.quick else ACCOUNTS
+        accounts = QUICK_ACCOUNTS if run.quick else accounts
         for contender in contenders:
             cluster = {OURS: Cluster, ON_DATABASE: ClusterOnDatabase}.get(contender.kind)
             self._sides[contender.name] = Database(accounts) if cluster is None else cluster(contender.python, accounts)

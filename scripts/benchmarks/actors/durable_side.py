@@ -193,14 +193,18 @@ class Client:
         return await load.closed_loop(self.callers(work), in_flight, seconds)
 
     def callers(self, work: str) -> list[Callable[[], Awaitable[object]]]:
-        """Return functions that each do a piece of a work: `put`, `one`, `different` or `uniform`."""
+        """Return functions that each do a piece of a work: `put`, `one`, `few`, `different` or `uniform`."""
         if work == "put":
             return self.putters
         if work == "uniform":
             return [transfers(self.client, self.homes, work)]
         if work == "one":
             return [self._adder(self.homes[0][0])]
-        in_turn = itertools.chain.from_iterable(zip(*self.homes, strict=False))
+        in_turn = list(itertools.chain.from_iterable(zip(*self.homes, strict=False)))
+        if work == "few":
+            del in_turn[len(in_turn) // 20 :]
+        first = Random().randrange(len(in_turn))  # a short run does not reach all, so the next one calls others
+        in_turn = in_turn[first:] + in_turn[:first]
         return [self._adder(account) for account in in_turn]
 
     def _adder(self, key: str) -> Callable[[], Awaitable[object]]:
