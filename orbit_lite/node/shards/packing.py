@@ -60,7 +60,7 @@ def _packer(kind: type) -> tuple[str, Callable[[Any], Any]]:
         name = f"{kind.__module__}:{kind.__name__}"
         if issubclass(kind, enum.Enum):
             return name, lambda member: (member.value,)
-        if issubclass(kind, tuple):
+        if issubclass(kind, tuple | frozenset):
             return name, iter
         if dataclasses.is_dataclass(kind):
             fields = _fields(kind)
@@ -84,6 +84,8 @@ def _maker(name: str) -> Callable[[list[Any]], Any]:
     module, _, attribute = name.partition(":")
     kind = getattr(import_module(module), attribute, None) if module.startswith(_LIBRARY) else None
     if isinstance(kind, type) and kind.__module__.startswith(_LIBRARY):
+        if issubclass(kind, frozenset):  # such as the list that a rule leaves out
+            return kind
         if issubclass(kind, enum.Enum | tuple):
             return lambda parts: kind(*parts)
         if dataclasses.is_dataclass(kind):

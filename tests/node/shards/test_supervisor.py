@@ -215,7 +215,7 @@ async def cluster(folder: Path, **settings: Any) -> AsyncIterator[tuple[OrbitNod
 @pytest.fixture
 def _firewall(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody answers at the ports that nodes name for their shards."""
-    for module in ("node._local", "services.actors._probes"):
+    for module in ("node._local", "services.actors.shards"):
         monkeypatch.setattr(f"orbit_lite.{module}.shard_tags", lambda ports: shard_tags([1] * len(ports)))
 
 
