@@ -110,6 +110,15 @@ async def test_steps_of_one_name_keep_their_outcomes_when_their_order_changes(no
 
 
 @virtual_time
+async def test_a_payment_to_one_actor_does_not_count_for_another(node, new):
+    async def code():
+        await new.context.step("pay", new.context.actor(node.Account, "b" if new.is_new else "a").add, 1)
+
+    assert (await new.go(code), await node.cents("a"), await node.cents("b")) == ("paused", 101, 100)
+    assert "another actor" in new.problem
+
+
+@virtual_time
 async def test_interrupted_steps_keep_their_keys_when_their_order_changes(node, new):
     keys = set()
 
