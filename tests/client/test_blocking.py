@@ -144,6 +144,7 @@ def test_it_has_all_that_the_asynchronous_client_has_and_nothing_to_await(orbit,
         "transact",
         "launch",
         "get_run",
+        "runs",
     }
     assert inspect.signature(BlockingClient) == inspect.signature(OrbitClient)
 
@@ -216,6 +217,7 @@ def test_runs_are_launched_awaited_and_cancelled(orbit, tills):
     till.go()
     assert repr(orbit.get_run(till.pay_in, run.id).result()) == "Decimal('2')"
     assert run.status() == "completed"
+    assert [found.result() for found in orbit.runs(till.pay_in, status="completed")] == [Decimal(2)]
     keyed = orbit.actor(Till, "keyed", idempotency_key="k")
     assert orbit.launch(keyed.pay_in, Decimal(1)).id == orbit.launch(keyed.pay_in, Decimal(1)).id
 
