@@ -186,7 +186,7 @@ class _BlockingIterator(_Blocking):
 
     def _take(self, begin: Callable[[], Awaitable[Any]]) -> Any:
         try:
-            return self._bridge.adapt(self._wait(begin))
+            return self._wait(begin)
         except StopAsyncIteration:
             self._loop = None
             raise StopIteration from None
