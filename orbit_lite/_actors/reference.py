@@ -52,6 +52,12 @@ class _Durable(Protocol[_State]):
     state: _State
 
 
+class _Transact(Protocol):
+    """`ActorAccess.transact`, whose own type variables mypy cannot solve together with those of `step`."""
+
+    def __call__(self, function: Any, *args: Any, id: None = ..., timeout: None = ...) -> Awaitable[Any]: ...
+
+
 def _actor_type(cls: type) -> ActorType:
     if (actor_type := actor_type_of(cls)) is None:
         name = getattr(cls, "__name__", type(cls).__name__)
@@ -428,6 +434,20 @@ class ActorContext(ActorAccess):
         return [one for one in calls if one.call.method != WORKFLOW]
 
     # ------------------------------------------------------------ workflows
+
+    @overload
+    def step(
+        self,
+        name: str,
+        transact: _Transact,
+        function: Callable[[*_Args], Awaitable[_Result]],
+        /,
+        *args: *_Args,
+        retries: int = ...,
+        retry_if: Callable[[Exception], object] | None = ...,
+        backoff: Duration = ...,
+        timeout: Duration | None = ...,
+    ) -> Coroutine[Any, Any, _Result]: ...
 
     @overload
     def step(

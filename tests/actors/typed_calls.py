@@ -107,5 +107,5 @@ async def steps(context: ActorContext) -> None:
     assert_type(await context.step("a", context.transact, charge, 5), str)
     assert_type(await (await context.launch(charge, 5, id=1)).result(), str)
     await context.step("a", charge, "5")  # type: ignore[arg-type]
-    await context.step("a", weigh)  # type: ignore[arg-type]
+    await context.step("a", weigh, "5")  # type: ignore[arg-type]
     await context.launch(charge, 5, 6)  # type: ignore[arg-type]
