@@ -41,6 +41,7 @@ RELEASED = {
 #: What implements these besides a class of the library.
 OPEN = {
     "_actors._Durable": "users' actors",
+    "_actors._Transact": "a bound method",
     "_admin.Diagnosable": "what users pass to `DiagnosisService`",
     "_admin.Health": "what a user's `Subject` returns",
     "_admin.Source": "what users pass to `ActivityService`",

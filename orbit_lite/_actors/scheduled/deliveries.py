@@ -110,7 +110,7 @@ class Deliveries:
         scanned, vain = loop.time(), 0
         while True:
             self._news.clear()
-            begun = self._begun
+            begun, is_held = self._begun, self._last_held() is not None
             try:
                 if self._leads():
                     pause = await self._begin_due(calls)
@@ -119,6 +119,8 @@ class Deliveries:
             except OrbitError as error:  # the store cannot be read, perhaps for a while
                 _log.error("scheduled calls wait: %s", error)
                 pause = self._longest_pause
+            if is_held:  # nothing tells of the end of that
+                pause = min(pause, _TURN)
             # In virtual time, an endless chain of calls must not stop the clock.
             vain = 0 if self._begun > begun and loop.time() > scanned else vain + 1
             scanned = loop.time()
