@@ -191,7 +191,8 @@ def _full_name(scope: str, descriptor: Any) -> str:
 def _checked(descriptor: Any) -> str:
     """Return the descriptor's name. Raises DescriptorError when protobuf does not allow it."""
     name = get(descriptor, "name", "")
-    if not _IDENTIFIER.fullmatch(name):
+    is_entry = isinstance(descriptor, pb.DescriptorProto) and is_map_entry(descriptor)
+    if not _IDENTIFIER.fullmatch(name.lstrip("0123456789") if is_entry else name):  # the map `_1` has a `1Entry`
         raise DescriptorError(f"{quote(name)!r} is not a valid name in protobuf")
     return str(name)
 

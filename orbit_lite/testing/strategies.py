@@ -472,6 +472,7 @@ def protos(cls: type[_M]) -> SearchStrategy[_M]:
     """Draw messages of any betterproto class: well-formed, but with any field unset and any enum number.
 
     Use them to test code that must handle anything a peer may send. Timestamps stay within the years of a datetime.
+    Required fields are set, and closed enums have only their own numbers.
     """
     pretty.for_type_by_name(cls.__module__, cls.__name__, _show)
     layout = cls._betterproto  # type: ignore[arg-type]  # a classproperty belongs to the class
@@ -483,7 +484,10 @@ def protos(cls: type[_M]) -> SearchStrategy[_M]:
             groups.setdefault(field.group, []).append(st.fixed_dictionaries({name: values}))
         else:
             plain[name] = values
-    parts: list[SearchStrategy[dict[str, object]]] = [st.fixed_dictionaries({}, optional=plain)]
+    needed = {
+        name: plain.pop(name) for name, one in layout.meta_by_field_name.items() if getattr(one, "required", False)
+    }
+    parts: list[SearchStrategy[dict[str, object]]] = [st.fixed_dictionaries(needed, optional=plain)]
     parts += [st.one_of(st.just({}), *members) for members in groups.values()]
     return st.tuples(*parts).map(lambda drawn: build(cls, **dict(itertools.chain(*(part.items() for part in drawn)))))
 
@@ -498,13 +502,16 @@ def _field_values(
 ) -> SearchStrategy[object]:
     if field.map_types:
         key_type, value_type = field.map_types
-        values = _values(value_type, layout.cls_by_field[f"{name}.value"])
+        values = _values(field, value_type, layout.cls_by_field[f"{name}.value"])
         return st.dictionaries(_SCALARS[key_type], values, max_size=3)
-    values = _values(field.wraps or field.proto_type, layout.cls_by_field[name])
+    values = _values(field, field.proto_type, layout.cls_by_field[name])
     return st.lists(values, max_size=3) if layout.default_gen[name] is list else values
 
 
-def _values(proto_type: str, cls: Any) -> SearchStrategy[object]:
+def _values(field: betterproto.FieldMetadata, proto_type: str, cls: Any) -> SearchStrategy[object]:
+    proto_type = field.wraps or proto_type
+    if getattr(field, "closed", False):
+        return st.sampled_from(list(cls))
     if proto_type == betterproto.TYPE_ENUM:
         return (st.sampled_from(list(cls)) | _int32).map(cls.try_value)
     if proto_type != betterproto.TYPE_MESSAGE:

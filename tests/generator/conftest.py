@@ -39,16 +39,11 @@ WELL_KNOWN = {
 class Made:
     """A generated package in a folder on `sys.path`."""
 
-    def __init__(self, folder, files):
-        from google.protobuf import descriptor_pb2, descriptor_pool
-
-        self.folder = folder
+    def __init__(self, folder, files, pool):
+        self.folder, self.pool = folder, pool
         for path, content in files.items():
             protoc.write(folder / path, content)
         importlib.invalidate_caches()
-        self.pool = descriptor_pool.DescriptorPool()
-        for file in descriptor_pb2.FileDescriptorSet.FromString((folder / protoc.DESCRIPTORS).read_bytes()).file:
-            self.pool.Add(file)
         for path in sorted(files, reverse=True):
             self.module(*path.parent.parts)
         self.classes = {name: cls for name, cls in CLASSES.items() if cls.__module__.split(".")[0] == folder.name}
@@ -72,10 +67,16 @@ class Made:
         ours, says = decode(cls, theirs.SerializeToString()), json_format.MessageToDict(theirs)
         assert to_json(ours) == json.loads(ours.to_json()) == says
         assert len(encode(ours)) == theirs.ByteSize()
+        copies = [ours, from_json(cls, says), cls.from_dict(ours.to_dict())]
         by_proto_names = json_format.MessageToDict(theirs, preserving_proto_field_name=True)
-        copies = [ours, from_json(cls, says), from_json(cls, by_proto_names), cls.from_dict(ours.to_dict())]
+        if not any(map(has_ambiguous_names, map(self.pool.FindMessageTypeByName, self.classes))):
+            copies.append(from_json(cls, by_proto_names))
         for copy in (*copies, cls().from_json(json.dumps(says)), cls().from_pydict(ours.to_pydict())):
             assert theirs.FromString(encode(copy)) == theirs
+
+
+def has_ambiguous_names(message):
+    return any(one.name == other.json_name for one, other in itertools.permutations(message.fields, 2))
 
 
 def fill(message, draw, depth):
@@ -111,8 +112,10 @@ def fill(message, draw, depth):
 
 @pytest.fixture(scope="session")
 def make(tmp_path_factory):
-    """Return a function from the texts of 0.proto, 1.proto … to their package, or to None if protoc refuses them."""
+    """Return a function from the texts of 0.proto, 1.proto … to their package, or to None if Google refuses them."""
     compiler = pytest.importorskip("grpc_tools.protoc", reason="the extra `generate` is not installed")
+    from google.protobuf import descriptor_pb2, descriptor_pool
+
     root, numbers = tmp_path_factory.mktemp("generated"), itertools.count()
     included = importlib.resources.files("grpc_tools") / "_proto"
 
@@ -123,7 +126,13 @@ def make(tmp_path_factory):
         options = [f"-I{root}", f"-I{included}", f"-o{root / 'set'}", "--include_imports", "--include_source_info"]
         if compiler.main(["protoc", *options, *names]):
             return None
-        return Made(root / f"made{next(numbers)}", protoc.from_descriptor_set(root / "set").files)
+        pool = descriptor_pool.DescriptorPool()
+        try:
+            for file in descriptor_pb2.FileDescriptorSet.FromString((root / "set").read_bytes()).file:
+                pool.Add(file)
+        except TypeError:  # it is stricter than protoc
+            return None
+        return Made(root / f"made{next(numbers)}", protoc.from_descriptor_set(root / "set").files, pool)
 
     sys.path.insert(0, str(root))
     yield make

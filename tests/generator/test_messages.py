@@ -4,9 +4,12 @@ from datetime import UTC, datetime
 
 import betterproto
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit_lite.codec import DecodeError, EncodeError, decode, decoder_of, encode, wire
 from orbit_lite.codec.json import JsonError, from_json, to_json
+from orbit_lite.testing.strategies import protos
 
 PROTO2 = r"""syntax = "proto2";
 enum Size { option allow_alias = true; SMALL = 1; LARGE = 2; BIG = 2; }
@@ -69,6 +72,13 @@ def test_each_message_means_what_it_means_to_google_protobuf(made):
     for name in made.classes:
         for seed in range(3):
             made.compare(name, seed)
+
+
+@given(data=st.data())
+def test_drawn_messages_have_their_required_fields_and_valid_enums(ours, data):
+    for cls in (ours.Pair, ours.Closed):
+        message = data.draw(protos(cls))
+        assert decode(cls, encode(message)) == message
 
 
 def test_an_unset_field_reads_as_its_default_and_is_not_sent(made, ours):

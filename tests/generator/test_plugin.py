@@ -57,6 +57,14 @@ def test_protoc_with_the_plugin_writes_what_the_command_writes(tmp_path):
     assert "the plugin has no options, and got 'pydantic'" in refused.stderr
 
 
+def test_fields_of_proto2_that_share_a_json_name_use_their_own(tmp_path, monkeypatch):
+    fields = [{"name": name, "number": at, "type": "TYPE_INT32"} for at, name in enumerate(("a_b", "aB"), 1)]
+    file = from_json(pb.FileDescriptorProto, {"name": "a.proto", "messageType": [{"name": "M", "field": fields}]})
+    (tmp_path / "new.py").write_bytes(protoc.files_of([encode(file)])[Path("__init__.py")])
+    message = load(tmp_path / "new.py", "new", monkeypatch)["M"](1, 2)
+    assert message.to_dict() == message.to_pydict() == {"a_b": 1, "aB": 2}
+
+
 def with_field(**field):
     return {"messageType": [{"name": "M", "field": [{"name": "f", "number": 1, **field}]}]}
 
