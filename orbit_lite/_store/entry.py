@@ -118,6 +118,11 @@ def read_entry(data: bytes) -> Entry:
         raise ParseError(f"an entry cannot be read: {error!r}") from error
 
 
+def homes_in(data: bytes) -> Sequence[str]:
+    """Return `Entry.homes`. This is quick for an entry without any."""
+    return read_entry(data).homes if data.startswith(PACKED) and _ENTRY.unpack(next(unpack(data)))[-1] else ()
+
+
 def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[str], *, is_packed: bool) -> bytes:
     """Return a commit with these changes in place of its own. actors: their text forms. Raises SerializationError."""
     if not is_packed:

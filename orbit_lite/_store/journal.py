@@ -50,7 +50,7 @@ from orbit_lite.errors import (
     UniqueViolation,
     quote,
 )
-from orbit_lite.model import AddressableReference, ChangeSet, Life, Outcome, RecordedCall, TransactionEnd
+from orbit_lite.model import AddressableReference, ChangeSet, Life, NodeId, Outcome, RecordedCall, TransactionEnd
 from orbit_lite.model._formats import allowed_version
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model._rows import Page, Question
@@ -262,6 +262,11 @@ class Journal:
         if (life := await self._store.read(lambda state: state.life(name, epoch))) is None:
             raise _refusal("another node has claimed the actor since")
         return life
+
+    async def _place(self, actor: AddressableReference, node_id: NodeId) -> None:
+        """Have the next entry ask the directory for a home, if entries are packed. Raises OrbitError."""
+        if self._is_packed:
+            await self._ask("homes", _encoded(actor_to_text(actor), str(node_id)))
 
     async def _claim_all(self, actors: Sequence[str]) -> list[int]:
         """Claim actors for an operator, even held or prepared ones. Return their epochs. Raises OrbitError."""

@@ -7,14 +7,14 @@ import math
 import sqlite3
 import threading
 import time
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, closing, nullcontext
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NoReturn, TypeVar
 
 from orbit_lite._store.dump import Snapshot
-from orbit_lite._store.entry import Entry, read_entry
+from orbit_lite._store.entry import Entry, homes_in, read_entry
 from orbit_lite._store.ports import Counts
 from orbit_lite._store.reading import answer
 from orbit_lite._store.rules import Recent, RecordsState, Result, StoredCall
@@ -83,13 +83,15 @@ class RecordsMachine:
         self._clock_ms = self._advanced_ms = 0
         self._is_whole = True  # no entry was applied in part
         self._is_restored = True  # no other member's records are about to replace these
-        self._listeners: list[tuple[Callable[[TransactionEnd], None], Container[str]]] = []
+        self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
         #: Called after an entry that has scheduled or changed calls.
         self.on_recorded: Callable[[], None] | None = None
         #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
         self._on_transacted: Callable[[Sequence[str]], None] | None = None
+        #: Takes the index and the homes of each entry that has any, whatever the entry does to the records.
+        self._on_homes: Callable[[int, Sequence[str]], None] = lambda index, homes: None
 
-    def listen(self, listener: Callable[[TransactionEnd], None], wanted: Container[str]) -> None:
+    def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
         """See `Records.on_transaction`. The listener must not raise."""
         self._listeners.append((listener, wanted))
 
@@ -131,6 +133,8 @@ class RecordsMachine:
                     self._write_soon()
         except (Damaged, sqlite3.Error, OSError) as error:
             self._fail(error)
+        if entry.homes:
+            self._on_homes(index, entry.homes)
         self._tell_ends(index, entry, reply)
         if self._on_transacted is not None and (
             locked := [change.actor for commit in entry.commits if commit.transaction for change in commit.changes]
@@ -139,6 +143,11 @@ class RecordsMachine:
         if self.on_recorded is not None and (entry.updates or self.state.head.last_number != last_number):
             self.on_recorded()
         return reply
+
+    def _pass_over(self, index: int, data: bytes) -> None:
+        """Take an entry that the file has already. The directory is only as far as the log, and needs its homes."""
+        if homes := homes_in(data):
+            self._on_homes(index, homes)
 
     def _tell_ends(self, index: int, entry: Entry, data: bytes) -> None:
         """Tell the listeners which of their transactions an entry has ended. data: its reply."""

@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
+import struct
 from functools import lru_cache
 
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import Form
 from orbit_lite.converters.actors import read_call, with_attempt, with_forwards, write_call
 from orbit_lite.converters.presence import build, domain, fields, octets, optional, required, text
-from orbit_lite.converters.records import actor_to_text, change_from_proto, change_to_proto
-from orbit_lite.model import Held, InvocationRequest, Outcome, Tentative, Trail, TransactionContext, Wait
+from orbit_lite.converters.records import (
+    UNREADABLE,
+    UNWRITABLE,
+    actor_to_text,
+    change_from_proto,
+    change_items,
+    change_to_proto,
+    next_change,
+    pack,
+    unpack,
+)
+from orbit_lite.errors import ParseError, SerializationError
+from orbit_lite.model import Held, InvocationRequest, NodeId, Outcome, Tentative, Trail, TransactionContext, Wait
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_proto.orbit import lite
 
@@ -26,6 +38,8 @@ __all__ = [
 #: Most characters of a transaction's id.
 MAX_ID = LONGEST_ID
 
+#: lock, turn, and whether a change follows.
+_HELD = struct.Struct("<QQ?")
 _CHANGE = Form(
     lambda change: change_to_proto(change, actor_to_text(change.actor)),
     lambda proto: domain("actor", change_from_proto, proto),
@@ -57,6 +71,7 @@ class TransactedCallConverter:
             transaction=TransactionContextConverter.to_proto(value.transaction),
             call=with_forwards(with_attempt(call, value.attempt) if value.attempt else call, forwards),
             reads_rows=True,
+            reads_packed=True,
         )
 
     @staticmethod
@@ -85,15 +100,38 @@ class TransactedResultConverter:
     """Tentative ⇄ TransactedResult with `held`; plain text ⇄ one without."""
 
     @staticmethod
-    def to_proto(value: str) -> lite.TransactedResult:
+    def to_proto(value: str, *, is_packed: bool = False) -> lite.TransactedResult:
+        """is_packed: the call's `reads_packed`."""
+        if is_packed and isinstance(value, Tentative):
+            return lite.TransactedResult(str.__str__(value), packed_held=_pack_held(value.held))
         held = HeldConverter.to_proto(value.held) if isinstance(value, Tentative) else None
         return build(lite.TransactedResult, value=str.__str__(value), held=held)
 
     @staticmethod
     def from_proto(proto: lite.TransactedResult) -> str:
         state = fields(proto)
+        if packed := octets(state, "packed_held"):
+            return Tentative.of(text(state, "value"), domain("packed_held", _unpack_held, packed))
         held = optional(state, "held", HeldConverter.from_proto)
         return text(state, "value") if held is None else Tentative.of(text(state, "value"), held)
+
+
+def _pack_held(held: Held) -> bytes:
+    change = held.change
+    try:
+        items = [_HELD.pack(held.lock, held.turn, change is not None), str(held.home).encode(), held.flaw.encode()]
+        return pack(items if change is None else items + change_items(change, actor_to_text(change.actor)))
+    except UNWRITABLE as error:
+        raise SerializationError(f"what a transaction has changed cannot be sent: {error}") from error
+
+
+def _unpack_held(data: bytes) -> Held:
+    try:
+        items = unpack(data)
+        (lock, turn, has_change), home, flaw = _HELD.unpack(next(items)), next(items).decode(), next(items).decode()
+        return Held(NodeId.parse(home), lock, next_change(items).to_change() if has_change else None, turn, flaw)
+    except UNREADABLE as error:
+        raise ParseError(f"cannot be read: {error!r}") from error
 
 
 class TrailConverter(Converter[Trail, lite.WaitTrail]):

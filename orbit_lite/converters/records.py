@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from io import BytesIO
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from orbit_lite.errors import ParseError
 from orbit_lite.model import Change, LaterCall
@@ -97,9 +97,9 @@ def change_items(change: Change, actor: str) -> list[bytes]:
     items += map(str.encode, change.cancelled)
     for name, space in change.spaces.items():
         deleted = [key for key, value in space.rows.items() if value is None]
-        written = [row for row in space.rows.items() if row[1] is not None]
+        written = [(key, value) for key, value in space.rows.items() if value is not None]
         numbers = _SPACE.pack(space.is_cleared, space.header is not None, len(deleted), len(written))
-        items += numbers, name.encode(), space.floor, space.header or b"", *deleted, *chain[Any](*written)
+        items += numbers, name.encode(), space.floor, space.header or b"", *deleted, *chain(*written)
     items.append(pack_index_keys(change.index_keys) if change.index_keys else b"")
     return items
 

@@ -71,6 +71,8 @@ class Wiring(Generic[_Hosting]):
         if isinstance(directory, ReplicatedDirectory):
             is_one_log = isinstance(storage, RaftStorage) and self.hosting.count == 1  # only shard 0 applies it
             node.actors._expect_homes(directory._next_home, may_claim=is_one_log)
+            if isinstance(storage, RaftStorage):
+                directory._carry = records._place
         #: The parts that start before the node's actors, and stop after them.
         self.foundation = [*([] if raft is None else [raft.part]), *membership.foundation, storage.part]
         if raft is not None and fallback is not None:

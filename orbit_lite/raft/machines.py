@@ -252,6 +252,8 @@ class Machines:
             self._last[name] = index
             if index > large.applied_index:
                 return run()
+            if pass_over := getattr(self.large[name], "_pass_over", None):
+                pass_over(index, command.data)
             return ProposalLost(f"entry {index} was in the file of {name!r} already, without its result")
         if not command.client:
             return run()

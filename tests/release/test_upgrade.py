@@ -326,12 +326,17 @@ def places(request, cluster, etcd_url):
 
 @pytest.mark.parametrize("commit", RELEASES[2:])
 async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit, places, code_of, cluster):
+    held = {"ORBIT_COMPATIBLE_WITH": VERSIONS[commit]}
+
     async def start(name, code):
-        serve(cluster, name, code, "--actors", "releases.shop", *places[name], ORBIT_COMPATIBLE_WITH=VERSIONS[commit])
+        serve(cluster, name, code, "--actors", "releases.shop", *places[name], **held)
         await cluster.ready(name)
 
     async def all_vote():
         return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
+
+    async def is_packed():
+        return any(b"actors.v4" in file.read_bytes() for file in cluster.folder.glob("n3.orbit/raft/raft.db*"))
 
     old = code_of(commit)
     await asyncio.gather(*(start(name, old) for name in cluster.ports))
@@ -344,6 +349,13 @@ async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit,
             await cluster.stop(name)
             await start(name, code)
             await cluster.progress(kinds=4, calls=2)
+    if "--new-cluster" in places["n1"]:  # now for good: the entries change their form under load
+        held.clear()
+        for name in cluster.ports:
+            await cluster.stop(name)
+            await start(name, NEW)
+        await cluster.until("entries are packed", is_packed)
+        await cluster.progress(kinds=4, calls=4)
     await cluster.finish()
 
 

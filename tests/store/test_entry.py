@@ -9,9 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite._store.entry import Draft, read_commit, read_entry, write_commit
+from orbit_lite.converters.participation import TransactedResultConverter
 from orbit_lite.converters.records import PACKED, actor_to_text
 from orbit_lite.errors import ParseError, SerializationError
-from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall
+from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, LaterCall, NodeId, Tentative
 from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.model.records import NestedTransaction
 from orbit_lite.raft import MachineMissing
@@ -71,6 +72,12 @@ def test_both_forms_give_the_rules_the_same_entry(commits, questions, part, vers
 def test_changes_come_back_as_they_were(one, other, is_packed):
     commit = read_commit(written(ChangeSet([one, other]), is_packed))
     assert [change.to_change() for change in commit.changes] == [one, other]
+
+
+@given(st.builds(Held, st.just(NodeId("n")), NUMBER, st.none() | CHANGE, NUMBER, TEXT), st.booleans())
+def test_a_coordinator_gets_the_same_change_in_both_forms(held, is_packed):
+    sent = TransactedResultConverter.to_proto(Tentative.of("1", held), is_packed=is_packed)
+    assert TransactedResultConverter.from_proto(lite.TransactedResult.FromString(bytes(sent))).held == held
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 """The claims with which the lives of a node's durable actors begin.
 
 An actor without a home needs two decisions of the log before its first call runs: its home, and its claim. The node
-that expects to become the home asks for both at once, so that they share one round of consensus.
+that expects to become the home asks for both at once, so that they share one entry.
 
 Such an early claim counts only if it is still the latest one when this node has applied the home. Then nobody has
 changed the record since, just as after a claim that follows the home. If the actor gets another home, the claim costs

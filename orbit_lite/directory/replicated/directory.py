@@ -163,6 +163,8 @@ class ReplicatedDirectory:
         self.machine = machine
         self._log = log
         self._stand_in: Callable[..., Coroutine[Any, Any, bytes]] | None = None
+        #: Puts a `Place` into an entry that it shares with others and with claims, if it can; see `Journal._place`.
+        self._carry: Callable[[AddressableReference, NodeId], Coroutine[Any, Any, None]] | None = None
         self._registration = Registration(
             self._ask,
             machine,
@@ -479,7 +481,7 @@ class ReplicatedDirectory:
                 break
             if home not in hosts:
                 return home  # pinned to a node that does not register
-            reply = await self._ask(Place(reference, home))
+            reply = await self._carried(reference, home) or await self._ask(Place(reference, home))
             if isinstance(reply, ActorPlacement):
                 return reply.node_id
             if isinstance(reply, Refused):
@@ -488,6 +490,19 @@ class ReplicatedDirectory:
         if refused is not None:
             raise OverloadedError(f"{reference} has no home: {refused.message}")
         raise AddressableNotFound(str(reference))
+
+    async def _carried(self, reference: AddressableReference, home: NodeId) -> ActorPlacement | None:
+        """Return the actor's placement after a shared entry. If it has none, a command of its own learns why."""
+        if self._carry is None:
+            return None
+        try:
+            async with asyncio.timeout(self._request_timeout):
+                await self._carry(reference, home)
+        except OrbitError:
+            return None
+        except builtins.TimeoutError:
+            raise TimeoutError(f"no majority has answered within {self._request_timeout:g} s") from None
+        return self.machine.actors.get(reference)
 
     async def _await_hosts(self, addressable_type: str) -> list[NodeId]:
         """Return the hosts of a type. Return none only when that is certain."""

@@ -19,7 +19,7 @@ add (`_slack`): the node can rely on `lease_ms` from the moment when it asked fo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, Final, TypeAlias
@@ -45,6 +45,7 @@ from orbit_lite.directory.replicated.commands import (
 )
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeStatus
+from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
 from orbit_lite.model.references import reference_from_json, reference_to_json
@@ -180,10 +181,16 @@ class DirectoryMachine:
             case Register():
                 reply = self._register(command)
             case Place():
-                reply = self._place(command)
+                reply = self._place(command.reference, command.node_id)
             case Release():
                 reply = self._release(command)
         return encode_reply(reply)
+
+    def _place_all(self, index: int, homes: Sequence[str]) -> None:
+        """Apply a `Place` for each actor and the node after it, from an entry of the machine "actors"."""
+        self.index = index
+        for actor, node in zip(homes[::2], homes[1::2], strict=True):
+            self._place(actor_from_text(actor), NodeId.parse(node))
 
     def _begin_anew(self, index: int) -> None:
         """Forget the nodes and homes of the cluster whose log was restored. index: of the entry that says so."""
@@ -252,24 +259,24 @@ class DirectoryMachine:
             for name, node_ids in fresh.items()
         }
 
-    def _place(self, place: Place) -> Reply:
-        known = self._actors.get(place.reference)
+    def _place(self, reference: AddressableReference, node_id: NodeId) -> Reply:
+        known = self._actors.get(reference)
         if known is not None:
             return known
-        if (record := self._nodes.get(place.node_id)) is None:
-            return Refused(Refusal.INELIGIBLE, f"{place.node_id} is not registered")
-        if place.node_id not in self.hosts_of(place.reference.addressable_type):
+        if (record := self._nodes.get(node_id)) is None:
+            return Refused(Refusal.INELIGIBLE, f"{node_id} is not registered")
+        if node_id not in self.hosts_of(reference.addressable_type):
             status, types = record.info.status.name, record.info.capabilities.addressable_types
-            return Refused(Refusal.INELIGIBLE, f"{place.node_id} is {status} and hosts {types}")
+            return Refused(Refusal.INELIGIBLE, f"{node_id} is {status} and hosts {types}")
         limit = record.info.capabilities.max_addressables
-        if limit is not None and len(self._on_node.get(place.node_id, ())) >= limit:
-            self._tell(NodeFull(self.index, place.node_id))
-            return Refused(Refusal.INELIGIBLE, f"{place.node_id} hosts its limit of {limit} actors")
+        if limit is not None and len(self._on_node.get(node_id, ())) >= limit:
+            self._tell(NodeFull(self.index, node_id))
+            return Refused(Refusal.INELIGIBLE, f"{node_id} hosts its limit of {limit} actors")
         if len(self._actors) >= self._max_actors:
             return Refused(Refusal.FULL, f"{self._max_actors} actors have a home")
-        placement = self._actors[place.reference] = ActorPlacement(place.node_id, self.index + self._epoch_offset)
-        self._on_node.setdefault(place.node_id, set()).add(place.reference)
-        self._tell(PlacementChange(self.index, place.reference, placement))
+        placement = self._actors[reference] = ActorPlacement(node_id, self.index + self._epoch_offset)
+        self._on_node.setdefault(node_id, set()).add(reference)
+        self._tell(PlacementChange(self.index, reference, placement))
         return placement
 
     def _release(self, release: Release) -> Reply:

@@ -73,6 +73,7 @@ class ReplicatedState:
 
     def __init__(self, records: RecordsMachine) -> None:
         self.directory, self.records, self.decisions = DirectoryMachine(), records, DecisionMachine()
+        records._on_homes = self.directory._place_all
         self.restores = RestoresMachine(self._note_restore)
         self._restored_calls: int | None = None
         self.machines: StateMachines = {

@@ -70,7 +70,8 @@ class TransactionPeerService(lite.TransactionPeerBase):
             raise for_caller(error)  # noqa: B904  # it is the same error
         if isinstance(result, Tentative):
             _check_reader(transacted_call, [result.held])
-        return TransactedResultConverter.to_proto(result if isinstance(result, str) else result.decode())
+        value = result if isinstance(result, str) else result.decode()
+        return TransactedResultConverter.to_proto(value, is_packed=transacted_call.reads_packed)
 
     async def ask(self, ask_request: lite.AskRequest) -> lite.AskResponse:
         """Report the state of an attempt that this node coordinates."""

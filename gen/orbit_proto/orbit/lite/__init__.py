@@ -5012,6 +5012,7 @@ class TransactedCall(_orbit.Message):
     since: int = _orbit.field(6, 'uint64')
     is_named: bool = _orbit.field(7, 'bool')
     reads_rows: bool = _orbit.field(8, 'bool')
+    reads_packed: bool = _orbit.field(9, 'bool')
 
 
 @_orbit.message('orbit.lite.TransactedResult')
@@ -5023,6 +5024,7 @@ class TransactedResult(_orbit.Message):
     value: str = _orbit.field(1, 'string')
     held: 'Held' = _orbit.field(2, 'message')
     home: 'ActorHome' = _orbit.field(3, 'message')
+    packed_held: bytes = _orbit.field(4, 'bytes')
 
 
 @_orbit.message('orbit.lite.Held')
