@@ -10,9 +10,10 @@ from typing import Final
 from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite._store.entry import write_commit
 from orbit_lite.converters.records import (
+    PACKED,
     UNWRITABLE,
     actor_to_text,
-    change_items,
+    pack_change,
 )
 from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model import Change, ChangeSet
@@ -155,7 +156,7 @@ class Commit:
         If it is larger than `room` bytes, its long answers are not kept. Raises SerializationError, also for a
         single state that is larger, and for rows past their limits.
         """
-        if not self.data:
+        if not self.data or (not self.parts and self.data.startswith(PACKED) != is_packed):
             if self.version == 3 and not self._size:  # merged changes are checked already
                 for change in self.changes:
                     _check(change)
@@ -188,8 +189,8 @@ def _size(change: Change) -> int:
     """Return the most bytes that a change takes in an entry, without actor and state. Raises if it has none."""
     if change.spaces or change.index_keys:
         _check(change)
-    _, _, _, *items = change_items(change, "")
-    return PER_ITEM * len(items) + len(b"".join(items))
+    texts = 2 * (len(change.answers) + len(change.repeated)) + len(change.cancelled) + 5 * len(change.later)
+    return PER_ITEM * texts + len(b"".join(pack_change(change, "")[3:]))
 
 
 def _shortened(answers: Mapping[str, str]) -> dict[str, str]:

@@ -1,39 +1,43 @@
 """An entry of the machine "actors" as the rules take it, and its bytes.
 
-In version 4, an entry and each of its commits is a list of items; see `converters.records.pack`. Its first item has the
-numbers, and says how many of each kind follow. Versions 1 to 3 are a `lite.RecordsEntry`, which no rule ever sees.
+In version 4, an entry and its commits are packed as their changes are; see `converters.records`. Versions 1 to 3 are a
+`lite.RecordsEntry`, which no rule ever sees.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from itertools import islice
+from io import BytesIO
+from itertools import repeat
 from typing import Final, NamedTuple
 
 from orbit_lite.converters.records import (
+    END,
     ENTRY_VERSION,
     PACKED,
     UNREADABLE,
     UNWRITABLE,
+    Read,
     StoredChange,
-    change_items,
     change_to_proto,
     check_fields,
-    next_change,
-    pack,
+    pack_change,
     stored_from_proto,
-    unpack,
+    unpack_change,
+    unpack_texts,
 )
 from orbit_lite.errors import ParseError, SerializationError
 from orbit_lite.model import Change, ChangeSet
 from orbit_lite.model.records import NestedTransaction
 from orbit_proto.orbit import lite
 
-#: number, now_ms, version, the position of a part or -1, and the counts of commits, claims, aborts, updates and homes.
-_ENTRY: Final = struct.Struct("<QQBi5I")
-#: begun, and the counts of changes and nested transactions.
-_COMMIT: Final = struct.Struct("<QII")
+#: PACKED, number, now_ms, version, the part's position; how many commits and updates; the sizes of journal, claims,
+#: aborts, homes and part. Then come the journal, the commits, the updates, each after its size, the rest, and END.
+_ENTRY: Final = struct.Struct("<cQQB8I")
+#: PACKED, begun; how many parts, changes and nested transactions; the sizes of the transaction's id and result.
+#: A nested transaction is written as a commit without changes.
+_COMMIT: Final = struct.Struct("<cQ5I")
 
 
 class StoredCommit(NamedTuple):
@@ -59,9 +63,9 @@ class Entry(NamedTuple):
     now_ms: int
     version: int
     commits: list[StoredCommit]
+    updates: Sequence[lite.RecordedCallUpdate]
     claims: Sequence[str]
     aborts: Sequence[str]
-    updates: Sequence[lite.RecordedCallUpdate]
     homes: Sequence[str]
     part: tuple[int, bytes] | None
     move: lite.RecordsMove | None = None
@@ -77,15 +81,17 @@ class Draft:
         self.aborts: list[bytes] = []
         self.updates: list[bytes] = []
         self.homes: list[bytes] = []
-        self.part: tuple[int, bytes] = -1, b""
+        self.part: tuple[int, bytes] = 0, b""
 
     def write(self, journal: str, number: int, now_ms: int, *, is_packed: bool) -> bytes:
-        """Return the entry. is_packed: in version 4; else it must have no homes, and no packed commit."""
+        """Return the entry. is_packed: as its commits are. Only a packed entry can have homes."""
         position, part = self.part
         if is_packed:
-            lists = self.commits, self.claims, self.aborts, self.updates, self.homes
-            numbers = _ENTRY.pack(number, now_ms, self.version, position, *map(len, lists))
-            return pack(sum(lists, [numbers, journal.encode(), part]))
+            name, counts = journal.encode(), (len(self.commits), len(self.updates))
+            rest = END.join([*self.claims, b""]), END.join([*self.aborts, b""]), END.join([*self.homes, b""]), part
+            numbers = _ENTRY.pack(PACKED, number, now_ms, self.version, position, *counts, len(name), *map(len, rest))
+            updates = [len(update).to_bytes(4) + update for update in self.updates]
+            return b"".join([numbers, name, *self.commits, *updates, *rest, END])
         old = lite.RecordsEntry(journal, number, now_ms, version=self.version if self.version > 1 else 0)
         old.claims, old.aborts = list(map(bytes.decode, self.claims)), list(map(bytes.decode, self.aborts))
         old.updates = list(map(lite.RecordedCallUpdate.FromString, self.updates))
@@ -98,29 +104,44 @@ def read_entry(data: bytes) -> Entry:
     """Read an entry of any version. Raises ParseError or SerializationError, also for one of a later release."""
     if not data.startswith(PACKED):
         return _read_old(data)
+    read = BytesIO(data).read
     try:
-        items = unpack(data)
-        number, now_ms, version, position, commits, claims, aborts, updates, homes = _ENTRY.unpack(next(items))
-        journal, part = next(items).decode(), next(items)
-        return Entry(
-            journal,
+        numbers = _ENTRY.unpack(read(_ENTRY.size))
+        _, number, now_ms, version, position, commits, updates, journal, claims, aborts, homes, part = numbers
+        entry = Entry(
+            read(journal).decode(),
             number,
             now_ms,
             version,
-            list(map(read_commit, islice(items, commits))),
-            list(map(bytes.decode, islice(items, claims))) if claims else (),
-            list(map(bytes.decode, islice(items, aborts))) if aborts else (),
-            list(map(lite.RecordedCallUpdate.FromString, islice(items, updates))) if updates else (),
-            list(map(bytes.decode, islice(items, homes))) if homes else (),
-            (position, part) if part else None,
+            list(map(_unpack_commit, repeat(read, commits))),
+            list(map(_unpack_update, repeat(read, updates))) if updates else (),
+            unpack_texts(read(claims)) if claims else (),
+            unpack_texts(read(aborts)) if aborts else (),
+            unpack_texts(read(homes)) if homes else (),
+            (position, read(part)) if part else None,
         )
     except UNREADABLE as error:
         raise ParseError(f"an entry cannot be read: {error!r}") from error
+    if read() != END:
+        raise ParseError("an entry cannot be read: its size is not that of its content")
+    return entry
+
+
+def _unpack_commit(read: Read) -> StoredCommit:
+    _, begun, parts, count, nested, transaction, result = _COMMIT.unpack(read(_COMMIT.size))
+    changes = [*map(unpack_change, repeat(read, count))]
+    inner = [NestedTransaction(*one[1:4]) for one in map(_unpack_commit, repeat(read, nested))] if nested else []
+    return StoredCommit(changes, read(transaction).decode(), read(result).decode(), begun, inner, parts)
+
+
+def _unpack_update(read: Read) -> lite.RecordedCallUpdate:
+    (size,) = struct.unpack(">I", read(4))
+    return lite.RecordedCallUpdate.FromString(read(size))
 
 
 def homes_in(data: bytes) -> Sequence[str]:
     """Return `Entry.homes`. This is quick for an entry without any."""
-    return read_entry(data).homes if data.startswith(PACKED) and _ENTRY.unpack(next(unpack(data)))[-1] else ()
+    return read_entry(data).homes if data.startswith(PACKED) and _ENTRY.unpack_from(data)[-2] else ()
 
 
 def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[str], *, is_packed: bool) -> bytes:
@@ -130,37 +151,26 @@ def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[st
         old.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
         return bytes(lite.RecordsEntry(commits=[old]))
     try:
-        numbers = _COMMIT.pack(told.begun, len(changes), len(told.nested))
-        items = [numbers, told.transaction.encode(), told.result.encode()]
-        for more in map(change_items, changes, actors):
-            items += more
+        transaction, result = told.transaction.encode(), told.result.encode()
+        pieces = [_COMMIT.pack(PACKED, told.begun, 0, len(changes), len(told.nested), len(transaction), len(result))]
+        for more in map(pack_change, changes, actors):
+            pieces += more
         for inner in told.nested:
-            items += inner.id.encode(), inner.result.encode(), inner.begun.to_bytes(8)
-        return pack(items)
+            pieces += [write_commit(ChangeSet((), inner.id, inner.result, inner.begun), (), (), is_packed=True)]
+        return b"".join([*pieces, transaction, result])
     except UNWRITABLE as error:
         raise SerializationError(f"a change has a value outside the range of its field: {error}") from error
 
 
-def name_parts(count: int) -> bytes:
-    """Return the commit that stands for its author's parts, in all versions."""
-    return bytes(lite.RecordsEntry(commits=[lite.RecordsCommit(parts=count)]))
+def name_parts(count: int, *, is_packed: bool) -> bytes:
+    """Return the commit that stands for its author's parts."""
+    old = lite.RecordsEntry(commits=[lite.RecordsCommit(parts=count)])
+    return _COMMIT.pack(PACKED, 0, count, 0, 0, 0, 0) if is_packed else bytes(old)
 
 
 def read_commit(data: bytes) -> StoredCommit:
-    """Read a commit of any version: it may have waited while its journal changed versions. Raises as `read_entry`."""
-    if not data.startswith(PACKED):
-        [commit] = _read_old(data).commits
-        return commit
-    try:
-        items = unpack(data)
-        begun, changes, nested = _COMMIT.unpack(next(items))
-        transaction, result = next(items).decode(), next(items).decode()
-        stored, inner = [next_change(items) for _ in range(changes)], []
-        for _ in range(nested):
-            inner += [NestedTransaction(next(items).decode(), next(items).decode(), int.from_bytes(next(items)))]
-    except UNREADABLE as error:
-        raise ParseError(f"a commit cannot be read: {error!r}") from error
-    return StoredCommit(stored, transaction, result, begun, inner)
+    """Read the joined parts of a commit. They may have an older version than the entry that names them."""
+    return _unpack_commit(BytesIO(data).read) if data.startswith(PACKED) else _read_old(data).commits[0]
 
 
 def _read_old(data: bytes) -> Entry:
@@ -177,4 +187,4 @@ def _read_old(data: bytes) -> Entry:
     present = vars(old)  # reading an absent message creates it
     part = (old.part.position, old.part.data) if "part" in present else None
     head = old.journal, old.number, old.now_ms, old.version or 1
-    return Entry(*head, commits, old.claims or (), old.aborts or (), old.updates or (), (), part, present.get("move"))
+    return Entry(*head, commits, old.updates or (), old.claims or (), old.aborts or (), (), part, present.get("move"))

@@ -289,7 +289,7 @@ class Journal:
             raise ParseError(f"names have {size} bytes, and at most {_LONGEST_QUESTION} are possible")
         answer = asyncio.get_running_loop().create_future()
         self._questions.append(_Question(kind, items, answer))
-        self._arrived += 1
+        self._arrived += kind != "homes"  # a home and its claim are no sign of a busy node
         self._wake()
         return await answer
 
@@ -415,7 +415,7 @@ class Journal:
             return None
         size = max(1, self._room // 2)
         if not (part := data[commit.parts * size : (commit.parts + 1) * size]):
-            return name_parts(commit.parts)
+            return name_parts(commit.parts, is_packed=self._is_packed)
         if entry.reserve(len(part)):
             entry.draft.part = commit.parts, part
             commit.parts += 1

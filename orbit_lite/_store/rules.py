@@ -305,7 +305,7 @@ class RecordsState(Layers):
         return "it was aborted"
 
     def _change(self, change: StoredChange) -> None:
-        actor, epoch, read, version, state, answers, repeated, later, cancelled, spaces, keys = change
+        actor, epoch, read, version, state, answers, repeated, cancelled, keys, later, spaces = change
         recent = self.recent
         if version != read:
             recent.records[actor] = None if state is None else (epoch, version, state)

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import struct
 from functools import lru_cache
+from io import BytesIO
 
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import Form
 from orbit_lite.converters.actors import read_call, with_attempt, with_forwards, write_call
 from orbit_lite.converters.presence import build, domain, fields, octets, optional, required, text
 from orbit_lite.converters.records import (
+    END,
     UNREADABLE,
     UNWRITABLE,
     actor_to_text,
     change_from_proto,
-    change_items,
     change_to_proto,
-    next_change,
-    pack,
-    unpack,
+    pack_change,
+    pack_texts,
+    unpack_change,
+    unpack_texts,
 )
 from orbit_lite.errors import ParseError, SerializationError
 from orbit_lite.model import Held, InvocationRequest, NodeId, Outcome, Tentative, Trail, TransactionContext, Wait
@@ -38,8 +40,8 @@ __all__ = [
 #: Most characters of a transaction's id.
 MAX_ID = LONGEST_ID
 
-#: lock, turn, and whether a change follows.
-_HELD = struct.Struct("<QQ?")
+#: lock, turn, the size of home and flaw, and whether a change follows.
+_HELD = struct.Struct("<QQI?")
 _CHANGE = Form(
     lambda change: change_to_proto(change, actor_to_text(change.actor)),
     lambda proto: domain("actor", change_from_proto, proto),
@@ -119,19 +121,23 @@ class TransactedResultConverter:
 def _pack_held(held: Held) -> bytes:
     change = held.change
     try:
-        items = [_HELD.pack(held.lock, held.turn, change is not None), str(held.home).encode(), held.flaw.encode()]
-        return pack(items if change is None else items + change_items(change, actor_to_text(change.actor)))
+        texts = pack_texts((str(held.home), held.flaw))
+        pieces = () if change is None else pack_change(change, actor_to_text(change.actor))
+        return b"".join([_HELD.pack(held.lock, held.turn, len(texts), bool(pieces)), texts, *pieces, END])
     except UNWRITABLE as error:
         raise SerializationError(f"what a transaction has changed cannot be sent: {error}") from error
 
 
 def _unpack_held(data: bytes) -> Held:
+    read = BytesIO(data).read
     try:
-        items = unpack(data)
-        (lock, turn, has_change), home, flaw = _HELD.unpack(next(items)), next(items).decode(), next(items).decode()
-        return Held(NodeId.parse(home), lock, next_change(items).to_change() if has_change else None, turn, flaw)
+        lock, turn, size, has_change = _HELD.unpack(read(_HELD.size))
+        (home, flaw), change = unpack_texts(read(size)), unpack_change(read).to_change() if has_change else None
     except UNREADABLE as error:
         raise ParseError(f"cannot be read: {error!r}") from error
+    if read() != END:
+        raise ParseError("its size is not that of its content")
+    return Held(NodeId.parse(home), lock, change, turn, flaw)
 
 
 class TrailConverter(Converter[Trail, lite.WaitTrail]):

@@ -1,17 +1,16 @@
 """Convert changes and scheduled calls to what the log and other nodes get, and back.
 
 An actor is text there, with the kind of its key: `Account:s:alice`. Every member reads every change, so a change is
-*packed*: a list of byte strings, which `struct` and `io` split without a step of Python for each. Earlier releases read
-and write a `lite.RecordChange`.
+*packed*: one `struct` with its numbers and sizes, and then its texts and bytes as they are. Earlier releases read and
+write a `lite.RecordChange`.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from io import BytesIO
-from itertools import chain, islice
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import chain, repeat
+from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite.errors import ParseError
 from orbit_lite.model import Change, LaterCall
@@ -30,15 +29,24 @@ __all__ = [
 
 #: The newest version of entries. 2: nested transactions, and commits in parts. 3: rows and index keys. 4: packed.
 ENTRY_VERSION: Final = 4
-#: Begins a packed list.
+#: Begins a packed entry or commit.
 PACKED: Final = b"\x04"
 #: What packing raises for a value of the wrong type or range, and unpacking for other bytes.
 UNWRITABLE: Final = (struct.error, ValueError, TypeError, AttributeError, OverflowError)
-UNREADABLE: Final = (struct.error, ValueError, StopIteration)
-#: epoch, read, version, whether there is a state, and the counts of answers, repeated, later, cancelled and spaces.
-_CHANGE: Final = struct.Struct("<QQQ?5I")
-#: is_cleared, whether there is a header, and the counts of deleted and written rows.
-_SPACE: Final = struct.Struct("<??II")
+UNREADABLE: Final = (struct.error, ValueError)
+#: Follows each text of a list, since UTF-8 never has it. It also ends a whole, to show that nothing was cut off.
+END: Final = b"\xff"
+#: Returns the next so many bytes.
+Read: TypeAlias = Callable[[int], bytes]
+#: epoch, read, version; the sizes of actor, state, answers, repeated, cancelled, index keys; how many calls and spaces.
+#: A size of -1 stands for None.
+_CHANGE: Final = struct.Struct("<3Q8i")
+#: When a scheduled call is due, and the size of its texts.
+_CALL: Final = struct.Struct("<Qi")
+#: is_cleared; the sizes of name, floor and header; how many rows.
+_SPACE: Final = struct.Struct("<?4i")
+#: The sizes of key and value.
+_ROW: Final = struct.Struct("<2i")
 #: The fields that hold messages, at any depth of an entry.
 _INNER: Final = frozenset({"commits", "updates", "move", "part", "changes", "nested", "later", "spaces"})
 #: What precedes the name and the key of a packed index key: flags, and their sizes.
@@ -56,87 +64,89 @@ class StoredChange(NamedTuple):
     state: bytes | None
     answers: Mapping[str, str]
     repeated: Mapping[str, str]
-    later: Sequence[tuple[str, str, str, str, int, str]]
     cancelled: Sequence[str]
-    spaces: Mapping[str, SpaceChange]
     index_keys: bytes
+    later: Sequence[tuple[str, str, str, str, int, str]]
+    spaces: Mapping[str, SpaceChange]
 
     def to_change(self) -> Change:
         """Raises ParseError for an actor that cannot be read."""
-        calls, cancelled, spaces, keys = self[7:]
-        later = tuple([LaterCall(call[0], actor_from_text(call[1]), *call[2:]) for call in calls])
+        cancelled, keys, calls, spaces = self[7:]
+        later = tuple([LaterCall(call[0], actor_from_text(call[1]), *call[2:]) for call in calls]) if calls else ()
         return Change(actor_from_text(self.actor), *self[1:7], later, cancelled, spaces, unpack_index_keys(keys))
 
 
-def pack(items: Sequence[bytes]) -> bytes:
-    """Return `PACKED`, the count of the items, the size of each, and then the items."""
-    return b"".join([PACKED, struct.pack(f"<I{len(items)}I", len(items), *map(len, items)), *items])
+def pack_texts(texts: Iterable[str]) -> bytes:
+    """Return texts as `unpack_texts` reads them."""
+    return END.join([*map(str.encode, texts), b""])
 
 
-def unpack(data: bytes) -> Iterator[bytes]:
-    """Return the items that `pack` got. Raises one of UNREADABLE."""
-    count = int.from_bytes(data[1:5], "little")
-    sizes, stream = struct.unpack_from(f"<{count}I", data, 5), BytesIO(data)
-    if stream.seek(5 + 4 * count) + sum(sizes) != len(data):
-        raise ValueError("its size is not that of its items")
-    return map(stream.read, sizes)
+def unpack_texts(data: bytes) -> list[str]:
+    """Raises ValueError."""
+    return list(map(bytes.decode, data.split(END)[:-1]))
 
 
-def change_items(change: Change, actor: str) -> list[bytes]:
-    """Return a change as items to pack. actor: its text form. Raises one of UNWRITABLE."""
-    counts = map(len, (change.answers, change.repeated, change.later, change.cancelled, change.spaces))
-    items = [
-        _CHANGE.pack(change.epoch, change.read, change.version, change.state is not None, *counts),
-        change.state or b"",
-        actor.encode(),
-        *map(str.encode, chain(*change.answers.items(), *change.repeated.items())),
-    ]
+def pack_change(change: Change, actor: str) -> list[bytes]:
+    """Return a packed change in pieces. actor: its text form. This, or joining them, raises one of UNWRITABLE."""
+    name, state = actor.encode(), change.state
+    lists = (
+        pack_texts(chain(*change.answers.items())) if change.answers else b"",
+        pack_texts(chain(*change.repeated.items())) if change.repeated else b"",
+        pack_texts(change.cancelled) if change.cancelled else b"",
+        pack_index_keys(change.index_keys) if change.index_keys else b"",
+    )
+    sizes = len(name), -1 if state is None else len(state), *map(len, lists), len(change.later), len(change.spaces)
+    pieces = [_CHANGE.pack(change.epoch, change.read, change.version, *sizes), name, state or b"", *lists]
     for call in change.later:
-        items += map(str.encode, (call.name, actor_to_text(call.target), call.method, call.arguments))
-        items += call.due.to_bytes(8), call.every.encode()
-    items += map(str.encode, change.cancelled)
-    for name, space in change.spaces.items():
-        deleted = [key for key, value in space.rows.items() if value is None]
-        written = [(key, value) for key, value in space.rows.items() if value is not None]
-        numbers = _SPACE.pack(space.is_cleared, space.header is not None, len(deleted), len(written))
-        items += numbers, name.encode(), space.floor, space.header or b"", *deleted, *chain(*written)
-    items.append(pack_index_keys(change.index_keys) if change.index_keys else b"")
-    return items
+        texts = pack_texts((call.name, actor_to_text(call.target), call.method, call.arguments, call.every))
+        pieces += _CALL.pack(call.due, len(texts)), texts
+    for text, space in change.spaces.items():
+        name, floor, header = text.encode(), space.floor, space.header
+        sizes = len(name), len(floor), -1 if header is None else len(header), len(space.rows)
+        pieces += _SPACE.pack(space.is_cleared, *sizes), name, floor, header or b""
+        for key, value in space.rows.items():
+            pieces += _ROW.pack(len(key), -1 if value is None else len(value)), key, value or b""
+    return pieces
 
 
-def next_change(items: Iterator[bytes]) -> StoredChange:
-    """Take what `change_items` returned from the items. Raises one of UNREADABLE."""
-    epoch, read, version, has_state, answers, repeated, later, cancelled, spaces = _CHANGE.unpack(next(items))
-    state, texts = next(items), map(bytes.decode, items)
+def unpack_change(read: Read) -> StoredChange:
+    """Read a packed change. Raises one of UNREADABLE."""
+    numbers = _CHANGE.unpack(read(_CHANGE.size))
+    epoch, before, version, actor, state, answers, repeated, cancelled, keys, calls, spaces = numbers
     return StoredChange(
-        next(texts),
+        read(actor).decode(),
         epoch,
-        read,
+        before,
         version,
-        state if has_state else None,
-        dict(zip(islice(texts, answers), texts, strict=False)) if answers else {},
-        dict(zip(islice(texts, repeated), texts, strict=False)) if repeated else {},
-        _next_calls(items, later) if later else (),
-        tuple(islice(texts, cancelled)) if cancelled else (),
-        _next_spaces(items, spaces) if spaces else {},
-        next(items),
+        None if state < 0 else read(state),
+        _unpack_answers(read(answers)) if answers else {},
+        _unpack_answers(read(repeated)) if repeated else {},
+        tuple(unpack_texts(read(cancelled))) if cancelled else (),
+        read(keys),
+        tuple(map(_unpack_call, repeat(read, calls))) if calls else (),
+        dict(map(_unpack_space, repeat(read, spaces))) if spaces else {},
     )
 
 
-def _next_calls(items: Iterator[bytes], count: int) -> tuple[tuple[str, str, str, str, int, str], ...]:
-    texts = map(bytes.decode, items)
-    return tuple(islice(zip(texts, texts, texts, texts, map(int.from_bytes, items), texts, strict=False), count))
+def _unpack_answers(data: bytes) -> dict[str, str]:
+    texts = map(bytes.decode, data.split(END))
+    return dict(zip(texts, texts))  # noqa: B905  # nothing follows the last END
 
 
-def _next_spaces(items: Iterator[bytes], count: int) -> dict[str, SpaceChange]:
-    spaces = {}
+def _unpack_call(read: Read) -> tuple[str, str, str, str, int, str]:
+    due, size = _CALL.unpack(read(_CALL.size))
+    name, target, method, arguments, every = unpack_texts(read(size))
+    return name, target, method, arguments, due, every
+
+
+def _unpack_space(read: Read) -> tuple[str, SpaceChange]:
+    is_cleared, name, floor, header, count = _SPACE.unpack(read(_SPACE.size))
+    name, floor, header, rows = read(name).decode(), read(floor), None if header < 0 else read(header), {}
     for _ in range(count):
-        numbers, name, floor, header = islice(items, 4)
-        is_cleared, has_header, deleted, written = _SPACE.unpack(numbers)
-        rows: dict[bytes, bytes | None] = dict.fromkeys(islice(items, deleted))
-        rows.update(zip(islice(items, written), items, strict=False))
-        spaces[name.decode()] = SpaceChange(rows, is_cleared, floor, header if has_header else None)
-    return spaces
+        key_size, value_size = _ROW.unpack(read(_ROW.size))
+        key = read(key_size)
+        rows[key] = None if value_size < 0 else read(value_size)
+    return name, SpaceChange(rows, is_cleared, floor, header)
 
 
 def _flat(answers: Mapping[str, str]) -> list[str]:
@@ -193,10 +203,10 @@ def stored_from_proto(proto: lite.RecordChange) -> StoredChange:
         proto.state,
         _paired(get("answers", ())),
         _paired(get("repeated", ())),
-        tuple([(one.name, one.target, one.method, one.arguments, one.due_ms, one.every) for one in get("later", ())]),
         tuple(get("cancelled", ())),
-        {space.name: _space_from_proto(space) for space in get("spaces", ())},
         proto.index_keys,
+        tuple([(one.name, one.target, one.method, one.arguments, one.due_ms, one.every) for one in get("later", ())]),
+        {space.name: _space_from_proto(space) for space in get("spaces", ())},
     )
 
 

@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from orbit_lite.errors import ClusterError, ConfigurationError
+from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import (
     ChangeRefused,
@@ -283,6 +283,21 @@ async def test_a_machine_that_a_member_lacks_is_given_nothing(stack: AsyncExitSt
 
 class NewerLedger(Ledger):
     command_version = 3
+    _optional = ("ledger.v3",)
+
+
+async def test_an_optional_version_waits_for_a_member_that_is_down(stack: AsyncExitStack) -> None:
+    leader = await Node("leader", stack, machines={"ledger": NewerLedger()}).start()
+    await leader.consensus.read()
+    async with AsyncExitStack() as briefly:
+        other = await Node("other", briefly, join=True, machines={"ledger": NewerLedger()}).start()
+        other.consensus.peers.believe(await who_is_at(leader.transport.pool, leader.url))
+        assert (await join(leader, other.claim)).is_settled
+        await leader.consensus.propose("ledger", b"x")
+    await leader.consensus.propose("ledger", b"", version=2)
+    with pytest.raises(OrbitError, match=r"state machine 'ledger\.v3'"):
+        await leader.consensus.propose("ledger", b"", version=3, timeout=0.2)
+    assert leader.consensus.metrics.proposals_failed == 0
 
 
 async def test_a_new_command_waits_for_all_members_and_then_keeps_older_programs_out(stack: AsyncExitStack) -> None:
