@@ -19,7 +19,7 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `_actors.calls.at_once` runs a method without `await` in one step; `_actors.calls.dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
 | `_actors.state` learns from `_values.snapshot` that a large state has not changed, and from `_values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
 | `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
-| `converters.actors` and `converters.commands` parse our own encoding by position | the parsers of protobuf and JSON |
+| `converters.actors` parses our own encoding by position | the parser of protobuf |
 | `_actors.workflows.service` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
 | `_actors.subscriptions.feed` gives updates directly to a subscriber that waits for them | wakes the subscription's task, which passes them on |
 | `codec._rows` reads and writes a long list of flat messages in one loop | a call for each message |

@@ -8,9 +8,6 @@ The variant `Lite` is our own; Orbit-RS refuses it. Unknown fields in it are err
 entry in the same way, so a node that is too old for an entry must stop rather than guess.
 
 Anything else is an error, never a heartbeat: a misread log entry would make replicas differ for good.
-
-Nearly every entry of a busy log is a `Lite` in exactly our text. A fast path reads these by pattern instead of as JSON.
-Text that differs in a single character takes the general path, which alone decides what is valid.
 """
 
 from __future__ import annotations
@@ -22,9 +19,7 @@ import re
 from orbit_lite.converters.json_text import dump_json, load_json_strictly
 from orbit_lite.converters.presence import domain
 from orbit_lite.errors import ConversionError, quote
-from orbit_lite.fast import FAST
 from orbit_lite.model import (
-    KIND,
     CoordinatorAssignment,
     ElectLeader,
     HeartBeat,
@@ -46,12 +41,7 @@ _NODE_VARIANTS: dict[str, type[ElectLeader | NodeJoin | NodeLeave]] = {
 }
 
 #: Text that JSON writes without escapes. More characters would qualify; these suffice for the names of sessions.
-_PLAIN = r"[ !#-\[\]-~]*"
-_is_plain = re.compile(_PLAIN).fullmatch
-#: Our text up to the data. 19 digits always fit a uint64.
-_lite_start = re.compile(
-    rf'\{{"Lite":\{{"kind":"({KIND})","client":"({_PLAIN})","seq":(0|[1-9][0-9]{{0,18}}),(?:"since":([1-9][0-9]{{0,18}}),)?"data":"'
-).match
+_is_plain = re.compile(r"[ !#-\[\]-~]*").fullmatch
 _LITE_END = '"}}'
 
 
@@ -72,8 +62,6 @@ class RaftCommandConverter:
 
     @staticmethod
     def from_proto(proto: str) -> RaftCommand:
-        if FAST and (command := _canonical_lite(proto)) is not None:
-            return command
         document = load_json_strictly("", proto)
         if isinstance(document, str):
             variant, content = document, None
@@ -82,19 +70,6 @@ class RaftCommandConverter:
         else:
             raise ConversionError("", f"expected one variant, found {quote(proto, 80)!r}")
         return _from_json(variant, content)
-
-
-def _canonical_lite(text: str) -> LiteCommand | None:
-    """Return the command if the text is exactly what `to_proto` writes, or None for the general path."""
-    start = _lite_start(text)
-    if start is None or not text.endswith(_LITE_END, start.end()):
-        return None
-    kind, client, seq, since = start.groups()
-    try:
-        data = binascii.a2b_base64(text[start.end() : -len(_LITE_END)], strict_mode=True)
-    except ValueError:  # binascii.Error is one
-        return None
-    return LiteCommand(kind, client, int(seq), data, int(since or 0))
 
 
 def _to_json(value: HeartBeat | ElectLeader | NodeJoin | NodeLeave | CoordinatorAssignment) -> Json:

@@ -104,7 +104,7 @@ class LiteCommand:
     since: int = 0
 
     def __post_init__(self) -> None:
-        if not (0 <= self.seq < 1 << 64 and 0 <= self.since < 1 << 64):
+        if (self.seq | self.since) >> 64:  # also true for a negative number, and faster than the call
             _check_uint64(seq=self.seq, since=self.since)
 
 
@@ -121,7 +121,7 @@ class LogEntry:
     timestamp_ms: int = 0
 
     def __post_init__(self) -> None:
-        if not (0 <= self.term < _UINT64_END and 0 <= self.index < _UINT64_END):  # faster than a call for each entry
+        if (self.term | self.index) >> 64:
             _check_uint64(term=self.term, index=self.index)
         if not -(1 << 63) <= self.timestamp_ms < 1 << 63:
             raise ParseError(f"timestamp_ms {self.timestamp_ms}: out of range of int64")
@@ -164,12 +164,9 @@ class AppendEntriesRequest:
     leader_commit: int
 
     def __post_init__(self) -> None:
-        _check_uint64(
-            term=self.term,
-            prev_log_index=self.prev_log_index,
-            prev_log_term=self.prev_log_term,
-            leader_commit=self.leader_commit,
-        )
+        if (self.term | self.prev_log_index | self.prev_log_term | self.leader_commit) >> 64:
+            _check_uint64(term=self.term, prev_log_index=self.prev_log_index)
+            _check_uint64(prev_log_term=self.prev_log_term, leader_commit=self.leader_commit)
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,4 +179,5 @@ class AppendEntriesResponse:
     last_log_index: int
 
     def __post_init__(self) -> None:
-        _check_uint64(term=self.term, last_log_index=self.last_log_index)
+        if (self.term | self.last_log_index) >> 64:
+            _check_uint64(term=self.term, last_log_index=self.last_log_index)

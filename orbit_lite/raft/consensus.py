@@ -23,7 +23,7 @@ from orbit_lite.raft.core.messages import Member, Request, Response, Role, Snaps
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.status import RaftStatus
-from orbit_lite.raft.driver import Driver, unix_ms
+from orbit_lite.raft.driver import Driver
 from orbit_lite.raft.machines import Machines, version_name
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.observers import Observers
@@ -162,7 +162,8 @@ class RaftConsensus:
         """Return the driver while the node takes part; otherwise raise the reason why it does not."""
         if self._driver is None:
             raise NotLeader(f"{self.node_id} {'has stopped' if self._is_stopped else 'was not started'}")
-        self._driver.check()
+        if not self._driver.is_running:
+            self._driver.check()
         return self._driver
 
     def __repr__(self) -> str:
@@ -177,7 +178,7 @@ class RaftConsensus:
     @property
     def founding(self) -> str:
         """The cluster's `founding_id`; empty until this node knows it."""
-        return "" if self._driver is None else self._driver.core.configuration.founding
+        return "" if self._driver is None else self._driver.core.log.configuration.founding
 
     @property
     def core(self) -> RaftCore:
@@ -436,12 +437,7 @@ class RaftConsensus:
         for command in commands:
             if problem := self._machines.problem_with(command):
                 raise ParseError(f"{self.node_id} refuses the command: {problem}")
-        driver = self._running()
-        driver.replica.check_room()
-        position = driver.core.propose(commands, driver.now(), timestamp_ms=unix_ms(), sender=sender)
-        driver.follow_write(position[1])
-        driver.wake()
-        return position
+        return self._running().append(commands, sender)
 
     def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         """Yield a large machine's state for another member; see `StateSource.send`."""
@@ -461,7 +457,7 @@ class RaftConsensus:
 
         Raises ClusterMismatch for a stranger, WipedNode, and as `handle` does.
         """
-        self.peers.admit(node_id, store)
+        self._running().peers.admit(node_id, store)
 
     def confirmed_by(self, node_id: NodeId) -> tuple[int, int]:
         """Return the term and the log index up to which a node has confirmed our log while this node leads."""

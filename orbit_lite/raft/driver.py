@@ -1,9 +1,9 @@
 """The driver of the Raft core: an event loop, a store, a transport and state machines.
 
 All inputs reach the core from this loop. Its duties are done once per turn of the loop, so that all proposals of a turn
-share a write and an AppendEntries. Entries from a leader and answers from followers are handled at once, unless a turn
-is due. Writes run one after the other in their own thread. A quick one ends within its turn, and during a slow one the
-loop continues: see `StoreThread`. Under load many proposals share an fsync.
+share a write and an AppendEntries. Batches, entries from a leader and answers from followers are handled at once,
+unless a turn is due. Writes run one after the other in their own thread. A quick one ends within its turn, and during a
+slow one the loop continues: see `StoreThread`. Under load many proposals share an fsync.
 
 Writing, sending and applying follow the order in `Ready`. Entries that a Ready reports as committed are durable
 already, so they wait only for a quick write of the same Ready, whose answer is more urgent.
@@ -14,8 +14,9 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import math
 import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
@@ -23,7 +24,7 @@ from typing import Any, TypeVar
 from orbit_lite._runtime.futures import settle
 from orbit_lite.background import create_task
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, Status
-from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
+from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId, RaftCommand
 from orbit_lite.raft._members.first_release import await_upgrade, is_shared_with_first_release
 from orbit_lite.raft._members.peers import Peers
 from orbit_lite.raft.core.errors import FoundedApart, NotLeader, ProposalLost, StoreFailed, WipedNode
@@ -34,7 +35,7 @@ from orbit_lite.raft.machines import Machines
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.observers import Changes, Observers
 from orbit_lite.raft.ports import LogStore, RaftTransport
-from orbit_lite.raft.proposals import Proposals
+from orbit_lite.raft.proposals import Proposal, Proposals
 from orbit_lite.raft.replica import Replica
 from orbit_lite.raft.store_thread import StoreThread
 from orbit_lite.raft.transfer import StateFetcher, StateSource
@@ -71,6 +72,10 @@ class Driver:
         self.core = core
         core._is_thrifty = True
         self.loop = asyncio.get_running_loop()
+        #: Returns the current time, as the core counts it.
+        self.now = self.loop.time
+        #: Whether the node takes part.
+        self.is_running = True
         #: Why the node has left consensus; None while it takes part.
         self.failure: OrbitError | None = None
         self.is_stopped = False
@@ -88,6 +93,7 @@ class Driver:
             node_id=core.node_id,
             chunk_bytes=core.config.snapshot_chunk_bytes,
             metrics=metrics,
+            placed=self.place,
         )
         self.fetcher = StateFetcher(core, transport)
         self.replica = Replica(
@@ -114,14 +120,11 @@ class Driver:
         self._context = Context()
         self._turn: asyncio.Handle | None = None
         self._is_in_turn = False
+        self._standing: tuple[object, ...] = ()  # role, leader, term and members after the last turn
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_due = 0.0  # uvloop's timers lack `when` if they are due at once
+        self._timer_due = math.inf  # uvloop's timers lack `when` if they are due at once
         self._jobs: set[asyncio.Task[Any]] = set()
         self._stopping: asyncio.Task[None] | None = None
-
-    def now(self) -> float:
-        """Return the current time, as the core counts it."""
-        return self.loop.time()
 
     async def begin(self, founders: Mapping[NodeId, str]) -> None:
         """Start to take part. founders: the addresses to tell the transport."""
@@ -135,11 +138,6 @@ class Driver:
         self.wake()
 
     # ------------------------------------------------------------ the end
-
-    @property
-    def is_running(self) -> bool:
-        """Whether the node takes part."""
-        return not self.is_stopped and self.failure is None
 
     def check(self) -> None:
         """Raise the reason if the node has left consensus."""
@@ -188,6 +186,7 @@ class Driver:
 
     def _give_up(self, failure: OrbitError | None) -> None:
         """Take no more turns, and fail everything that callers wait for."""
+        self.is_running = False
         self.replica.end()
         for handle in (self._turn, self._timer):
             if handle is not None:
@@ -214,9 +213,21 @@ class Driver:
         elif self._turn is None and self.is_running:
             self._take_turn()
 
-    def turn_apart(self) -> None:
-        """Do the same as `turn_now` for a user's task, whose trace the turn must not belong to."""
-        Context().run(self.turn_now)
+    def append(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
+        """Append commands on the leader; see `RaftCore.propose`. Unless they are batches, they wait for the turn."""
+        self.replica.check_room()
+        term, index = self.core.propose(commands, self.now(), timestamp_ms=unix_ms(), sender=sender)
+        if (since := moment()) is not None:
+            self._moments[index] = since
+        if commands and getattr(commands[0], "kind", "") in self.replica.machines.batched:
+            Context().run(self.turn_now)  # outside of the caller's trace
+        else:
+            self.wake()
+        return term, index
+
+    def place(self, proposal: Proposal, term: int, index: int) -> Proposal:
+        """Let the entry at this index decide a proposal, and return that."""
+        return self.proposals.wait(term, index, applied=self.replica.machines.index, proposal=proposal)
 
     def _take_turn(self) -> None:
         """Do everything that the core asks for."""
@@ -224,32 +235,34 @@ class Driver:
         self._is_in_turn = True
         core = self.core
         try:
-            while core.has_ready() and self.is_running:
-                if self._do(core.ready()):
-                    self.wake()  # let others run first
-                    break
+            while self._do(core.ready()):
+                pass
         except Exception as error:  # noqa: BLE001  # a defect, or a state machine that failed: this node must not go on
             self.fail(error)
             return
         finally:
             self._is_in_turn = False
-        self.changes.look(self.failure)
-        self.peers.follow(core.configuration)
-        self.exchange.follow(core.leader, core.config.heartbeat_interval)
+        before, self._standing = self._standing, (core.role, core.leader, core.term, core.log.configuration)
+        if self._standing != before or core.fault:
+            self.changes.look(self.failure)
+            self.peers.follow(core.configuration)
+            self.exchange.follow(core.leader, core.config.heartbeat_interval)
         self._arm()
 
     def _do(self, ready: Ready) -> bool:
-        """Do the duties of a Ready, from top to bottom. Return whether that took long and others should run now."""
+        """Do the duties of a Ready, from top to bottom. Return whether its write has ended, and brought new ones."""
         for sent in ready.at_once:
             self.exchange.send(sent, self._answered)
-        if ready.install is not None:
-            self.replica.replacing(ready.install)
-        if ready.must_persist:
-            self._write(ready)
-        else:
-            self.core.persisted(ready, self.now())
+        if is_write := ready.must_persist:
+            if ready.install is not None:
+                self.replica.replacing(ready.install)
+            self._thread.begin(self.loop, partial(self._write, ready))
+        elif ready.answers:
             self._say(ready)
-        return self.is_running and self.replica.take(ready)
+        if self.is_running and self.replica.take(ready):
+            self.wake()  # for the rest, after others have run
+            return False
+        return is_write and self.core.has_ready() and self.is_running
 
     def _say(self, ready: Ready) -> None:
         for sent in ready.requests:
@@ -257,17 +270,13 @@ class Driver:
         for answer in ready.answers:
             self.exchange.answer(answer)
 
-    def _write(self, ready: Ready) -> None:
-        """Make the Ready durable in the thread; `_written` is called afterwards, perhaps before this returns."""
-
-        def save() -> Callable[[], None]:
-            began = time.perf_counter()
-            is_intact = self._store.save(
-                hard_state=ready.hard_state, entries=ready.entries, chunk=ready.chunk, install=ready.install
-            )
-            return partial(self._written, ready, is_intact, time.perf_counter() - began)
-
-        self._thread.begin(self.loop, save)
+    def _write(self, ready: Ready) -> Callable[[], None]:
+        """Make the Ready durable, in the store's thread. Return how the loop continues."""
+        began = time.perf_counter()
+        is_intact = self._store.save(
+            hard_state=ready.hard_state, entries=ready.entries, chunk=ready.chunk, install=ready.install
+        )
+        return partial(self._written, ready, is_intact, time.perf_counter() - began)
 
     def _written(self, ready: Ready, is_intact: bool, seconds: float) -> None:
         """Continue after a write."""
@@ -294,11 +303,6 @@ class Driver:
         elif self._turn is None:
             self._take_turn()
 
-    def follow_write(self, index: int) -> None:
-        """Show the write of a new entry in the current trace, if there is one."""
-        if (since := moment()) is not None:
-            self._moments[index] = since
-
     def _applied(self, entry: LogEntry) -> None:
         if type(entry.command) is LiteCommand and entry.command.kind == LiteKind.CONFIG:
             # The entry may be a replay: a node that joined later is no stranger.
@@ -307,19 +311,14 @@ class Driver:
 
     def _arm(self) -> None:
         """Set a timer for the core's next deadline."""
-        if not self.is_running:
-            return
-        due = self.core.next_deadline
-        timer = self._timer
-        if timer is not None and self._timer_due > due:
-            timer.cancel()
-            timer = None
-        if timer is None:
-            # A timer that fires too early only checks again: cheaper than a new timer for each heartbeat.
+        # A timer that fires too early only checks again: cheaper than a new timer for each heartbeat.
+        if (due := self.core.next_deadline) < self._timer_due and self.is_running:
+            if self._timer is not None:
+                self._timer.cancel()
             self._timer, self._timer_due = self.loop.call_at(due, self._time_is_up, context=self._context), due
 
     def _time_is_up(self) -> None:
-        self._timer = None
+        self._timer, self._timer_due = None, math.inf
         if self.is_running:
             self.core.handle_timer(self.now())
             self.wake()
@@ -329,17 +328,15 @@ class Driver:
         """Hand the core a peer's answer, or the reason why there is none."""
         if not self.is_running:
             return
-        if isinstance(response, WipedNode) and response.is_us:
-            self.fail(response)
-            return
-        if isinstance(response, FoundedApart):
-            self._founded_apart(response)
         try:
-            if isinstance(response, OrbitError):
-                unimplemented = response.code is Status.UNIMPLEMENTED
-                self.core.unreachable(sent, self.now(), unimplemented=unimplemented)
-            else:
+            if not isinstance(response, OrbitError):
                 self.core.receive_response(sent, response, self.now())
+            elif isinstance(response, WipedNode) and response.is_us:
+                self.fail(response)
+            else:
+                if isinstance(response, FoundedApart):
+                    self._founded_apart(response)
+                self.core.unreachable(sent, self.now(), unimplemented=response.code is Status.UNIMPLEMENTED)
         except Exception as error:  # noqa: BLE001  # a defect in the core
             self.fail(error)
             return

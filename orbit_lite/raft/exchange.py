@@ -30,6 +30,7 @@ from orbit_lite.raft.core.messages import (
 )
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.ports import LiteRaftTransport, LogStore, RaftTransport
+from orbit_lite.raft.proposals import Proposal
 from orbit_lite.telemetry.tracing import moment
 
 __all__ = ["Exchange"]
@@ -45,7 +46,7 @@ _BATCH = 256
 #: Most bytes of them on the wire, where a message has at most 4 MiB. max_entry_bytes limits a single one.
 _BATCH_BYTES = 3 * 1024 * 1024
 
-_Forwarded = tuple[LiteCommand, asyncio.Future[tuple[int, int]]]
+_Forwarded = tuple[LiteCommand, Proposal]
 
 
 @runtime_checkable
@@ -86,6 +87,7 @@ class Exchange:
     node_id: NodeId
     chunk_bytes: int
     metrics: RaftMetrics
+    placed: Callable[[Proposal, int, int], object]  # gets the term and index of a forwarded proposal
 
     def __post_init__(self) -> None:
         self._lite = self.transport if isinstance(self.transport, LiteRaftTransport) else None
@@ -221,7 +223,7 @@ class Exchange:
 
     def give_up(self, error: OrbitError) -> None:
         """Fail the peers that wait for answers, and the callers whose requests were not sent yet."""
-        unsent = [position for waiting in self._forwards.values() for _, position in waiting]
+        unsent = [proposal for waiting in self._forwards.values() for _, proposal in waiting]
         reads = [asked for waiting in self._reads.values() for asked in waiting]
         self._forwards.clear()
         self._reads.clear()
@@ -236,33 +238,31 @@ class Exchange:
             if late := {answer: asked for answer, asked in self._awaited.items() if asked != leader}:
                 self._spawn(self._abandon(late, patience))
 
-    @staticmethod
-    async def _abandon(late: dict[asyncio.Future[Any], NodeId], patience: float) -> None:
+    async def _abandon(self, late: dict[asyncio.Future[Any], NodeId], patience: float) -> None:
         await asyncio.sleep(patience)
         for answer, asked in late.items():
-            settle([answer], ConnectionLost(f"{asked} leads no more", executed=Executed.MAYBE, peer=str(asked)))
-
-    def _await(self, leader: NodeId, answer: asyncio.Future[Any]) -> None:
-        self._awaited[answer] = leader
-        answer.add_done_callback(self._awaited.pop)
+            if answer in self._awaited:
+                settle([answer], ConnectionLost(f"{asked} leads no more", executed=Executed.MAYBE, peer=str(asked)))
 
     # ------------------------------------------------------------ proposals for the leader
 
-    def forward(self, leader: NodeId, command: LiteCommand) -> asyncio.Future[tuple[int, int]]:
-        """Forward the command, and return its (term, index) there. Commands of one turn of the loop travel together."""
-        position: asyncio.Future[tuple[int, int]] = self._loop.create_future()
-        self._await(leader, position)
-        waiting = self._forwards.setdefault(leader, [])
-        waiting.append((command, position))
-        if len(waiting) == 1:
-            self._loop.call_soon(self._forward_all, leader)
-        return position
+    def forward(self, leader: NodeId, command: LiteCommand, *, at_once: bool = False) -> Proposal:
+        """Forward the command: at once, or together with the others of this turn of the loop."""
+        self._awaited[proposal := Proposal()] = leader
+        if at_once:
+            self._forward_some(leader, [(command, proposal)])
+        else:
+            if leader not in self._forwards:
+                self._loop.call_soon(self._forward_all, leader)
+            self._forwards.setdefault(leader, []).append((command, proposal))
+        return proposal
 
     def _forward_all(self, leader: NodeId) -> None:
         batch: list[_Forwarded] = []
         size = 0
         for item in self._forwards.pop(leader, []):
             if item[1].done():
+                del self._awaited[item[1]]
                 continue
             item_size = wire_bytes(item[0])
             if batch and (len(batch) >= _BATCH or size + item_size > _BATCH_BYTES):
@@ -286,8 +286,12 @@ class Exchange:
             if not self._is_closed:
                 self._spawn(self._forward_by_call(leader, batch))
             return
-        for at, (_, position) in enumerate(batch):
-            settle([position], outcome if isinstance(outcome, OrbitError) else (outcome[0], outcome[1] + at))
+        for at, (_, proposal) in enumerate(batch):
+            del self._awaited[proposal]
+            if isinstance(outcome, OrbitError):
+                settle([proposal], outcome)
+            elif not proposal.done():
+                self.placed(proposal, outcome[0], outcome[1] + at)
 
     async def _forward_by_call(self, leader: NodeId, batch: list[_Forwarded]) -> None:
         outcome: tuple[int, int] | OrbitError = NetworkError(f"forwarding to {leader} was given up")
@@ -305,7 +309,8 @@ class Exchange:
     def read_index(self, leader: NodeId, term: int, asked: asyncio.Future[int | None]) -> None:
         """Ask the leader up to which index a read must wait; None: it no longer leads. Reads of one turn share a
         request."""
-        self._await(leader, asked)
+        self._awaited[asked] = leader
+        asked.add_done_callback(self._awaited.pop)
         waiting = self._reads.setdefault(leader, [])
         waiting.append(asked)
         if len(waiting) == 1:

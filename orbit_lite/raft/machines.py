@@ -17,6 +17,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from hashlib import blake2b
 from itertools import groupby
 from operator import itemgetter
@@ -234,35 +235,33 @@ class Machines:
 
     def _run(self, index: int, command: LiteCommand) -> bytes | OrbitError:
         name = command.kind
-        machine = self._machines.get(name)
-        if machine is None:
+        if name not in self._machines:
             raise InternalError(f"entry {index} is for {self._missing(name)}")
         self.used.add(name)
-
-        def run() -> bytes:
-            try:
-                result = machine.apply(index, command.data)
-            except Exception as error:  # any failure: this replica cannot continue
-                raise InternalError(f"state machine {name!r} failed at entry {index}: {error!r}") from error
-            if not isinstance(result, bytes):
-                raise InternalError(f"state machine {name!r} gave {type(result).__name__} for entry {index}, not bytes")
-            return result
-
-        if (large := self.large.get(name)) is not None:
+        if name in self.large:
             self._last[name] = index
-            if index > large.applied_index:
-                return run()
-            if pass_over := getattr(self.large[name], "_pass_over", None):
-                pass_over(index, command.data)
-            return ProposalLost(f"entry {index} was in the file of {name!r} already, without its result")
-        if not command.client:
-            return run()
+            if index <= self.large[name].applied_index:
+                if pass_over := getattr(self.large[name], "_pass_over", None):
+                    pass_over(index, command.data)
+                return ProposalLost(f"entry {index} was in the file of {name!r} already, without its result")
+        if not command.client or name in self.large:
+            return self._call(name, index, command.data)
+        run = partial(self._call, name, index, command.data)
         try:
             return self._sessions.apply(command.client, command.seq, run, index=index, since=command.since)
         except InternalError:
             raise
         except OrbitError as error:
             return error
+
+    def _call(self, name: str, index: int, data: bytes) -> bytes:
+        try:
+            result = self._machines[name].apply(index, data)
+        except Exception as error:  # any failure: this replica cannot continue
+            raise InternalError(f"state machine {name!r} failed at entry {index}: {error!r}") from error
+        if not isinstance(result, bytes):
+            raise InternalError(f"state machine {name!r} gave {type(result).__name__} for entry {index}, not bytes")
+        return result
 
     def _missing(self, name: str) -> str:
         """Describe a machine that the cluster uses and this node lacks."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from contextvars import Context
-from typing import Any, TypeVar
 
 from orbit_lite._runtime.futures import settle
 from orbit_lite.errors import Executed, OrbitError
@@ -13,29 +12,32 @@ from orbit_lite.raft.core.errors import ProposalLost
 
 __all__ = ["Overdue", "Proposals"]
 
-_T = TypeVar("_T")
-
 #: Results kept for callers that learn their entry's index only after it was applied here.
 _RECENT = 4096
+
+
+class Proposal(asyncio.Future[bytes]):
+    """The result of a command. term, index: of its entry; 0 until the leader has said where that is."""
+
+    term = index = 0
 
 
 class Deadlines:
     """The deadlines of many futures on one timer: nearly none is reached, and a timer for each would cost more."""
 
     def __init__(self) -> None:
-        self._deadlines: dict[asyncio.Future[Any], float] = {}
+        self._deadlines: dict[Proposal, float] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._due = math.inf
 
-    async def wait(self, future: asyncio.Future[_T], deadline: float) -> _T:
-        """Return the future's result. Raises Overdue at the deadline, a time of the event loop."""
-        self._deadlines[future] = deadline
+    def add(self, proposal: Proposal, deadline: float) -> None:
+        """Fail the proposal with Overdue at a time of the event loop, unless it is removed first."""
+        self._deadlines[proposal] = deadline
         if deadline < self._due:
             self._arm(deadline)
-        try:
-            return await future
-        finally:
-            del self._deadlines[future]
+
+    def remove(self, proposal: Proposal) -> None:
+        del self._deadlines[proposal]
 
     def _arm(self, due: float) -> None:
         self.stop()
@@ -52,7 +54,7 @@ class Deadlines:
             self._arm(due)
 
     def stop(self) -> None:
-        """Cancel the timer until the next `wait`."""
+        """Cancel the timer until the next `add`."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._due = None, math.inf
@@ -72,22 +74,23 @@ class Proposals:
     def __init__(self) -> None:
         self.deadlines = Deadlines()
         self._term = 0  # the last applied entry's term
-        self._waiting: dict[int, list[tuple[int, asyncio.Future[bytes]]]] = {}
+        self._waiting: dict[int, list[Proposal]] = {}
         self._recent: dict[int, tuple[int, bytes | OrbitError]] = {}
         self._end: OrbitError | None = None  # why nothing is applied any more
 
     def __len__(self) -> int:
         return sum(map(len, self._waiting.values())) if self._waiting else 0
 
-    def wait(self, term: int, index: int, *, applied: int) -> asyncio.Future[bytes]:
-        """Return a future for the result of the entry at index, if it has that term. applied: the last such index."""
-        result: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    def wait(self, term: int, index: int, *, applied: int, proposal: Proposal | None = None) -> Proposal:
+        """Give a proposal the result of the entry at index, if it has that term. applied: the last such index."""
+        result = proposal or Proposal()
+        result.term, result.index = term, index
         if index > applied and self._end is not None:
             result.set_exception(self._end)
         elif index > applied:
-            self._waiting.setdefault(index, []).append((term, result))
+            self._waiting.setdefault(index, []).append(result)
         elif (known := self._recent.get(index)) is not None:
-            _settle(result, term, index, *known)
+            _settle(result, index, *known)
         else:
             result.set_exception(ProposalLost(f"entry {index} was applied here before its place was known"))
         return result
@@ -97,25 +100,22 @@ class Proposals:
         if term > self._term:
             self._term = term
             self._give_up_earlier_terms(index)
-        recent = self._recent
-        recent[index] = term, outcome
-        if len(recent) > _RECENT:
-            del recent[next(iter(recent))]
-        if self._waiting and (waiting := self._waiting.pop(index, None)) is not None:
-            for wanted, result in waiting:
-                _settle(result, wanted, index, term, outcome)
+        self._recent[index] = term, outcome
+        self._recent.pop(index - _RECENT, None)
+        for result in self._waiting.pop(index, ()):
+            _settle(result, index, term, outcome)
 
     def _give_up_earlier_terms(self, index: int) -> None:
         """Fail the proposals of earlier terms after this index: the entry at index has a later term."""
         for place in [place for place in self._waiting if place > index]:
-            for wanted, result in self._waiting[place]:
-                if wanted < self._term:
-                    _settle(result, wanted, index, self._term, b"")
+            for result in self._waiting[place]:
+                if result.term < self._term:
+                    _settle(result, index, self._term, b"")
                     self.forget(place, result)
 
     def forget(self, index: int, result: asyncio.Future[bytes]) -> None:
         """Drop a caller that no longer waits."""
-        kept = [item for item in self._waiting.pop(index, ()) if item[1] is not result]
+        kept = [item for item in self._waiting.pop(index, ()) if item is not result]
         if kept:
             self._waiting[index] = kept
 
@@ -123,21 +123,21 @@ class Proposals:
         """Fail the callers up to index: a snapshot replaced these entries, so their results are unknown here."""
         self._recent.clear()
         for skipped in [waiting for waiting in self._waiting if waiting <= index]:
-            for _, result in self._waiting.pop(skipped):
+            for result in self._waiting.pop(skipped):
                 settle([result], ProposalLost(f"entry {skipped} arrived in a snapshot, without its result"))
 
     def fail_all(self, error: OrbitError) -> None:
         """Fail all callers, later ones too, because nothing will be applied any more."""
         self._end = error
         self.deadlines.stop()
-        settle([result for results in self._waiting.values() for _, result in results], error)
+        settle([result for results in self._waiting.values() for result in results], error)
         self._waiting.clear()
 
 
-def _settle(result: asyncio.Future[bytes], wanted: int, index: int, term: int, outcome: bytes | OrbitError) -> None:
+def _settle(result: Proposal, index: int, term: int, outcome: bytes | OrbitError) -> None:
     if result.done():
         return  # the caller no longer waits
-    if wanted != term:
+    if (wanted := result.term) != term:
         # No entry of the wanted term can follow: terms never decrease along the log.
         result.set_exception(ProposalLost(f"entry {index} is of term {term}, not {wanted}", executed=Executed.NO))
     elif isinstance(outcome, OrbitError):

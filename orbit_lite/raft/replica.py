@@ -28,7 +28,7 @@ from orbit_lite.raft.transfer import StateFetcher, in_thread
 
 __all__ = ["Replica", "parts_of"]
 
-#: Entries applied before other tasks of the loop may run.
+#: Entries applied before other tasks of the loop may run; no more than a Ready can have.
 _BURST = 256
 #: Bytes of a snapshot to read from the store at a time.
 _PART = 1024 * 1024
@@ -45,7 +45,7 @@ class Replica:
     fetcher: StateFetcher
     _: KW_ONLY
     metrics: RaftMetrics
-    applied: Callable[[LogEntry], None]  # called after each entry
+    applied: Callable[[LogEntry], None]  # called after each entry that may be a configuration
     in_store_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]  # runs a task whose failure is the node's failure
     wake: Callable[[], None]  # called when the core has news
@@ -74,7 +74,7 @@ class Replica:
     # ------------------------------------------------------------ entries
 
     def take(self, ready: Ready) -> bool:
-        """Restore and apply, now or later, and answer reads. Return whether that took long and others should run."""
+        """Restore and apply, now or later, and answer reads. Return whether the core may have held entries back."""
         for state in ready.reads:
             asked: Any = state.token
             if not asked.done():
@@ -83,19 +83,21 @@ class Replica:
             self.is_behind, self._wanted = True, ready.restore
             if self._restoring is None or self._restoring.done():
                 self._restoring = self.spawn(self._restore_and_catch_up())
-        return not self.is_behind and self._apply(ready.committed)
+        if not ready.committed:
+            return False
+        if not self.is_behind:
+            self._apply(ready.committed)
+        return len(ready.committed) >= _BURST
 
-    def _apply(self, committed: Sequence[LogEntry]) -> bool:
+    def _apply(self, committed: Sequence[LogEntry]) -> None:
         machines = self.machines
         for entry in committed:
-            result = machines.apply(entry)
-            self.proposals.applied(entry.term, entry.index, result)
-            self.applied(entry)
-        if committed:
-            self._answer_reads()
-            if self.core.is_snapshot_due(self._snapshot_index, machines.index):
-                self.begin_snapshot()
-        return len(committed) >= _BURST
+            self.proposals.applied(entry.term, entry.index, machines.apply(entry))
+            if entry.index <= self.core.log.configuration_index:
+                self.applied(entry)
+        self._answer_reads()
+        if self.core.is_snapshot_due(self._snapshot_index, machines.index):
+            self.begin_snapshot()
 
     def check_room(self) -> None:
         """Raise ProposalDropped when too many entries in memory wait for a restore.

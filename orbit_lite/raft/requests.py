@@ -10,8 +10,8 @@ from orbit_lite.errors import Executed, OrbitError, ParseError, quote
 from orbit_lite.model import LiteCommand, LiteKind
 from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped, ProposalLost
 from orbit_lite.raft.core.messages import Role
-from orbit_lite.raft.driver import Driver, unix_ms
-from orbit_lite.raft.proposals import Overdue
+from orbit_lite.raft.driver import Driver
+from orbit_lite.raft.proposals import Overdue, Proposal
 
 __all__ = ["PAUSE", "Requests", "check_size"]
 
@@ -66,16 +66,19 @@ class Requests:
 
         Raises as `RaftConsensus.propose`.
         """
-        is_unsure = False
+        driver, is_unsure = self._driver, False
         while True:
             try:
-                return await self._propose_once(command, deadline)
+                driver.check()
+                if command.kind not in driver.replica.machines.used:
+                    await self._check_kind(command.kind, deadline)
+                return await self._result(self._submit(command), deadline)
             except OrbitError as error:
                 is_refused = error.executed is Executed.NO
                 is_unsure = is_unsure or not is_refused
                 again = error.retryable and (is_refused or (command.client and isinstance(error, ProposalLost)))
                 again = again and not isinstance(error, MachineMissing)  # an upgrade takes longer than a timeout
-                if not again or not self._driver.is_running or not await self.pause(deadline):
+                if not again or not driver.is_running or not await self.pause(deadline):
                     if is_unsure and is_refused:
                         raise ProposalLost(f"an earlier attempt may have been made; the last one: {error}") from error
                     raise
@@ -89,54 +92,44 @@ class Requests:
                 if not await self.pause(deadline):
                     raise ProposalDropped(f"state machine {kind!r} was not introduced in time: {error}") from error
 
-    async def _propose_once(self, command: LiteCommand, deadline: float) -> bytes:
-        driver = self._driver
-        driver.check()
-        if (kind := command.kind) not in driver.replica.machines.used:
-            if self._core.role is not Role.LEADER and kind not in _BUILT_IN:
-                await self.read(deadline)  # a node that joins or lags does not know all members yet
-            late = f"not all members said in time whether they have state machine {kind!r}"
-            await self._in_time(
-                driver.peers.check_kind(kind, kind in driver.replica.machines._optional), deadline, late
-            )
-        if self._core.role is Role.LEADER:
-            driver.replica.check_room()
-            term, index = self._core.propose([command], driver.now(), timestamp_ms=unix_ms())
-            driver.follow_write(index)
-            if kind in driver.replica.machines.batched:
-                driver.turn_apart()
-            else:
-                driver.wake()
-        else:
-            term, index = await self._forward(command, deadline)
-        return await self.decided(term, index, deadline)
+    async def _check_kind(self, kind: str, deadline: float) -> None:
+        if self._core.role is not Role.LEADER and kind not in _BUILT_IN:
+            await self.read(deadline)  # a node that joins or lags does not know all members yet
+        late = f"not all members said in time whether they have state machine {kind!r}"
+        is_optional = kind in self._driver.replica.machines._optional
+        await self._in_time(self._driver.peers.check_kind(kind, is_optional), deadline, late)
 
-    async def _forward(self, command: LiteCommand, deadline: float) -> tuple[int, int]:
-        leader, exchange = self._core.leader, self._driver.exchange
-        if leader is None or not exchange.is_lite:
-            reason = f"{self._core.node_id} does not lead, and knows no leader to ask"
-            raise NotLeader(reason, leader=leader)
-        try:
-            return await self._driver.proposals.deadlines.wait(exchange.forward(leader, command), deadline)
-        except (Overdue, TimeoutError) as error:
-            raise ProposalLost(f"{leader} did not say in time whether it took the proposal") from error
-        except OrbitError as error:
-            if error.executed is Executed.MAYBE:
-                raise ProposalLost(f"{leader} did not say whether it took the proposal: {error}") from error
-            raise
+    def _submit(self, command: LiteCommand) -> Proposal:
+        """Append the command, or send it to the leader."""
+        driver, leader = self._driver, self._core.leader
+        if self._core.role is Role.LEADER:
+            return driver.place(Proposal(), *driver.append([command]))
+        if leader is None or not driver.exchange.is_lite:
+            raise NotLeader(f"{self._core.node_id} does not lead, and knows no leader to ask", leader=leader)
+        return driver.exchange.forward(leader, command, at_once=command.kind in driver.replica.machines.batched)
 
     async def decided(self, term: int, index: int, deadline: float) -> bytes:
         """Return the result of the entry at index if it has that term. Raises ProposalLost."""
-        proposals = self._driver.proposals
-        result = proposals.wait(term, index, applied=self._driver.replica.machines.index)
+        return await self._result(self._driver.place(Proposal(), term, index), deadline)
+
+    async def _result(self, proposal: Proposal, deadline: float) -> bytes:
+        proposals, leader = self._driver.proposals, self._core.leader
+        proposals.deadlines.add(proposal, deadline)
         try:
-            return await proposals.deadlines.wait(result, deadline)
-        except Overdue as error:
-            proposals.forget(index, result)
-            raise ProposalLost(f"entry {index} of term {term} was not committed in time", retryable=False) from error
+            return await proposal
+        except BaseException as error:
+            if index := proposal.index:
+                proposals.forget(index, proposal)
+                if isinstance(error, Overdue):
+                    late = f"entry {index} of term {proposal.term} was not committed in time"
+                    raise ProposalLost(late, retryable=False) from error
+            elif isinstance(error, Overdue | TimeoutError):
+                raise ProposalLost(f"{leader} did not say in time whether it took the proposal") from error
+            elif isinstance(error, OrbitError) and error.executed is Executed.MAYBE:
+                raise ProposalLost(f"{leader} did not say whether it took the proposal: {error}") from error
+            raise
         finally:
-            if result.cancelled():
-                proposals.forget(index, result)
+            proposals.deadlines.remove(proposal)
 
     # ------------------------------------------------------------ reads
 

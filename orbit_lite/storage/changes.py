@@ -32,8 +32,7 @@ def append(transaction: Transaction, entries: Sequence[LogEntry]) -> None:
     for index, entry in enumerate(entries, first):
         if entry.index != index:
             raise InternalError(f"entry {entry.index} where {index} follows")
-        row = dump_entry(entry, digest)
-        rows.append(row)
+        rows.append(row := dump_entry(entry, digest))
         digest = row[4]
         transaction.data_bytes += len(row[3])
     if first <= state.last:

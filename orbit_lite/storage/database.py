@@ -50,7 +50,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from threading import RLock
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from orbit_lite._files import make_directory, put_in_place
 from orbit_lite.errors import ConfigurationError
@@ -264,8 +264,8 @@ class Database:
         return self._failure is None and not self._is_closed
 
     @contextmanager
-    def transaction(self) -> Iterator[Transaction]:
-        """Make everything written inside durable at the end, and `state` with it. Call `settle` next.
+    def transaction(self, **changes: Any) -> Iterator[Transaction]:
+        """Make everything written inside durable at the end, and `state` with these changes. Call `settle` next.
 
         An exception from inside rolls it back. When the disk or SQLite fails, this raises StoreFailed, or StoreCorrupt
         for damage, and refuses all further writes: nobody knows what a failed sync has written, and a second sync may
@@ -273,12 +273,12 @@ class Database:
         """
         with self.lock:
             self.settle()
-            transaction = Transaction(self.connection, self.state)
+            transaction = Transaction(self.connection, self.state._replace(number=self.state.number + 1, **changes))
             is_ending = False
             try:
                 self.connection.execute("BEGIN IMMEDIATE")
                 yield transaction
-                state = transaction.state._replace(number=self.state.number + 1)
+                state = transaction.state
                 body = self._text.dump(state)
                 digest = checksum(body)
                 self.connection.execute("UPDATE state SET body = ?, checksum = ?", (body, digest))

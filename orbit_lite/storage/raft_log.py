@@ -169,9 +169,7 @@ class SqliteLogStore:
         install: SnapshotMeta | None = None,
     ) -> bool:
         is_intact = True
-        with self._database.transaction() as transaction:
-            if hard_state is not None:
-                transaction.state = transaction.state._replace(hard_state=hard_state)
+        with self._database.transaction(hard_state=hard_state or self._database.state.hard_state) as transaction:
             if entries:
                 changes.append(transaction, entries)
             if chunk is not None:

@@ -1,7 +1,7 @@
 """The format of values in the store's rows.
 
 Commands of our own kinds are stored as bytes, without the base64 of their JSON text; all others are stored as that
-text.
+text. Backups and the streams between members carry commands in the same form.
 
 Checksums are blake2b of eight bytes. CRC-32 would save half a microsecond on an entry of 300 bytes. But it is linear,
 so the CRC of a chain says little more than that of its last link, and it is unreliable for entries of megabytes.
@@ -15,6 +15,7 @@ import struct
 from binascii import hexlify
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from types import MappingProxyType
 from typing import IO, Any, Final, NamedTuple
 
@@ -96,10 +97,7 @@ class State(NamedTuple):
 
 
 def checksum(*parts: bytes) -> bytes:
-    digest = hashlib.blake2b(digest_size=8)
-    for part in parts:
-        digest.update(part)
-    return digest.digest()
+    return hashlib.blake2b(b"".join(parts), digest_size=8).digest()
 
 
 # ---------------------------------------------------------------- entries
@@ -114,7 +112,8 @@ def dump_entry(entry: LogEntry, before: bytes) -> EntryRow:
         raise ParseError(f"entry {entry.index}: a store holds indices up to {_MAX_INDEX}")
     command = dump_command(entry.command)
     digest = checksum(before, _ENTRY.pack(entry.index, entry.term, entry.timestamp_ms), command)
-    return entry.index, _signed(entry.term), entry.timestamp_ms, command, digest
+    term = entry.term if entry.term <= _MAX_INDEX else entry.term - (1 << 64)  # an INTEGER has a sign
+    return entry.index, term, entry.timestamp_ms, command, digest
 
 
 def load_entry(row: EntryRow, before: bytes) -> LogEntry:
@@ -134,25 +133,21 @@ def load_entry(row: EntryRow, before: bytes) -> LogEntry:
         raise Damaged(f"entry {index!r} cannot be read: {error}") from error
 
 
-def _signed(number: int) -> int:
-    """Map an uint64 to the range of an INTEGER."""
-    return number - (1 << 64) if number >> 63 else number
-
-
 def dump_command(command: RaftCommand) -> bytes:
     """Return the command as bytes. Raises ConversionError for text that JSON cannot hold."""
     if type(command) is not LiteCommand:
         return b"J" + RaftCommandConverter.to_proto(command).encode()
-    client = command.client.encode("utf-8", "surrogatepass")
-    kind = _NUMBERS.get(command.kind)
-    if kind is None:
-        name = command.kind.encode()
-        head = _AGED.pack(b"M", len(name), command.seq, len(client), command.since) + name
-    elif command.since:
-        head = _AGED.pack(b"S", kind, command.seq, len(client), command.since)
-    else:
-        head = _LITE.pack(b"L", kind, command.seq, len(client))
-    return head + client + command.data
+    return _head(command.kind, command.client, command.seq, command.since) + command.data
+
+
+@lru_cache(16)  # without a session, all commands of a machine have the same
+def _head(kind: str, client: str, seq: int, since: int) -> bytes:
+    name = client.encode("utf-8", "surrogatepass")
+    if kind not in _NUMBERS:
+        return _AGED.pack(b"M", len(kind.encode()), seq, len(name), since) + kind.encode() + name
+    if since:
+        return _AGED.pack(b"S", _NUMBERS[kind], seq, len(name), since) + name
+    return _LITE.pack(b"L", _NUMBERS[kind], seq, len(name)) + name
 
 
 def load_command(data: bytes) -> RaftCommand:
@@ -160,19 +155,18 @@ def load_command(data: bytes) -> RaftCommand:
 
     The first letter is the version of the form. Check the checksum first: an unknown letter raises ConfigurationError.
     """
-    if data[:1] == b"J":
-        return RaftCommandConverter.from_proto(data[1:].decode())
-    if data[:1].isupper() and data[:1] not in b"LSM":
-        raise ConfigurationError(f"a command of the log has the form {data[:1].decode()}; {NEWER}")
-    begin, since = _LITE.size, 0
-    letter, number, seq, length = _LITE.unpack_from(data)
-    if letter != b"L":
-        begin, since = _AGED.size, _AGED.unpack_from(data)[4]
+    letter = data[:1]
     if letter == b"M":
-        kind = data[begin : begin + number].decode("ascii")
-        begin += number
-    elif letter in {b"L", b"S"} and number < len(_KINDS):
-        kind = _KINDS[number]
+        _, size, seq, length, since = _AGED.unpack_from(data)
+        begin = _AGED.size + size
+        kind = data[_AGED.size : begin].decode("ascii")
+    elif letter in {b"L", b"S"} and (head := _LITE.unpack_from(data))[1] < len(_KINDS):
+        kind, seq, length = _KINDS[head[1]], head[2], head[3]
+        begin, since = (_LITE.size, 0) if letter == b"L" else (_AGED.size, _AGED.unpack_from(data)[4])
+    elif letter == b"J":
+        return RaftCommandConverter.from_proto(data[1:].decode())
+    elif letter.isupper() and letter not in b"LS":
+        raise ConfigurationError(f"a command of the log has the form {letter.decode()}; {NEWER}")
     else:
         raise ParseError(f"command of unknown form {data[: _LITE.size].hex()}")
     end = begin + length

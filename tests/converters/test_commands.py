@@ -75,52 +75,30 @@ def test_other_texts_that_serde_reads_are_read(text: str, command: RaftCommand) 
 CANONICAL = [text for _, text in WRITTEN if "Lite" in text]
 
 
-def general(text: str) -> RaftCommand | str:
-    """Read the text by the general path: a space before it suffices to avoid the fast one."""
-    return outcome(f" {text}")
-
-
-def outcome(text: str) -> RaftCommand | str:
-    try:
-        return RaftCommandConverter.from_proto(text)
-    except ConversionError as error:
-        return error.field
-
-
 @given(orbit.raft_commands())
-def test_the_fast_path_reads_like_the_general_one(command: RaftCommand) -> None:
-    text = RaftCommandConverter.to_proto(command)
-    assert outcome(text) == general(text) == command
-
-
-@given(st.integers(0, 60), st.integers(0, 3), st.text('{}":,\\\x00\x7f=A0-ä\u2028', max_size=3))
-def test_both_paths_judge_damaged_text_alike(place: int, removed: int, instead: str) -> None:
-    text = CANONICAL[0][:place] + instead + CANONICAL[0][place + removed :]
-    assert outcome(text) == general(text)
+def test_a_command_is_read_back_equal(command: RaftCommand) -> None:
+    assert RaftCommandConverter.from_proto(RaftCommandConverter.to_proto(command)) == command
 
 
 @pytest.mark.parametrize(
     "tail",
     [
         "}}",  # no data at all: its opening quote must not count as the closing one
-        '"}}',
         'AP8="}}"}}',
-        'AP8="}}\n',
         'AP8"}}',
-        'AP9="}}',
         'AP8=AP8="}}',
         'A P8="}}',
         'AP8=\n"}}',
         '===="}}',
         'äää="}}',
-        '\\u0041P8="}}',
         'AP8=","data":"AP8="}}',
         'AP8=","epoch":"1"}}',
     ],
 )
-def test_both_paths_judge_odd_endings_alike(tail: str) -> None:
+def test_odd_endings_are_refused(tail: str) -> None:
     text = CANONICAL[0].replace('AP8="}}', tail)
-    assert outcome(text) == general(text)
+    with pytest.raises(ConversionError):
+        RaftCommandConverter.from_proto(text)
 
 
 @given(st.text(), st.sampled_from(LiteKind), st.integers(0, 2**64 - 1), st.binary(max_size=40))

@@ -43,6 +43,7 @@ from orbit_lite.raft import (
     Stored,
     bootstrap_state,
 )
+from orbit_lite.raft.replica import _BURST
 
 _spec = importlib.util.spec_from_file_location(
     "orbit_test_scenario_language",
@@ -308,6 +309,7 @@ class Cluster:
         core = self.cores.get(node_id)
         while core is not None and core.has_ready():
             ready = core.ready()
+            assert len(ready.committed) >= _BURST or not core.has_ready(), "the driver would not ask again"
             self.watch(node_id, ready)
             self.packets += [Packet(node_id, sent) for sent in ready.at_once]
             self._apply(node_id, ready)  # what is committed is durable already: it need not wait for the write

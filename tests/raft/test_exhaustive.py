@@ -471,7 +471,7 @@ def count_what_is_not_durable(raft: RaftState) -> None:
 
 def answer_at_once(duties: Duties, answer: Answer, write: int = 0) -> None:
     """Answer before anything is written."""
-    duties._answers.append((0, answer))
+    duties.answers.append((0, answer))
 
 
 def end_the_log_with_each_request(raft: RaftState, request: AppendEntriesRequest) -> bool:

@@ -6,7 +6,7 @@ answer waits for the write that holds what it promises. Requests promise only th
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 
 from orbit_lite.model import AppendEntriesResponse
 from orbit_lite.raft.core.messages import (
@@ -22,87 +22,70 @@ from orbit_lite.raft.core.messages import (
 __all__ = ["Duties"]
 
 
+@dataclass(slots=True, eq=False)
 class Duties:
     """The duties collected between two calls of `RaftCore.ready`."""
 
-    __slots__ = (
-        "_answers",
-        "_ballot_write",
-        "chunk",
-        "install",
-        "outgoing",
-        "reads",
-        "restore",
-        "stored",
-        "write_began",
-        "writes",
-        "written",
-    )
-
-    def __init__(self, stored: HardState) -> None:
-        self.stored = stored  # the hard state that was handed out last
-        self.writes = 0  # number of the write that was handed out last
-        self.written = 0  # number of the last durable write
-        self.write_began = 0.0  # when the latest write was handed out; seconds
-        self.chunk: SnapshotChunk | None = None
-        self.install: SnapshotMeta | None = None
-        self.restore: SnapshotMeta | None = None
-        self.outgoing: list[Outgoing] = []
-        self.reads: list[ReadState] = []
-        self._answers: list[tuple[int, Answer]] = []  # each with the write that it waits for
-        self._ballot_write = 0  # the write that holds the current term and vote
-
-    @property
-    def is_writing(self) -> bool:
-        return self.written < self.writes
+    stored: HardState  # the hard state that was handed out last
+    writes: int = 0  # number of the write that was handed out last
+    written: int = 0  # number of the last durable write
+    is_writing: bool = False
+    write_began: float = 0.0  # when the latest write was handed out; seconds
+    must_write_ballot: bool = False  # whether the term or vote changed since they were handed out
+    is_ballot_durable: bool = True
+    chunk: SnapshotChunk | None = None
+    install: SnapshotMeta | None = None
+    restore: SnapshotMeta | None = None
+    outgoing: list[Outgoing] = field(default_factory=list)
+    reads: list[ReadState] = field(default_factory=list)
+    answers: list[tuple[int, Answer]] = field(default_factory=list)  # each with the write that it waits for
+    _ballot_write: int = 0  # the write that holds the current term and vote
 
     @property
     def next_write(self) -> int:
         return self.writes + 1
 
-    @property
-    def must_write_ballot(self) -> bool:
-        """Whether the term or vote changed since they were handed out."""
-        return self._ballot_write > self.writes
-
-    @property
-    def is_ballot_durable(self) -> bool:
-        return self._ballot_write <= self.written
-
     def begin_write(self, now: float) -> None:
         self.writes += 1
         self.write_began = now
+        self.is_writing, self.must_write_ballot = True, False
+
+    def end_write(self) -> None:
+        self.written = self.writes
+        self.is_writing, self.is_ballot_durable = False, not self.must_write_ballot
 
     def ballot_changed(self) -> None:
         self._ballot_write = self.next_write
+        self.must_write_ballot, self.is_ballot_durable = True, False
 
     def answer(self, answer: Answer, write: int = 0) -> None:
         """Give the answer once the term, the vote and that write are durable."""
-        self._answers.append((max(write, self._ballot_write), answer))
+        self.answers.append((max(write, self._ballot_write), answer))
 
     def withdraw(self, term: int) -> None:
         """Refuse earlier leaders' log requests, in the new term, unless they are durable already.
 
         A later leader may overwrite those entries before they are durable.
         """
-        for at, (write, answer) in enumerate(self._answers):
+        for at, (write, answer) in enumerate(self.answers):
             response = answer.response
             if write > self.written and isinstance(response, AppendEntriesResponse | InstallSnapshotResponse):
                 if isinstance(response, AppendEntriesResponse):
                     response = replace(response, term=term, success=False)
                 else:
                     response = replace(response, term=term, next_offset=0)
-                self._answers[at] = self._ballot_write, Answer(answer.token, response)
+                self.answers[at] = self._ballot_write, Answer(answer.token, response)
 
     def has_answers(self) -> bool:
         """Return whether some answers can leave now."""
-        return any(write <= self.written for write, _ in self._answers)
+        return any(write <= self.written for write, _ in self.answers)
 
-    def take_answers(self, *, with_write: bool) -> tuple[Answer, ...]:
-        """Remove and return the answers that can leave now. with_write: also those that wait for the next write."""
-        if not self._answers:
-            return ()
-        durable = self.next_write if with_write else self.written
-        taken = tuple(answer for write, answer in self._answers if write <= durable)
-        self._answers = [(write, answer) for write, answer in self._answers if write > durable]
-        return taken
+    def take_answers(self, durable: int) -> tuple[Answer, ...]:
+        """Remove and return the answers that wait for no later write than this one."""
+        waiting, self.answers, taken = self.answers, [], []
+        for write, answer in waiting:
+            if write <= durable:
+                taken.append(answer)
+            else:
+                self.answers.append((write, answer))
+        return tuple(taken)

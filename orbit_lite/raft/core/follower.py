@@ -36,6 +36,9 @@ __all__ = [
     "vote",
 ]
 
+#: The token of an AppendEntries that only reports a commit.
+NOTICE = object()
+
 # ---------------------------------------------------------------- votes
 
 
@@ -120,17 +123,15 @@ def _follow(raft: RaftState, term: int, node_id: NodeId) -> bool:
 def append_entries(raft: RaftState, request: AppendEntriesRequest, token: object) -> None:
     """Answer an AppendEntries (§5.3)."""
     if not _is_sane(raft, request) or not _follow(raft, request.term, request.leader_id):
-        raft.answer(token, AppendEntriesResponse(raft.term, False, raft.node_id, raft.log.last_index))
-        return
-    is_taken = _take_entries(raft, request)
-    if not is_taken:
-        hint = _hint(raft, request)
-        raft.answer(token, AppendEntriesResponse(raft.term, False, raft.node_id, hint))
-        return
-    index = request.prev_log_index + len(request.entries)
-    raft.commit = max(raft.commit, min(request.leader_commit, index))
-    response = AppendEntriesResponse(raft.term, True, raft.node_id, raft.log.last_index)
-    raft.answer(token, response, write=raft.write_of(index))
+        success, last, write = False, raft.log.last_index, 0
+    elif not _take_entries(raft, request):
+        success, last, write = False, _hint(raft, request), 0
+    else:
+        index = request.prev_log_index + len(request.entries)
+        raft.commit = max(raft.commit, min(request.leader_commit, index))
+        success, last, write = True, raft.log.last_index, raft.write_of(index)
+    if token is not NOTICE:
+        raft.answer(token, AppendEntriesResponse(raft.term, success, raft.node_id, last), write=write)
 
 
 def _is_sane(raft: RaftState, request: AppendEntriesRequest) -> bool:

@@ -144,34 +144,34 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
     writes, and the followers learn of each commit with the next entries. On slow links, several are in flight. A leader
     that removes itself sends all at once: with the next commit it may be gone.
     """
-    if (leadership := raft.leadership) is None:
+    if (leadership := raft.leadership) is None or not leadership.must_replicate:
         return
     if leadership.reads.wants_round(leadership.rounds):
         _begin_round(raft, leadership)
-    if leadership.must_replicate:
-        leadership.must_replicate = False
-        if leadership.released < raft.log.last_index:
-            is_leaving = not leadership.counts_itself
-            if is_leaving or raft.commit >= leadership.released or raft.now >= leadership.release_due:
-                leadership.released = raft.log.last_index
-                leadership.release_due = raft.now + raft.config.heartbeat_interval * _TOGETHER
-                raft.next_deadline = leadership.heartbeat_due  # these entries report the commit
-            else:
-                raft.next_deadline = min(raft.next_deadline, leadership.release_due)
-        spared = _spared(raft, leadership) if raft._is_thrifty else ()
-        for progress in leadership.progress.values():
-            if progress in spared:
-                progress.send_due = min(progress.send_due, raft.now + raft.config.heartbeat_interval * _COMMIT_NOTICE)
-                raft.next_deadline = min(raft.next_deadline, progress.send_due)
-                continue
-            progress.send_due = math.inf
-            replication.replicate(raft, progress, leadership.released)
-            # `heartbeat` reports no commit to a follower whose last entry was compacted.
-            if (
-                progress.commit_sent < min(progress.awaited, raft.commit, progress.match_index)
-                and progress.match_index >= raft.log.base_index
-            ):
-                replication.heartbeat(raft, progress, is_notice=True)
+    leadership.must_replicate = False
+    if leadership.released < raft.log.last_index:
+        is_leaving = not leadership.counts_itself
+        if is_leaving or raft.commit >= leadership.released or raft.now >= leadership.release_due:
+            leadership.released = raft.log.last_index
+            leadership.release_due = raft.now + raft.config.heartbeat_interval * _TOGETHER
+            raft.next_deadline = leadership.heartbeat_due  # these entries report the commit
+        else:
+            raft.next_deadline = min(raft.next_deadline, leadership.release_due)
+    spared = _spared(raft, leadership) if raft._is_thrifty and leadership.voters else ()
+    for progress in leadership.progress.values():
+        if progress in spared:
+            if progress.send_due == math.inf:
+                progress.send_due = raft.now + raft.config.heartbeat_interval * _COMMIT_NOTICE
+            raft.next_deadline = min(raft.next_deadline, progress.send_due)
+            continue
+        progress.send_due = math.inf
+        replication.replicate(raft, progress, leadership.released)
+        # `heartbeat` reports no commit to a follower whose last entry was compacted.
+        if (
+            progress.commit_sent < min(progress.awaited, raft.commit, progress.match_index)
+            and progress.match_index >= raft.log.base_index
+        ):
+            replication.heartbeat(raft, progress, is_notice=True)
 
 
 def _spared(raft: RaftState, leadership: Leadership) -> Sequence[Progress]:
@@ -186,8 +186,8 @@ def _spared(raft: RaftState, leadership: Leadership) -> Sequence[Progress]:
     for progress in leadership.voters:
         if progress.has_answered(now - interval * _COMMIT_NOTICE):
             room += 1
-            is_steady = progress.sent_at > now - interval * _STEADY and progress.next_index <= leadership.released
-            if is_steady and progress.awaited <= progress.commit_sent and now < progress.send_due:
+            may_wait = progress.next_index <= leadership.released and progress.awaited <= progress.commit_sent
+            if may_wait and progress.sent_at > now - interval * _STEADY and now < progress.send_due:
                 spared.append(progress)
     if not spared or room <= 0 or leadership.transfer is not None or raft.is_changing:
         return ()
@@ -196,8 +196,7 @@ def _spared(raft: RaftState, leadership: Leadership) -> Sequence[Progress]:
 
 def wants_to_send(raft: RaftState) -> bool:
     """Return whether `begin_rounds_and_replicate` may have something to do."""
-    leadership = raft.leadership
-    return leadership is not None and (leadership.must_replicate or leadership.reads.wants_round(leadership.rounds))
+    return raft.leadership is not None and raft.leadership.must_replicate
 
 
 def _follow_configuration(raft: RaftState, leadership: Leadership, next_index: int) -> None:
@@ -228,12 +227,11 @@ def propose(
         raise NotLeader(f"{raft.node_id} hands over to {leadership.transfer.target}", leader=leadership.transfer.target)
     _check_room(raft, commands)
     first = raft.log.last_index + 1
-    if commands:
-        term = raft.term
-        raft.log.append([LogEntry(term, first + at, command, timestamp_ms) for at, command in enumerate(commands)])
+    for index, command in enumerate(commands, first):
+        raft.log.append((LogEntry(raft.term, index, command, timestamp_ms),))
         leadership.must_replicate = True
         if sender is not None and (progress := leadership.progress.get(sender)) is not None:
-            progress.awaited = raft.log.last_index
+            progress.awaited = index
     return raft.term, first
 
 
@@ -251,8 +249,7 @@ def _check_room(raft: RaftState, commands: Sequence[RaftCommand]) -> None:
         raise ProposalDropped(
             f"{uncommitted} entries are uncommitted: at most max_uncommitted_entries={config.max_uncommitted_entries}"
         )
-    waiting = log.wire_bytes_behind(raft.commit)
-    if waiting and waiting + size > config.max_uncommitted_bytes:
+    if uncommitted and (waiting := log.wire_bytes_behind(raft.commit)) + size > config.max_uncommitted_bytes:
         raise ProposalDropped(
             f"{waiting} bytes are uncommitted: at most max_uncommitted_bytes={config.max_uncommitted_bytes}"
         )
@@ -438,6 +435,7 @@ def read(raft: RaftState, token: object, *, is_remote: bool) -> None:
         raft.answer_read(pending, index)
     else:
         leadership.reads.add(pending)
+        leadership.must_replicate |= leadership.reads.wants_round(leadership.rounds)
 
 
 def expect_read(raft: RaftState, follower: NodeId) -> None:

@@ -55,15 +55,16 @@ class RaftLog:
     """The log of one node; see the module's docstring. An index is valid from base_index to last_index."""
 
     __slots__ = (
-        "_base_size",
         "_configurations",
         "_entries",
         "_sizes",
         "_terms",
         "base_index",
-        "base_term",
+        "configuration",
+        "configuration_index",
         "durable",
         "handed",
+        "last_index",
     )
 
     def __init__(self, stored: Stored) -> None:
@@ -85,33 +86,21 @@ class RaftLog:
         for position, entry in enumerate(entries, self.base_index + 1):
             if entry.index != position or entry.term < self.last_term:
                 raise StoreCorrupt(f"the log's entry {position} reads {entry.index} of term {entry.term}")
-            self._push(entry)
+            self.append((entry,))
         if snapshot is not None:
             if self.term(snapshot.index) != snapshot.term:
                 raise StoreCorrupt(f"the log's entry {snapshot.index} is not that of the snapshot's end")
             later = [(index, known) for index, known in self._configurations if index > snapshot.index]
             self._configurations = [(snapshot.index, snapshot.configuration), *later]
+        self._note_configuration()
         self.durable = self.handed = self.last_index
 
     def _reset(self, base_index: int, base_term: int) -> None:
-        self.base_index = base_index
-        self.base_term = base_term
+        self.base_index = self.last_index = base_index
         self._entries: list[LogEntry] = []
-        self._terms: list[int] = []  # each entry's term
-        self._sizes: list[int] = []  # wire bytes of everything up to and including the entry, from some origin
-        self._base_size = 0
-
-    def _push(self, entry: LogEntry) -> None:
-        try:
-            configuration = configuration_of(entry)
-        except ParseError as exc:
-            raise StoreCorrupt(f"the log's entry {entry.index}: {exc}") from exc
-        if configuration is not None:
-            self._configurations.append((entry.index, configuration))
-        sizes = self._sizes
-        sizes.append((sizes[-1] if sizes else self._base_size) + wire_bytes(entry.command))
-        self._terms.append(entry.term)
-        self._entries.append(entry)
+        # These two have an item for the base, and one for each entry.
+        self._terms = [base_term]
+        self._sizes = [0]  # wire bytes of everything up to and including the entry, from some origin
 
     # ------------------------------------------------------------ what is there
 
@@ -121,27 +110,22 @@ class RaftLog:
         return self.base_index + 1
 
     @property
-    def last_index(self) -> int:
-        return self.base_index + len(self._entries)
+    def base_term(self) -> int:
+        return self._terms[0]
 
     @property
     def last_term(self) -> int:
-        return self._terms[-1] if self._terms else self.base_term
+        return self._terms[-1]
 
     def term(self, index: int) -> int | None:
         """Return the entry's term, or None when it is after the end or before the base."""
-        position = index - self.base_index
-        if 0 < position <= len(self._terms):
-            return self._terms[position - 1]
-        return self.base_term if position == 0 else None
+        return self._terms[index - self.base_index] if self.base_index <= index <= self.last_index else None
 
     def last_with_term_up_to(self, term: int, index: int) -> int:
         """Return the largest valid index up to `index` whose term is at most `term`, or base_index - 1 if there is
         none."""
-        position = bisect_right(self._terms, term, 0, max(0, min(index - self.base_index, len(self._terms))))
-        if position == 0 and (self.base_term > term or index < self.base_index):
-            return self.base_index - 1
-        return self.base_index + position
+        before = self.base_index - 1
+        return before + bisect_right(self._terms, term, 0, max(0, min(index, self.last_index) - before))
 
     def slice(self, first: int, last: int) -> tuple[LogEntry, ...]:
         """Return the entries first..last, both included; first ≥ first_index."""
@@ -149,29 +133,23 @@ class RaftLog:
 
     def batch(self, first: int, *, max_bytes: int, max_entries: int) -> tuple[LogEntry, ...]:
         """Return the entries from `first` on that fit into one AppendEntries, at least one if there is one."""
-        start = first - self.base_index - 1
-        before = self._sizes[start - 1] if start > 0 else self._base_size
-        end = bisect_right(self._sizes, before + max_bytes, start, min(start + max_entries, len(self._sizes)))
+        start, sizes = first - self.base_index - 1, self._sizes
+        end = min(bisect_right(sizes, sizes[start] + max_bytes, start) - 1, start + max_entries)
         return tuple(self._entries[start : max(end, start + 1)])
 
     def wire_bytes(self, after: int, last: int) -> int:
-        """Return the wire bytes of the entries between two valid indices, the last one included."""
-        return self._size_at(last) - self._size_at(after)
+        """Return the wire bytes of the entries in memory between two indices, the last one included."""
+        base, sizes = self.base_index, self._sizes
+        return sizes[last - base if last > base else 0] - sizes[after - base if after > base else 0]
 
     def wire_bytes_behind(self, index: int) -> int:
         """Return the wire bytes of the entries after a valid index."""
         return self.wire_bytes(index, self.last_index)
 
-    def _size_at(self, index: int) -> int:
-        position = index - self.base_index
-        return self._sizes[position - 1] if position > 0 else self._base_size
-
     def first_within(self, max_bytes: int, last: int) -> int:
         """Return the smallest index from which the entries up to `last` have at most `max_bytes`."""
-        least = self._size_at(last) - max_bytes
-        if self._base_size >= least:
-            return self.first_index
-        return self.first_index + 1 + bisect_left(self._sizes, least, 0, last - self.base_index)
+        end = max(0, last - self.base_index)
+        return self.first_index + bisect_left(self._sizes, self._sizes[end] - max_bytes, 0, end)
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """Return whether a log with this end is at least as up to date as this one (Raft §5.4.1)."""
@@ -179,14 +157,9 @@ class RaftLog:
 
     # ------------------------------------------------------------ configurations
 
-    @property
-    def configuration(self) -> Configuration:
-        """The latest configuration in the log, committed or not; without members when none is known yet."""
-        return self._configurations[-1][1] if self._configurations else _UNKNOWN
-
-    @property
-    def configuration_index(self) -> int:
-        return self._configurations[-1][0] if self._configurations else 0
+    def _note_configuration(self) -> None:
+        """Note the latest configuration in the log, committed or not; without members when none is known yet."""
+        self.configuration_index, self.configuration = (self._configurations or [(0, _UNKNOWN)])[-1]
 
     def configuration_at(self, index: int) -> Configuration:
         """Return the configuration in force at a valid index."""
@@ -201,13 +174,25 @@ class RaftLog:
         if first <= self.last_index:
             self._truncate(first)
         for entry in entries:
-            self._push(entry)
+            try:
+                configuration = configuration_of(entry)
+            except ParseError as exc:
+                raise StoreCorrupt(f"the log's entry {entry.index}: {exc}") from exc
+            if configuration is not None:
+                self._configurations.append((entry.index, configuration))
+                self._note_configuration()
+            self._sizes.append(self._sizes[-1] + wire_bytes(entry.command))
+            self._terms.append(entry.term)
+            self._entries.append(entry)
+            self.last_index = entry.index
 
     def _truncate(self, first: int) -> None:
-        position = first - self.base_index - 1
-        del self._entries[position:], self._terms[position:], self._sizes[position:]
+        position = first - self.base_index
+        del self._entries[position - 1 :], self._terms[position:], self._sizes[position:]
         while self._configurations and self._configurations[-1][0] >= first:
             self._configurations.pop()
+        self._note_configuration()
+        self.last_index = first - 1
         self.handed = min(self.handed, first - 1)
         self.durable = min(self.durable, first - 1)
 
@@ -216,11 +201,7 @@ class RaftLog:
         count = first_index - 1 - self.base_index
         if count <= 0:
             return
-        self.base_index, self.base_term, self._base_size = (
-            first_index - 1,
-            self._terms[count - 1],
-            self._sizes[count - 1],
-        )
+        self.base_index = first_index - 1
         del self._entries[:count], self._terms[:count], self._sizes[:count]
         in_force = bisect_left(self._configurations, first_index, key=lambda known: known[0]) - 1
         del self._configurations[: max(0, in_force)]
@@ -229,6 +210,7 @@ class RaftLog:
         """Replace the whole log with a snapshot, whose configuration is then in force."""
         self._reset(snapshot.index, snapshot.term)
         self._configurations = [(snapshot.index, snapshot.configuration)]
+        self._note_configuration()
         self.durable = self.handed = snapshot.index
 
 

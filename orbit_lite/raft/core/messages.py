@@ -239,9 +239,10 @@ Response: TypeAlias = (
 
 
 # ---------------------------------------------------------------- duties
+# Those of every entry are not frozen, which would make them several times as slow to create.
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Outgoing:
     """A request to send to a node.
 
@@ -258,7 +259,7 @@ class Outgoing:
     _is_notice: bool = field(default=False, repr=False, compare=False)  # it only reports a commit: no answer is needed
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Answer:
     """The response to a request from a peer. token: the one that came with the request."""
 
@@ -277,7 +278,7 @@ class ReadState:
     index: int | None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Ready:
     """What the driver must do for the core, from top to bottom (Raft, figure 2).
 

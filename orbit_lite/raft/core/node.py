@@ -10,7 +10,7 @@ Its driver runs this loop:
         send(ready.at_once)
         if ready.must_persist:
             intact = store.save(…)              # may take long: other inputs and Readys may come meanwhile
-        core.persisted(ready, now, snapshot_intact=intact)
+            core.persisted(ready, now, snapshot_intact=intact)
         send(ready.requests, ready.answers); restore, apply, answer reads
     wait for input until core.next_deadline, then core.handle_timer(now)
 
@@ -31,7 +31,6 @@ from orbit_lite.errors import InternalError
 from orbit_lite.model import (
     AppendEntriesRequest,
     AppendEntriesResponse,
-    LogEntry,
     NodeId,
     RaftCommand,
     VoteRequest,
@@ -171,7 +170,8 @@ class RaftCore(RaftState):
     def receive(self, request: Request, *, token: object, now: float, transfer: bool = False) -> None:
         """Handle a peer's request. A Ready returns its answer with the token, now or later, exactly once.
 
-        transfer: the flag that came with a VoteRequest, see `Outgoing`.
+        transfer: the flag that came with a VoteRequest, see `Outgoing`. With the token NOTICE, an AppendEntries gets
+        no answer.
         """
         self._set_clock(now)
         match request:
@@ -192,12 +192,10 @@ class RaftCore(RaftState):
         """Handle the answer to a request from a Ready; answers may be late, repeated and in any order."""
         self._set_clock(now)
         match response:
-            case AppendEntriesResponse(follower_id=speaker) | InstallSnapshotResponse(follower_id=speaker):
-                pass
-            case VoteResponse(voter_id=speaker) | PreVoteResponse(voter_id=speaker):
-                pass
-            case TimeoutNowResponse(follower_id=speaker):
-                pass
+            case AppendEntriesResponse() | InstallSnapshotResponse() | TimeoutNowResponse():
+                speaker = response.follower_id
+            case VoteResponse() | PreVoteResponse():
+                speaker = response.voter_id
             case ReadIndexResponse():
                 speaker = sent.to
         if speaker != sent.to or not self.is_member(speaker):
@@ -273,63 +271,55 @@ class RaftCore(RaftState):
         """Return whether `ready` has something to return."""
         duties = self.duties
         return bool(
-            leader.wants_to_send(self)
+            (self.applied < self.commit and self.applied < self.log.durable)
+            or leader.wants_to_send(self)
+            or self._must_write()
             or (duties.outgoing and duties.is_ballot_durable)
-            or (not duties.is_writing and self._must_write())
+            or (duties.answers and duties.has_answers())
             or duties.reads
             or duties.restore
-            or self.applied < self._applicable()
-            or duties.has_answers()
         )
 
     def _must_write(self) -> bool:
-        duties = self.duties
-        return duties.must_write_ballot or self.log.handed < self._released or duties.chunk is not None
+        duties, log = self.duties, self.log
+        has_entries = log.handed < log.last_index and log.handed < self._released
+        return (has_entries or duties.must_write_ballot or duties.chunk is not None) and not duties.is_writing
 
     @property
     def _released(self) -> int:
         """The last entry that may be written now."""
         return self.log.last_index if self.leadership is None else self.leadership.released
 
-    def _applicable(self) -> int:
-        return min(self.commit, self.log.durable)
-
     def ready(self) -> Ready:
-        """Return what to do now. Nothing more is handed out to persist while a write is under way."""
+        """Return all that can be done now, except committed entries beyond a limit. There is one write at a time."""
         leader.begin_rounds_and_replicate(self)
-        duties, log = self.duties, self.log
-        at_once: tuple[Outgoing, ...] = ()
-        if duties.is_ballot_durable:
-            at_once, duties.outgoing = tuple(duties.outgoing), []
-        if self.applied < (applicable := self._applicable()):
-            applicable = min(applicable, self.applied + _MAX_COMMITTED)
-            committed = log.slice(self.applied + 1, applicable)
-            self.applied = applicable
-        else:
-            committed = ()
-        restore, duties.restore = duties.restore, None
-        reads, duties.reads = tuple(duties.reads), []
-        if duties.is_writing or not self._must_write():
-            answers = duties.take_answers(with_write=False)
-            return Ready(at_once=at_once, answers=answers, restore=restore, committed=committed, reads=reads)
-        answers = duties.take_answers(with_write=True)
-        requests, duties.outgoing = tuple(duties.outgoing), []
-        hard_state = self._hard_state()
-        entries: tuple[LogEntry, ...] = ()
-        if log.handed < (released := self._released):
-            entries = log.slice(log.handed + 1, released)
-            log.handed = released
-        chunk, duties.chunk = duties.chunk, None
-        duties.begin_write(self.now)
-        return Ready(at_once, hard_state, entries, chunk, duties.install, requests, answers, restore, committed, reads)
+        duties, log, ready = self.duties, self.log, Ready()
+        if duties.outgoing and duties.is_ballot_durable:
+            ready.at_once, duties.outgoing = tuple(duties.outgoing), []
+        if is_write := self._must_write():
+            self._begin_write(ready)
+        if duties.answers:
+            ready.answers = duties.take_answers(duties.writes if is_write else duties.written)
+        if duties.restore:
+            ready.restore, duties.restore = duties.restore, None
+        if (applied := self.applied) < self.commit and applied < log.durable:
+            self.applied = min(self.commit, log.durable, applied + _MAX_COMMITTED)
+            ready.committed = log.slice(applied + 1, self.applied)
+        if duties.reads:
+            ready.reads, duties.reads = tuple(duties.reads), []
+        return ready
 
-    def _hard_state(self) -> HardState | None:
-        """Return the hard state if it must be stored (figure 2). A new commit index alone is not worth a write."""
-        duties, stored = self.duties, self.duties.stored
-        if not duties.must_write_ballot and self.commit == stored.commit:
-            return None
-        duties.stored = HardState(self.term, self.vote, self.commit)
-        return duties.stored
+    def _begin_write(self, ready: Ready) -> None:
+        """Hand out what must be stored (figure 2). A new commit index goes along, but is not worth a write alone."""
+        duties, log = self.duties, self.log
+        if duties.must_write_ballot or self.commit != duties.stored.commit:
+            ready.hard_state = duties.stored = HardState(self.term, self.vote, self.commit)
+        if log.handed < (released := self._released):
+            ready.entries, log.handed = log.slice(log.handed + 1, released), released
+        ready.chunk, ready.install, duties.chunk = duties.chunk, duties.install, None
+        if duties.outgoing:
+            ready.requests, duties.outgoing = tuple(duties.outgoing), []
+        duties.begin_write(self.now)
 
     def persisted(self, ready: Ready, now: float, *, snapshot_intact: bool = True) -> None:
         """Note that everything in the Ready is durable. A Ready with nothing to persist is accepted, too.
@@ -343,7 +333,7 @@ class RaftCore(RaftState):
         if not duties.is_writing:
             raise InternalError(f"persisted: no write is under way, {duties.written} are done")
         was_ballot_durable = duties.is_ballot_durable
-        duties.written = duties.writes
+        duties.end_write()
         self.written(now - duties.write_began, is_ballot=duties.is_ballot_durable and not was_ballot_durable)
         self.log.durable = self.log.handed
         if ready.install is not None:

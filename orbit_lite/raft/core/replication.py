@@ -39,12 +39,11 @@ def farewell(raft: RaftState, progress: Progress) -> None:
 def replicate(raft: RaftState, progress: Progress, released: int) -> None:
     """Send the entries up to `released` that the follower lacks, up to its window."""
     log, config = raft.log, raft.config
-    while progress.may_send(max_appends=config.max_inflight_appends, max_bytes=config.max_inflight_bytes):
+    while (first := progress.next_index) <= released:
+        if not progress.may_send(max_appends=config.max_inflight_appends, max_bytes=config.max_inflight_bytes):
+            return
         if progress.state is ProgressState.SNAPSHOT:
             _send_chunk(raft, progress)
-            return
-        first = progress.next_index
-        if first > released:
             return
         prev_log_term = log.term(first - 1)
         if prev_log_term is None:

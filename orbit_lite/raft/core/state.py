@@ -74,7 +74,7 @@ class Leadership:
     transfer: Transfer | None = None
     has_lease: bool = True  # False after TimeoutNow: voters may then elect another leader during the lease
     heartbeat_due: float = 0.0
-    must_replicate: bool = True  # whether some follower may need entries
+    must_replicate: bool = True  # whether some follower may need entries, or a read a round
     released: int = 0  # entries up to here are in flight
     release_due: float = 0.0  # the next ones leave at this time, or when the ones before are committed
 
@@ -247,10 +247,9 @@ class RaftState:
         timeout at most: it may have been a single stall, and this node may be the only one that can win.
         """
         config = self.config
-        spread = config.election_timeout_max - config.election_timeout_min
-        is_electing = self.leader is None and self.now < self._write_known_until
-        slowness = min(self._write_seconds, config.election_timeout_max) if is_electing else 0.0
-        timeout = config.election_timeout_min + 4 * slowness + (spread + 8 * slowness) * self._draw
+        timeout = config.election_timeout_min + (config.election_timeout_max - config.election_timeout_min) * self._draw
+        if self.leader is None and self.now < self._write_known_until:
+            timeout += min(self._write_seconds, config.election_timeout_max) * (4 + 8 * self._draw)
         self.next_deadline = self.now + timeout * (_RELUCTANCE if self.is_reluctant else 1)
 
     def written(self, seconds: float, *, is_ballot: bool) -> None:
@@ -327,8 +326,9 @@ class RaftState:
 
     def heed_term(self, term: int, speaker: NodeId) -> None:
         """Follow a peer that is in a later term (§5.1), unless no election can have led there."""
+        if term <= self.term:
+            return
         if self.may_follow_into(term):
-            if term > self.term:
-                self.become_follower(term, None)
+            self.become_follower(term, None)
         else:
             self.report_fault(f"{speaker} speaks of term {term}, and this is term {self.term}: it was not believed")

@@ -208,7 +208,7 @@ class ClientCall(Generic[Q, R]):
 
     def _send_now(self, message: Q) -> bool:
         """Send a stream's message at once, or return False: use `send_message` then. Raises as that does."""
-        return self._may_send_now and self._stream_now.send_alone(self._frame(message))
+        return self._may_send_now and self._stream_now.send_now(self._frame(message), is_alone=True)
 
     async def send_all(self, messages: AsyncIterable[Q] | Iterable[Q]) -> None:
         """Send the messages of a request stream as the iterable yields them, then `end`. Raises as `send_message`.

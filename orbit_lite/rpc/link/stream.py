@@ -196,19 +196,17 @@ class Stream:
 
     async def read(self) -> bytes:
         """Return the DATA that has arrived, up to READ bytes of small pieces, b"" at the end. Reopens the window."""
-        while (taken := self._take()) is None:
+        while not self._data:
             if self.receive_ended and not self._aborted:
                 return b""
             await self.wait()
-        data, size = taken
+        data, size = self._take()
         self.connection.give_back(self.h2, size)
         return data
 
-    def _take(self) -> tuple[bytes, int] | None:
-        """Return DATA as `read` does, with its size in flow control, or None if there is none."""
-        waiting = self._data
-        if not waiting:
-            return None
+    def _take(self) -> tuple[bytes, int]:
+        """Return DATA as `read` does, with its size in flow control. There must be some."""
+        waiting = self._data or []
         data, size = waiting[0]
         if len(waiting) == 1:
             self._data = ()
@@ -226,9 +224,10 @@ class Stream:
 
         The DATA still counts in the stream's window. Call `reopen` for complete messages, `expect` for missing bytes.
         """
+        if not self._data:
+            return None
         taken = self._take()
-        if taken is not None:
-            self.connection.h2.took(taken[1])
+        self.connection.h2.took(taken[1])
         return taken
 
     def reopen(self, size: int) -> None:
@@ -310,23 +309,17 @@ class Stream:
         connection.outbox.sent()
         return True
 
-    def send_alone(self, data: bytes) -> bool:
-        """Do the same as `send_now` for a message that no other follows: it leaves at once, and uses no turn."""
-        turns, self.turns = self.turns, 1
-        is_sent = self.send_now(data, is_alone=True)
-        self.turns = turns
-        return is_sent
-
     def send_now(self, data: bytes, is_alone: bool = False) -> bool:
         """Send a small message and return True; return False if it would have to wait or other tasks need a turn.
 
-        After False, call `share` and `send_data`, which also raise any error.
+        After False, call `share` and `send_data`, which also raise any error. is_alone: no other message follows, so
+        this one leaves at once, and uses no turn.
         """
         h2, connection = self.h2, self.connection
         size, engine = len(data), connection.h2
         if (
             not FAST
-            or self.turns <= 0
+            or (self.turns <= 0 and not is_alone)
             or self._send_ended
             or connection.outbox.is_paused
             or self.failure is not None
@@ -337,11 +330,11 @@ class Stream:
             or not h2.can_send
         ):
             return False
-        self.turns -= 1
         engine.send_data(h2, data)
         if is_alone:
             connection.outbox.flush()
         else:
+            self.turns -= 1
             connection.outbox.sent_message()
         return True
 

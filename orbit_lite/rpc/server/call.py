@@ -304,8 +304,10 @@ class ServerCall(Generic[Q, R]):
         return message
 
     async def _next(self) -> bytes | None:
-        self._served.sort_in()
-        await self.stream.share()
+        self.stream.turns -= 1
+        if self.stream.turns <= 0:
+            self._served.sort_in()
+            await self.stream.share()
         try:
             message = await self._intake.next()
             if message is not None and self._reader.is_packed:
@@ -387,7 +389,7 @@ class ServerCall(Generic[Q, R]):
 
     def _send_now(self, message: R) -> bool:
         """Send a stream's reply at once, or return False: use `send_message` then. Raises as that does."""
-        return self._may_send_now and self.stream.send_alone(self._frame(message))
+        return self._may_send_now and self.stream.send_now(self._frame(message), is_alone=True)
 
     def _send_if_room(self, message: R) -> bool:
         """Like `_send_now`, but the reply leaves together with others."""

@@ -41,7 +41,8 @@ class Intake:
                 if stream.is_complete:
                     reader.end()
                     return None
-                await self._wait()
+                # A stream may pause between two messages for any time.
+                await (self._wait() if self._is_unary or reader.missing else stream.wait())
             data, size = taken
             reader.feed(data)
             self._kept += size
@@ -60,9 +61,6 @@ class Intake:
         limit = stream.receive_timeout
         if missing:
             stream.expect(missing)
-        elif not self._is_unary:  # a stream may pause between two messages for any time
-            await stream.wait()
-            return
         if self._due_since is None:
             self._due_since = stream.loop.time()
         unfinished, held = stream.unfinished, self._reader.held

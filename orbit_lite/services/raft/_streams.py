@@ -3,11 +3,17 @@
 A request on a stream costs no call, task or timer, and its entries travel as bytes. A stream does only what succeeds:
 the receiver declines everything else without effect, and the sender repeats it as a call, which knows all the errors.
 Calls also serve until the stream is open, and for peers that have no such stream.
+
+The messages are no protobuf, but numbers of fixed size, and commands as the store has them:
+
+    request   _NUMBER, then _APPEND if it is an AppendEntries, then _ENTRY and the command for each entry
+    answer    _ANSWER
 """
 
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -17,49 +23,76 @@ from typing import Any
 
 from orbit_lite.background import create_task, spawn
 from orbit_lite.errors import ConnectionLost, Executed, OrbitError, ParseError, TimeoutError, quote
-from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, LogEntry, NodeId, is_kind
+from orbit_lite.model import (
+    AppendEntriesRequest,
+    AppendEntriesResponse,
+    LiteCommand,
+    LogEntry,
+    NodeId,
+    RaftCommand,
+    is_kind,
+)
 from orbit_lite.rpc import ClientCall, ServerCall
-from orbit_proto.orbit import lite
+from orbit_lite.storage.rows import dump_command, load_command
 
-REPLICATE, FORWARD = "/orbit.lite.RaftPeer/Replicate", "/orbit.lite.RaftPeer/Forward"
+APPEND, SUBMIT = "/orbit.lite.RaftPeer/Append", "/orbit.lite.RaftPeer/Submit"
 
-#: Takes the answer to a request, or why there is none.
-Answered = Callable[[lite.StreamAnswer | OrbitError], None]
+_NUMBER = struct.Struct(">Q")  # new on this stream; 0: no answer is wanted
+_APPEND = struct.Struct(">QQQQ")  # term, prev_log_index, prev_log_term, leader_commit
+_ENTRY = struct.Struct(">QqI")  # term and timestamp_ms, both 0 in a proposal; bytes of the command
+#: The request's number, whether it was taken, term, success, and the follower's last index or the proposal's first.
+_ANSWER = struct.Struct(">Q?Q?Q")
+
+#: Takes the answer to a request, an OrbitError, or None if the request was declined.
+Answered = Callable[[Any], None]
 
 #: Most seconds between two looks at a stream: for overdue answers, and whether it is still wanted.
 _LOOK = 1.0
 
 
-def entries_of(entries: Sequence[LogEntry]) -> list[lite.StreamEntry] | None:
-    """Return entries for a stream; None if one has a command of Orbit-RS, which only JSON expresses."""
-    written = []
-    for entry in entries:
-        if type(command := entry.command) is not LiteCommand:
-            return None
-        written.append(
-            lite.StreamEntry(
-                command.kind, command.client, command.seq, command.data, command.since, entry.term, entry.timestamp_ms
-            )
-        )
-    return written
-
-
-def command_of(entry: lite.StreamEntry) -> LiteCommand:
-    """Return an entry's command. Raises ParseError."""
-    if not is_kind(entry.kind):
-        raise ParseError(f"{quote(entry.kind, 80)!r} is not a valid name of a state machine")
-    return LiteCommand(entry.kind, entry.client, entry.seq, entry.data, entry.since)
-
-
-def append_of(request: lite.StreamRequest, leader: NodeId) -> AppendEntriesRequest:
-    """Return the AppendEntries of a request. Raises ParseError."""
-    index, entries = request.prev_log_index, []
+def dump_append(request: AppendEntriesRequest) -> list[bytes]:
+    parts = [_APPEND.pack(request.term, request.prev_log_index, request.prev_log_term, request.leader_commit)]
     for entry in request.entries:
-        index += 1
-        entries.append(LogEntry(entry.term, index, command_of(entry), entry.timestamp))
-    return AppendEntriesRequest(
-        request.term, leader, request.prev_log_index, request.prev_log_term, tuple(entries), request.leader_commit
-    )
+        command = dump_command(entry.command)
+        parts += _ENTRY.pack(entry.term, entry.timestamp_ms, len(command)), command
+    return parts
+
+
+def dump_proposal(commands: Sequence[RaftCommand]) -> list[bytes]:
+    return [_ENTRY.pack(0, 0, len(command)) + command for command in map(dump_command, commands)]
+
+
+def load_append(message: bytes, leader: NodeId) -> AppendEntriesRequest:
+    """Raises OrbitError, or struct.error if the message lacks its head."""
+    term, index, prev_log_term, commit = _APPEND.unpack_from(message, _NUMBER.size)
+    entries = _load_entries(message, _NUMBER.size + _APPEND.size, index)
+    return AppendEntriesRequest(term, leader, index, prev_log_term, entries, commit)
+
+
+def load_proposal(message: bytes) -> list[RaftCommand]:
+    """Raises OrbitError."""
+    return [entry.command for entry in _load_entries(message, _NUMBER.size, 0)]
+
+
+def _load_entries(message: bytes, end: int, index: int) -> tuple[LogEntry, ...]:
+    """Return the entries that follow a byte of the message, and an index of the log."""
+    entries, length = [], len(message)
+    try:
+        while end < length:
+            term, timestamp_ms, size = _ENTRY.unpack_from(message, end)
+            end += _ENTRY.size + size
+            command = load_command(message[end - size : end])
+            if type(command) is LiteCommand:
+                command.client.encode()  # a snapshot could not hold surrogates
+                if not is_kind(command.kind):
+                    raise ValueError(f"{quote(command.kind, 80)!r} is not a valid name of a state machine")
+            index += 1
+            entries.append(LogEntry(term, index, command, timestamp_ms))
+    except (struct.error, ValueError) as error:
+        raise ParseError(f"entry {index + 1}: {error}") from error
+    if end != length:
+        raise ParseError(f"request of {length} bytes, {end} expected")
+    return tuple(entries)
 
 
 class Sender:
@@ -67,11 +100,11 @@ class Sender:
 
     def __init__(self, call: ClientCall[Any, Any] | ServerCall[Any, Any]) -> None:
         self._call = call
-        self._waiting: deque[object] = deque()
+        self._waiting: deque[bytes] = deque()
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False
 
-    def send(self, message: object) -> None:
+    def send(self, message: bytes) -> None:
         """Send a message now, or as soon as flow control allows. Raises OrbitError if it is too large."""
         if self._is_closed or (not self._waiting and self._call._send_now(message)):
             return
@@ -95,19 +128,26 @@ class Sender:
 
 
 class Reply:
-    """The core's token for an AppendEntries on a stream, in the shape of a future. number: 0 wants no answer."""
+    """Answers a request on a stream. It is also the core's token for an AppendEntries, in the shape of a future."""
 
-    __slots__ = ("_number", "_sender")
+    __slots__ = ("_sender", "number")
 
-    def __init__(self, sender: Sender, number: int) -> None:
+    def __init__(self, sender: Sender, request: bytes) -> None:
         self._sender = sender
-        self._number = number
+        self.number = int.from_bytes(request[: _NUMBER.size])
 
     def done(self) -> bool:
-        return not self._number
+        return False
 
     def set_result(self, response: AppendEntriesResponse) -> None:
-        self._sender.send(lite.StreamAnswer(self._number, response.term, response.last_log_index, response.success))
+        self._sender.send(_ANSWER.pack(self.number, True, response.term, response.success, response.last_log_index))
+
+    def place(self, term: int, index: int) -> None:
+        self._sender.send(_ANSWER.pack(self.number, True, term, True, index))
+
+    def decline(self) -> None:
+        if self.number:
+            self._sender.send(_ANSWER.pack(self.number, False, 0, False, 0))
 
 
 @dataclass(eq=False, repr=False)
@@ -118,7 +158,7 @@ class RequestStream:
     timeout: seconds for an answer. on_silence: called when one is overdue.
     """
 
-    call: ClientCall[lite.StreamRequest, lite.StreamAnswer]
+    call: ClientCall[bytes, bytes]
     peer: NodeId
     timeout: float
     is_wanted: Callable[[], bool]
@@ -135,31 +175,33 @@ class RequestStream:
         # It outlives the request that has caused it, and must have neither its deadline nor its trace.
         self.task = spawn(self._run(self.call), f"stream to {self.peer}")
 
-    def post(self, request: lite.StreamRequest, answered: Answered | None) -> bool:
+    def post(self, dump: Callable[[Any], list[bytes]], request: object, answered: Answered | None) -> bool:
         """Send a request; `answered` is called later, once. Return False if nothing was sent: make a call then."""
         if self._sender is None:
             return False
-        if answered is not None:
-            request.number = self._number = self._number + 1
+        self._number += 1
         try:
-            self._sender.send(request)
+            self._sender.send(b"".join([_NUMBER.pack(self._number if answered else 0), *dump(request)]))
         except OrbitError:
             return False
         if answered is not None:
             self._open[self._number] = answered, self._loop.time() + self.timeout
         return True
 
-    async def _run(self, call: ClientCall[lite.StreamRequest, lite.StreamAnswer]) -> None:
+    async def _run(self, call: ClientCall[bytes, bytes]) -> None:
         self._look()
+        is_append = call.method.path == APPEND
         try:
-            with suppress(OrbitError):  # the next call finds out what is wrong
+            with suppress(OrbitError, struct.error):  # the next call finds out what is wrong
                 async with call:
                     await call.recv_initial_metadata()
                     self.was_accepted = True
                     self._sender = Sender(call)
-                    async for answer in call:
-                        if (asked := self._open.pop(answer.number, None)) is not None:
-                            asked[0](answer)
+                    async for message in call:
+                        number, is_taken, term, success, at = _ANSWER.unpack(message)
+                        if (asked := self._open.pop(number, None)) is not None:
+                            answer = AppendEntriesResponse(term, success, self.peer, at) if is_append else (term, at)
+                            asked[0](answer if is_taken else None)
         finally:
             self._end(ConnectionLost(f"the stream to {self.peer} has ended", executed=Executed.MAYBE))
 

@@ -33,7 +33,7 @@ from orbit_lite.raft.trust import (
     without_future,
 )
 from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, Metadata, Peer, TransportConfig, deadline_scope
-from orbit_lite.services.raft._streams import FORWARD, REPLICATE, RequestStream
+from orbit_lite.services.raft._streams import APPEND, SUBMIT, RequestStream
 from orbit_lite.services.raft.service import IDENTIFY
 from orbit_proto.orbit import lite
 
@@ -54,7 +54,7 @@ _ANSWER_BYTES = 64 * 1024
 _WHO = IDENTIFY, lite.IdentifyRequest(), lite.IdentifyResponse
 
 
-class Purpose(enum.Enum):
+class Purpose(enum.StrEnum):
     """The requests that a lane carries."""
 
     CONSENSUS = "votes, heartbeats, entries"
@@ -157,10 +157,9 @@ class PeerLink:
         if stream is None or not stream.is_wanted() or (stream.was_accepted and stream.task.done()):
             if not lane.is_current(lane.introduction):
                 return None
-            path = REPLICATE if purpose is Purpose.CONSENSUS else FORWARD
-            types = lite.StreamRequest, lite.StreamAnswer
+            path = APPEND if purpose is Purpose.CONSENSUS else SUBMIT
             with deadline_scope(None, inherit=False):
-                call = lane.channel.request(path, Cardinality.STREAM_STREAM, *types, metadata=lane.introduction)
+                call = lane.channel.request(path, Cardinality.STREAM_STREAM, bytes, bytes, metadata=lane.introduction)
             stream = lane.stream = RequestStream(
                 call,
                 self.node_id,

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Sequence
+import struct
+from collections.abc import AsyncGenerator, Container, Sequence
 from contextlib import aclosing, closing
-from functools import partial
 from typing import Any
 
 from orbit_lite import _lazy
@@ -19,10 +19,11 @@ from orbit_lite.converters import raft_lite as convert
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
 from orbit_lite.model import LiteCommand, NodeId, RaftCommand
 from orbit_lite.raft import ClusterMismatch, NotLeader, ProposalDropped, RaftConsensus, Request, WipedNode
+from orbit_lite.raft.core.follower import NOTICE
 from orbit_lite.raft.trust import check_receiver, check_sender, is_news, store_name
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, current_call
 from orbit_lite.services.callers import check_name, check_voter
-from orbit_lite.services.raft._streams import FORWARD, REPLICATE, Reply, Sender, append_of, command_of
+from orbit_lite.services.raft._streams import APPEND, SUBMIT, Reply, Sender, load_append, load_proposal
 from orbit_lite.services.streaming import ClosingService
 from orbit_lite.telemetry.tracing import untraced
 from orbit_proto.orbit import consensus, lite
@@ -103,13 +104,12 @@ class _Gate:
             raise
         return sender
 
-    def member(self, call: CallContext) -> NodeId:
-        """Return the caller of a stream if `guard` and `check` would pass it now, and at once. Raises OrbitError."""
+    def noted(self, call: CallContext) -> tuple[NodeId, str]:
+        """Return the caller of a stream and its store if `check` would pass it now, and at once. Raises OrbitError."""
         sender, store = self._introduced(call)
-        self.node.admit(sender, store)
         if is_news(self.node.store.peers().get(sender), store):
             raise ClusterMismatch(f"the store of {sender} is not noted yet", retryable=True)
-        return sender
+        return sender, store
 
     def _introduced(self, call: CallContext) -> tuple[NodeId, str]:
         """Return the caller's node and store if its introduction is valid. The same introduction is checked once."""
@@ -168,36 +168,29 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
 
     def __mapping__(self) -> dict[str, Any]:
         mapping = super().__mapping__()
-        takers = {REPLICATE: self._take_entries, FORWARD: self._take_proposals}
-        return mapping | {
-            path: mapping[path]._replace(func=partial(self._serve, take)) for path, take in takers.items()
-        }
+        stream = mapping["/orbit.lite.RaftPeer/Replicate"]._replace(request_type=bytes, reply_type=bytes)
+        return mapping | dict.fromkeys((APPEND, SUBMIT), stream._replace(func=self._serve))
 
-    async def _serve(
-        self,
-        take: Callable[[lite.StreamRequest, NodeId, Sender], Awaitable[None]],
-        call: ServerCall[lite.StreamRequest, lite.StreamAnswer],
-    ) -> None:
+    async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
         """Serve a stream. A caller may lose its place in the cluster meanwhile, so each request is checked."""
         call.may_be_left = call._is_standing = True
         await call.send_initial_metadata()
-        context = call.context
+        node, is_append, checked = self._gate.node, call.method.path == APPEND, None
         with untraced(), closing(Sender(call)) as sender:
-            async for request in call:
+            while (message := await call.recv_message()) is not None:
+                reply = Reply(sender, message)
                 try:
-                    await take(request, self._gate.member(context), sender)
-                except OrbitError:
-                    if request.number:
-                        sender.send(lite.StreamAnswer(request.number, is_declined=True))
-
-    async def _take_entries(self, request: lite.StreamRequest, leader: NodeId, sender: Sender) -> None:
-        self._gate.node._receive(append_of(request, leader), Reply(sender, request.number))
-
-    async def _take_proposals(self, request: lite.StreamRequest, follower: NodeId, sender: Sender) -> None:
-        commands = [command_of(entry) for entry in request.entries]
-        self._check_role(commands)
-        term, index = await self._gate.node.propose_forwarded(commands, follower)
-        sender.send(lite.StreamAnswer(request.number, term, index))
+                    if (known := (node.store.peers(), node.founding)) != checked:
+                        caller, store = self._gate.noted(call.context)
+                        checked = known
+                    node.admit(caller, store)
+                    if is_append:
+                        node._receive(load_append(message, caller), reply if reply.number else NOTICE)
+                    else:
+                        self._check_role(commands := load_proposal(message))
+                        reply.place(*await node.propose_forwarded(commands, caller))
+                except (OrbitError, struct.error):
+                    reply.decline()
 
     def _check_role(self, commands: Sequence[RaftCommand]) -> None:
         for command in commands:

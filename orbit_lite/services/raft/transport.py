@@ -48,7 +48,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services.raft._streams import RequestStream, entries_of
+from orbit_lite.services.raft._streams import Answered, RequestStream, dump_append, dump_proposal
 from orbit_lite.services.raft.links import PeerLink, Purpose
 from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE
 from orbit_proto.orbit import consensus, lite
@@ -177,48 +177,13 @@ class GrpcRaftTransport:
         link = self._links.get(target)
         return None if link is None else link.request_stream(purpose)
 
-    def _post_entries(
-        self,
-        target: NodeId,
-        request: AppendEntriesRequest,
-        answered: Callable[[AppendEntriesResponse | OrbitError | None], None] | None,
-    ) -> bool:
+    def _post_entries(self, target: NodeId, request: AppendEntriesRequest, answered: Answered | None) -> bool:
         stream = self._stream_to(target, Purpose.CONSENSUS)
-        if stream is None or (entries := entries_of(request.entries)) is None:
-            return False
-        message = lite.StreamRequest(
-            0, entries, request.term, request.prev_log_index, request.prev_log_term, request.leader_commit
-        )
-        if answered is None:
-            return stream.post(message, None)
+        return stream is not None and stream.post(dump_append, request, answered)
 
-        def read(answer: lite.StreamAnswer | OrbitError) -> None:
-            if isinstance(answer, OrbitError):
-                answered(answer)
-            elif answer.is_declined:
-                answered(None)
-            else:
-                answered(AppendEntriesResponse(answer.term, answer.success, target, answer.index))
-
-        return stream.post(message, read)
-
-    def _post_proposal(
-        self,
-        target: NodeId,
-        commands: Sequence[LiteCommand],
-        answered: Callable[[tuple[int, int] | OrbitError | None], None],
-    ) -> bool:
-        if (stream := self._stream_to(target, Purpose.CLIENTS)) is None:
-            return False
-
-        def read(answer: lite.StreamAnswer | OrbitError) -> None:
-            if isinstance(answer, OrbitError):
-                answered(answer)
-            else:
-                answered(None if answer.is_declined else (answer.term, answer.index))
-
-        entries = [lite.StreamEntry(each.kind, each.client, each.seq, each.data, each.since) for each in commands]
-        return stream.post(lite.StreamRequest(0, entries), read)
+    def _post_proposal(self, target: NodeId, commands: Sequence[LiteCommand], answered: Answered) -> bool:
+        stream = self._stream_to(target, Purpose.CLIENTS)
+        return stream is not None and stream.post(dump_proposal, commands, answered)
 
     # ------------------------------------------------------------ orbit.consensus
 

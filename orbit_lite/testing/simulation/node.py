@@ -280,7 +280,6 @@ class SimulatedNode:
                 self.saving = ready
                 self._write(ready, Write(ready.hard_state, ready.entries, ready.chunk, ready.install))
             else:
-                core.persisted(ready, self.process.time())
                 self._finish(ready, intact=True)
             if not self.is_up:
                 return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,6 +19,7 @@ from orbit_lite.raft import (
     StoreCorrupt,
     Stored,
 )
+from orbit_lite.raft.core.follower import NOTICE
 
 if TYPE_CHECKING:
     from tests.raft.conftest import Cluster, Solo
@@ -39,6 +41,13 @@ def test_a_new_core_hands_out_committed_entries_and_nothing_to_persist(solo: Mak
     ready = node.core.ready()
     assert (ready.must_persist, [entry.index for entry in ready.committed]) == (False, [1, 2])
     assert not node.core.has_ready()
+
+
+def test_a_notice_commits_and_gets_no_answer(solo: MakeSolo, append: Append) -> None:
+    node = solo(1, 1)
+    node.core.receive(replace(append(1, (3, 1)), leader_commit=3), token=NOTICE, now=0.0)
+    ready = node.core.ready()
+    assert (ready.committed[-1].index, ready.answers, node.core.duties.answers) == (3, (), [])
 
 
 def test_there_is_one_write_at_a_time(solo: MakeSolo, append: Append) -> None:

@@ -52,6 +52,7 @@ from orbit_lite.raft import (
     TimeoutNowResponse,
     WipedNode,
 )
+from orbit_lite.raft.core.follower import NOTICE
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import (
@@ -66,6 +67,7 @@ from orbit_lite.rpc import (
     deadline_scope,
 )
 from orbit_lite.services import GrpcRaftTransport, RaftServer, raft_services, start_raft_server
+from orbit_lite.services.raft._streams import dump_append
 from orbit_lite.services.raft.links import MOST_OPEN, Purpose
 from orbit_lite.storage import MemoryLogStore
 from orbit_proto.orbit import lite
@@ -705,18 +707,17 @@ async def test_requests_on_a_stream_arrive_whole_and_in_order_and_answers_in_any
     ]
     requests = [
         AppendEntriesRequest(2, ME, 4, 1, (LogEntry(1, 5, each, -5), LogEntry(2, 6, commands[0])), 3)
-        for each in commands
+        for each in (HeartBeat(), *commands[1:])
     ]
     outcomes = [post(transport, request) for request in requests]
     assert transport._post_entries(OTHER, BEAT, None)
     await arrived(node, 5)
     assert [request for request, _ in node.streamed] == [*requests, BEAT]
-    assert [token.done() for _, token in node.streamed] == [False] * 4 + [True]
+    assert [token is NOTICE for _, token in node.streamed] == [False] * 4 + [True]
     answers = [AppendEntriesResponse(2 + at, bool(at % 2), OTHER, at) for at in range(4)]
     for at in (2, 0, 3, 1):
         node.streamed[at][1].set_result(answers[at])
     assert await asyncio.gather(*outcomes) == answers
-    assert post(transport, AppendEntriesRequest(2, ME, 4, 1, (LogEntry(2, 5, HeartBeat()),), 4)) is None
 
 
 async def test_a_peer_without_streams_is_asked_for_one_once(stack: AsyncExitStack, speak: Speak) -> None:
@@ -753,6 +754,34 @@ async def test_an_open_stream_declines_what_a_call_would_refuse(listen: Listen, 
         if change == "wiped":
             node.store.remember_peer(ME, "an earlier one")
     assert await post(transport, request) is None
+
+
+async def test_a_stream_declines_malformed_requests_and_goes_on(listen: Listen, speak: Speak) -> None:
+    def append(client):
+        return AppendEntriesRequest(2, ME, 4, 1, (LogEntry(2, 5, LiteCommand("ledger", client, 1, b"data")),), 4)
+
+    node = Node()
+    node._receive = lambda request, token: token.set_result(BEATEN)
+    transport = speak((await listen(node)).address)
+    assert await open_stream(transport)
+    parts = dump_append(append("ann"))
+    whole = b"".join(parts)
+    cut = [whole[:size] for size in range(len(whole)) if size != len(parts[0])]  # that one is a heartbeat
+    for message in (*cut, whole + b"\0", whole.replace(b"M", b"Z"), whole.replace(b"ann", b"\xffnn")):
+        outcome = asyncio.get_running_loop().create_future()
+        assert transport._stream_to(OTHER, Purpose.CONSENSUS).post(list, [message], outcome.set_result)
+        assert await outcome is None
+    assert await post(transport, append("\ud800")) is None
+    assert await post(transport, append("ann")) == BEATEN
+
+
+def test_the_form_of_an_append_stays_as_other_releases_read_it() -> None:
+    request = AppendEntriesRequest(2, ME, 4, 1, (LogEntry(2, 5, LiteCommand("m", "c", 6, b"d", 7), -1),), 3)
+    assert b"".join(dump_append(request)) == bytes.fromhex(
+        "0000000000000002 0000000000000004 0000000000000001 0000000000000003"
+        "0000000000000002 ffffffffffffffff 00000019"
+        "4d 01 0000000000000006 00000001 0000000000000007 6d 63 64"
+    )
 
 
 async def test_a_stream_declines_proposals_that_need_another_role(

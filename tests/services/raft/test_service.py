@@ -381,7 +381,12 @@ async def test_proposals_that_travel_together_fit_in_their_message_whatever_thei
     async def never(work: Any) -> None:
         raise AssertionError("forwarding needs no thread")
 
-    exchange = Exchange(pair.transport, never, pair.me.store, node_id=ME, chunk_bytes=1, metrics=RaftMetrics())
+    def placed(proposal, term, index):
+        proposal.set_result(b"")
+
+    exchange = Exchange(
+        pair.transport, never, pair.me.store, node_id=ME, chunk_bytes=1, metrics=RaftMetrics(), placed=placed
+    )
     commands = [LiteCommand(LiteKind.DATA, "\x01" * 1024, number, bytes(8000)) for number in range(1, 257)]
     await asyncio.gather(*(exchange.forward(OTHER, command) for command in commands))
     await exchange.close()

@@ -3382,8 +3382,8 @@ class RaftPeerStub(_orbit.ServiceStub):
         deadline: _typing.Any = None,
         metadata: '_orbit.MetadataLike | None' = None,
     ) -> '_typing.AsyncIterator[StreamAnswer]':
-        """AppendEntries and Propose on streams that stay open. The metadata names the sender, as for the calls. The response's
-        headers say that the stream is accepted. Answers come in any order.
+        """The streams of release 0.2.0. Later releases answer UNIMPLEMENTED, so that it makes calls instead. Their own streams,
+        Append and Submit, carry no protobuf: see orbit_lite/services/raft/_streams.py.
         """
         _replies = self._stream_stream(
             '/orbit.lite.RaftPeer/Replicate',
@@ -3504,8 +3504,8 @@ class RaftPeerBase(_orbit.ServiceBase):
         self,
         stream_request_iterator: '_typing.AsyncIterator[StreamRequest]',
     ) -> '_typing.AsyncIterator[StreamAnswer]':
-        """AppendEntries and Propose on streams that stay open. The metadata names the sender, as for the calls. The response's
-        headers say that the stream is accepted. Answers come in any order.
+        """The streams of release 0.2.0. Later releases answer UNIMPLEMENTED, so that it makes calls instead. Their own streams,
+        Append and Submit, carry no protobuf: see orbit_lite/services/raft/_streams.py.
         """
         raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
         yield StreamAnswer()  # type: ignore[unreachable, unused-ignore]
