@@ -210,6 +210,9 @@ def _pair(place: str, hint: Any, partner: FieldPlan, rule: Field, text: Form | N
 def _form_for(place: str, hint: Any, partner: FieldPlan) -> Form | None:
     """Return the form that two types have by default; None if they are the same."""
     carrier = partner.cls or _SCALARS[partner.kind][0]
+    if hint is not carrier and (hint, carrier) not in FORMS:  # its converter may not be loaded yet
+        for name in (package := sys.modules["orbit_lite.converters"]).__all__:
+            getattr(package, name)
     form = enum_form(hint, carrier) if partner.kind == "enum" else FORMS.get((hint, carrier))
     if form is None and hint is not carrier:
         raise TypeError(f"nothing converts {place} to {carrier.__name__}")

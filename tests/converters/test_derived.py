@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
+import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import get_args, get_origin, get_type_hints
@@ -123,3 +125,8 @@ def test_a_program_may_still_subclass_a_converter():
 
     vote = VoteResponse(1, True, NodeId("a"))
     assert Mine().from_proto(proto=Mine.to_proto(value=vote)) == vote
+
+
+def test_a_converter_finds_those_of_its_fields_in_a_process_that_has_not_imported_them():
+    program = "from orbit_lite._admin.status.service import NodeViewConverter; NodeViewConverter._pairing()"
+    subprocess.run([sys.executable, "-c", program], check=True)
