@@ -10,6 +10,7 @@ import json
 import re
 from hashlib import sha256
 
+from orbit_lite._values.arguments import split_stamps
 from orbit_lite._values.changes.stamps import BLANK
 
 _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
@@ -17,7 +18,7 @@ _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
 
 def keyed_id(key: str, method: str, arguments: str) -> str:
     """Return the id of a call. arguments: a JSON array; the order of the members of its objects does not count."""
-    return f"={_digest(key)}:{call_digest(method, arguments)}"
+    return f"={_digest(key)}:{call_digest(method, split_stamps(arguments)[0])}"
 
 
 def call_digest(method: str, arguments: str | bytes) -> str:

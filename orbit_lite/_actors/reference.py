@@ -19,11 +19,11 @@ from orbit_lite._actors.proxy import Proxy, class_target, invoke_once, proxy_to,
 from orbit_lite._actors.queries.indexes import Indexes
 from orbit_lite._actors.queries.query import FindRuns, IndexStatus, ListIndexes, Query, Search
 from orbit_lite._actors.registry import ActorRegistry, ActorType, actor_type_of, check_names
-from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of, without_key
+from orbit_lite._actors.scheduled.schedule import arguments_for, as_written, check_name, first_time, rule_of, with_key
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._values.arguments import parse_arguments, render_arguments
+from orbit_lite._values.arguments import render_arguments
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
@@ -419,7 +419,7 @@ class ActorContext(ActorAccess):
             if to._actor_type._state_type({}) is None if hosted is None else hosted.state is None:
                 raise refuse_key(target, method)
             once = keyed_id(to._idempotency_key, method, arguments)
-            method, arguments = WORKFLOW, render_arguments(["once", once, method, [*parse_arguments(arguments)]])
+            method, arguments = WORKFLOW, with_key(once, method, arguments)
         call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)
         recorder.schedule(call)
         return call.name
@@ -430,7 +430,7 @@ class ActorContext(ActorAccess):
 
     async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's scheduled calls, without those of the running method."""
-        calls = (replace(one, call=without_key(one.call)) for one in await self._recorder().scheduled())
+        calls = (replace(one, call=as_written(one.call)) for one in await self._recorder().scheduled())
         return [one for one in calls if one.call.method != WORKFLOW]
 
     # ------------------------------------------------------------ workflows

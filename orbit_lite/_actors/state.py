@@ -25,7 +25,9 @@ from typing import Any, get_origin
 
 from orbit_lite._values.base import STATE, Gap, Run, placed, refused
 from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.changes.stamps import BLANK, WARY
 from orbit_lite._values.changes.unknown import inherit
+from orbit_lite._values.changes.upgrades import objects_in
 from orbit_lite._values.defaults import is_constant, makes_constant
 from orbit_lite._values.fields import annotations_of, fields_of, hint_of, hooks_of, is_record
 from orbit_lite._values.messages import MessageCodec, codec_of
@@ -33,7 +35,7 @@ from orbit_lite._values.methods import Method, instructions
 from orbit_lite._values.notes import detach, difference
 from orbit_lite._values.plain import Misfit, name_of, shown
 from orbit_lite._values.purity import is_pure
-from orbit_lite._values.record import UPGRADES, Upgrade, pack, unpack, upgraded
+from orbit_lite._values.record import UPGRADES, Upgrade, pack, unpack, upgraded, with_stamp
 from orbit_lite._values.snapshot import Snapshot, snapshot_of
 from orbit_lite.errors import ClusterError, ConfigurationError, SerializationError, quote
 from orbit_lite.fast import FAST
@@ -98,12 +100,14 @@ class StateCodec:
         "_previous",
         "_run",
         "_snapshot",
+        "_stamp",
         "_type",
         "_written",
     )
 
     def __init__(self, states: StateType, *, has_snapshots: bool = False) -> None:
         self._type = states
+        self._stamp: str | None = None  # it stays, or an import of another actor would look like a change
         self._has_snapshots = has_snapshots
         self._run = Run(STATE)
         self._previous: Any = None  # the JSON that was last written, while there are unknown fields
@@ -155,8 +159,6 @@ class StateCodec:
         states, form = self._type, self._type.form
         run = self._run = Run(STATE)
         run.is_forced = self._is_active
-        if with_doubts:
-            run.stamp = ""
         self._previous, self._has_unknown_notes, self._snapshot = None, False, None
         if record is None:
             return states.new()
@@ -169,6 +171,8 @@ class StateCodec:
             fields = self._fields(record)
         except Misfit as error:
             raise BadState(refused(self._type.name, error).message) from error
+        if with_doubts:
+            run.stamp = f"{run.stamp or BLANK}-{WARY}"
         try:
             return self._load(form, fields)
         except Exception as error:  # the constructors of users' classes may raise anything
@@ -181,7 +185,7 @@ class StateCodec:
         if self._type.upgrades:
             run.upgraded = fields if self._type.upgraded is None else fields.get("value")
         state = form.load(fields, run)
-        run.state = run.upgraded = None
+        run.state = run.upgraded = run.as_saved = None
         if run.unknown:
             self._has_unknown_notes = run.has_notes and any(detach(kept) for _, kept in run.unknown.values())
             self._previous = form.dump(state, run)
@@ -194,6 +198,8 @@ class StateCodec:
         if done > len(upgrades):
             problem = f"{cls.__name__} has had {done} upgrades, and this node knows {len(upgrades)}: update the node"
             raise ClusterError(problem, retryable=True)
+        if run.stamp and upgrades[done:]:
+            run.as_saved = objects_in(fields)
         for upgrade in upgrades[done:]:
             if self._type.upgraded is not None:
                 fields = self._type.upgraded(fields, upgrade)
@@ -253,11 +259,14 @@ class StateCodec:
             if len(run.seen) < len(run.unknown) and inherit(self._previous, fields, run):
                 fields = form.dump(state, run)
             self._previous = fields
-        return pack(fields, len(self._type.upgrades), run)
+        if self._stamp is None:
+            self._stamp = form.stamp()
+        return with_stamp(pack(fields, len(self._type.upgrades), run), self._stamp)
 
     def _checked(self, form: Conversion, state: Any, written: bytes, last: bytes | None) -> bytes:
         """Read the bytes back, and return them, or others if the state's constructors must not change its fields."""
         other = StateCodec(self._type)
+        other._stamp = self._stamp
         other._run.is_checking, other._run.violations = self._is_checking, self._run.violations
         try:
             back = other._dump(form, other._load(form, unpack(written, other._run)[0]))
@@ -342,9 +351,9 @@ def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: M
     if not is_record(cls):
         kinds = "a dataclass, an attrs class, a pydantic model or a protobuf message"
         raise ConfigurationError(f"the state of {actor.__name__} must be {kinds}, not {name_of(annotation)}")
-    conversion = conversion_of(annotation)
+    conversion = conversion_of(annotation, "state")
     if getattr(cls, "__pydantic_root_model__", False):
-        conversion = _as_field(conversion)
+        conversion = as_field("root", conversion)
     states = StateType(cls, cls, conversion, upgrades, is_init_constant=is_init_constant)
     try:
         first = cls()
@@ -358,10 +367,10 @@ def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: M
     return states
 
 
-def _as_field(whole: Conversion) -> Conversion:
-    """Make an object of a state whose JSON may be anything."""
-    return Conversion(
-        lambda state, run: {"root": whole.dump(state, run)},
-        lambda fields, run: whole.load(fields["root"], run),
-        whole.has_hooks,
+def as_field(name: str, whole: Conversion) -> Conversion:
+    """Make an object of a value whose JSON may be anything."""
+    return replace(
+        whole,
+        dump=lambda value, run: {name: whole.dump(value, run)},
+        load=lambda fields, run: whole.load(fields[name], run),
     )

@@ -14,7 +14,7 @@ from json.encoder import encode_basestring
 from typing import Any, TypeGuard
 
 from orbit_lite._values.base import ARGUMENT, Run
-from orbit_lite._values.notes import attach, detach, note_of
+from orbit_lite._values.notes import attach, detach, note_of, noted
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model import Json, JsonText
 from orbit_lite.model._limits import DEEPEST_VALUE, MOST_INTEGER_BITS
@@ -108,6 +108,23 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
             value = {"value": value, "type_name": _TYPE_NAME}
         values.append(value)
     return write_json(values)
+
+
+def with_stamps(args: Sequence[Json], stamps: Sequence[str]) -> str:
+    """Return the text of arguments with their stamps as notes. An empty stamp removes one, and a number takes none."""
+    values = list(args)
+    for position, (arg, stamp) in enumerate(zip(args, stamps, strict=False)):
+        if isinstance(arg, str | list | dict) and (stamp or "stamp" in note_of(arg)):
+            note = {name: item for name, item in note_of(arg).items() if name != "stamp"}
+            values[position] = noted(arg, note | {"stamp": stamp} if stamp else note, Run(ARGUMENT))
+    return render_arguments(values)
+
+
+def split_stamps(text: str) -> tuple[str, list[str]]:
+    """Return the text of saved arguments as people and programs see it, and their stamps if they have any."""
+    args = parse_arguments(text) if _NOTES in text else []
+    stamps = [note_of(arg).get("stamp", "") for arg in args]
+    return (with_stamps(args, [""] * len(args)), stamps) if any(stamps) else (text, [])
 
 
 def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:

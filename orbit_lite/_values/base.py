@@ -51,6 +51,7 @@ class Run:
 
     stamp: that of a saved value (`changes.stamps`); None if it only travels. gaps: of the objects that were read.
     doubts: what may have been misread. state, upgraded: the JSON of a state, and that which has had its own upgrades.
+    as_saved: once an upgrade has run, the objects from before by their `id`, each with its text.
     is_checking: reading refuses what violates a constraint, unless it is among the `violations`; else it adds to them.
     is_read_back: the value is read only to see whether it comes back.
     """
@@ -58,6 +59,7 @@ class Run:
     stamp: str | None = None
     state: object = None
     upgraded: object = None
+    as_saved: dict[int, tuple[object, str]] | None = None
     is_checking = is_read_back = False
 
     def __init__(self, use: Use, is_verbatim: bool = False) -> None:

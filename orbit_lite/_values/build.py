@@ -29,7 +29,7 @@ from orbit_lite.errors import ConfigurationError
 
 _Default = Callable[[], Any] | None
 #: Words of a stamp for the types of fields, outermost first.
-_MOST_WORDS = 12
+_MOST_WORDS = 40
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +49,11 @@ class Conversion:
     is_exact: bool = True
 
 
-def conversion_of(annotation: Any) -> Conversion:
-    """Return the conversion. Raises ConfigurationError for an annotation whose values JSON cannot carry."""
+def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "value") -> Conversion:
+    """Return the conversion. Raises ConfigurationError for an annotation whose values JSON cannot carry.
+
+    kind: items and states count their own upgrades, and a state joins no union. So their stamps leave that out.
+    """
     builder, annotation = Builder(), prepared(annotation)
     try:
         converter = builder.build(annotation)
@@ -58,10 +61,17 @@ def conversion_of(annotation: Any) -> Conversion:
         raise ConfigurationError(f"{name_of(annotation)} contains itself with ever new type arguments") from error
     owners, load_unchanged = tuple(builder.owners), converter.load
     words = [word for word in sorted(builder.words, key=builder.words.__getitem__) if word not in builder.tagged]
+    words = words[kind == "state" : _MOST_WORDS]
+    own = owners[0] if kind != "value" and is_record(converter.cls) else None
 
     def stamp() -> str:
-        counts = [f"{word_for(owner)}{len(upgrades)}" for table in owners for owner, upgrades in table.items()]
-        return "-".join(counts + words[:_MOST_WORDS]) or BLANK
+        counts = [
+            f"{word_for(owner)}{len(upgrades)}"
+            for table in owners
+            if table is not own or len(table) > 1
+            for owner, upgrades in table.items()
+        ]
+        return "-".join(counts + words) or (BLANK if kind == "value" else "")
 
     @cache
     def adapting() -> Load:
@@ -143,7 +153,7 @@ class Builder:
     def member(self, owner: Any, name: str, otherwise: Any = Any, field: Field | None = None) -> Converter:
         """Return the converter of a class's attribute. otherwise: its type if it has no annotation."""
         hint = self._prepared(hint_of(owner, name, otherwise, include_extras=True), owner)
-        with self.inside(name):
+        with self.inside(f"{(get_origin(owner) or owner).__name__}.{name}"):
             return self.build(hint) if field is None else self.build(_with_default(hint, field), field.factory)
 
     def _prepared(self, hint: Any, owner: Any) -> Any:
@@ -234,10 +244,14 @@ class Builder:
                 if field.keyword is not None or field.name not in types:  # else attrs makes it anew, such as a lock
                     raise ConfigurationError(f"{cls.__name__}.{field.name}: {error.message}") from error
 
+    def _part(self, place: object, annotation: Any) -> Converter:
+        with self.inside(f"{self.field}[{place}]"):
+            return self.build(annotation)
+
     def _array(self, annotation: Any, origin: type, default: _Default) -> Converter:
         args = get_args(annotation)
         is_fixed = origin is tuple and (args[-1] is not ... if args else annotation == tuple[()])
-        items = [self.build(arg) for arg in (args if is_fixed else args[:1] or [Any])]
+        items = [self._part(*item) for item in enumerate(args)] if is_fixed else [self.build((*args, Any)[0])]
         usual = ARRAYS[origin] if plain_of(annotation) is None else list
         like = _sample(default) if usual is deque else None
         return of_array(annotation, origin, usual, items, is_fixed=is_fixed, like=like)
@@ -245,7 +259,7 @@ class Builder:
     def _map(self, annotation: Any, usual: type, args: tuple[Any, ...], default: _Default) -> Converter:
         key, value = (*args, Any, Any)[:2]
         is_text = self.is_adapting and str in members_of(key)  # then the key "1" is no other member without its tag
-        keys = (Builder() if is_text else self).build(key)
+        keys = (Builder() if is_text else self)._part("key", key)
         if keys.cls is not None and keys.cls.__hash__ is None:
             raise ConfigurationError(f"keys in JSON are text, and no text stands for {name_of(key)}")
         values = self.build(int | float if issubclass(usual, Counter) else value)

@@ -5,10 +5,11 @@ Plain JSON values are only checked (`plain`). All others are converted (`build`)
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Any
 
+from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.base import ARGUMENT, RESULT, Run, placed, refused
 from orbit_lite._values.build import Conversion, conversion_of
 from orbit_lite._values.changes.stamps import BLANK, INPUT
@@ -61,7 +62,7 @@ class Form:
         """
         try:
             if self.plain is not None:
-                return self.plain.check(value)
+                return self.plain.check(json_copy(value, name) if stamp else value)  # without its notes
             run = Run(ARGUMENT) if is_argument else Run(RESULT, is_verbatim=True)
             run.stamp, run.is_checking = None if stamp == INPUT else stamp, is_argument or stamp == INPUT
             made = self.conversion.load(value, run)
@@ -102,5 +103,8 @@ def _cached_form(annotation: Any, module: str) -> Form | None:
     annotation = prepared(annotation, module)
     plain, conversion = plain_of(annotation), conversion_of(annotation)
     if not conversion.is_exact:
+        if plain is not None:  # a tuple stands for a list, as in all plain JSON
+            dump = conversion.dump
+            conversion = replace(conversion, dump=lambda value, run: dump(json_copy(value, "its JSON"), run))
         return Form(None, conversion)
     return None if plain is ANYTHING else Form(plain, conversion)

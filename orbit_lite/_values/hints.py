@@ -5,6 +5,7 @@ Constraints are those of annotated-types and of pydantic. The user has imported 
 
 from __future__ import annotations
 
+import math
 import operator
 import sys
 from collections.abc import Callable, Iterable, Iterator
@@ -19,7 +20,7 @@ from orbit_lite.model import Json
 #: The classes of annotated-types, with the attribute that holds the bound, and the test of a value against that.
 _TESTS: dict[str, tuple[str, Callable[[Any, Any], object]]] = {
     **{name.title(): (name, getattr(operator, name)) for name in ("gt", "ge", "lt", "le")},
-    "MultipleOf": ("multiple_of", lambda value, unit: not value % unit),
+    "MultipleOf": ("multiple_of", lambda value, unit: not value % unit or _is_near_multiple(value, unit)),
     "MinLen": ("min_length", lambda value, least: len(value) >= least),
     "MaxLen": ("max_length", lambda value, most: len(value) <= most),
     "Predicate": ("func", lambda value, test: test(value)),
@@ -27,6 +28,10 @@ _TESTS: dict[str, tuple[str, Callable[[Any, Any], object]]] = {
 }
 #: pydantic's remarks that say how it writes a value, and not which values there are.
 _FORMATS = ("Tag", "Discriminator", "Serializer", "JsonSchema", "Json", "EncodedBytes", "EncodedStr")
+
+
+def _is_near_multiple(value: Any, unit: Any) -> bool:
+    return isinstance(value % unit, float) and abs(math.remainder(value, unit)) <= 4 * math.ulp(value)
 
 
 def prepared(hint: Any, module: str | None = None) -> Any:
@@ -66,8 +71,11 @@ def of_constrained(field: str, annotation: Any, remarks: tuple[Any, ...], inner:
     """Return a converter that checks values as it reads them; see `Run.is_checking`."""
     adapter = None
     if not remarks or any(type(remark).__name__ not in _TESTS for remark in remarks):
-        whole = Annotated[(annotation, *remarks, None)]  # in a list, a model takes `config`
-        adapter = sys.modules["pydantic"].TypeAdapter(list[whole], config={"arbitrary_types_allowed": True})
+        pydantic, config = sys.modules["pydantic"], {"arbitrary_types_allowed": True}
+        try:  # in a list, a model takes `config`
+            adapter = pydantic.TypeAdapter(list[Annotated[(annotation, *remarks, None)]], config=config)
+        except pydantic.PydanticUserError:  # a type that only we can convert
+            adapter = pydantic.TypeAdapter(list[Annotated[(Any, *remarks, None)]])
 
     def check(value: Any) -> Any:
         if adapter is not None:

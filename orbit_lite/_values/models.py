@@ -221,7 +221,7 @@ def of_field(cls: Any, field: Field, annotation: Any, builder: Builder) -> Conve
     if config.get("use_enum_values") and _names_enum(annotation):
         return _by_pydantic(annotation, {"use_enum_values": True})
     try:
-        with builder.inside(field.name, is_pydantic=True):
+        with builder.inside(f"{cls.__name__}.{field.name}", is_pydantic=True):
             return builder.build(annotation, field.factory)
     except ConfigurationError as error:
         try:

@@ -3,11 +3,13 @@
 `"$upgrades"` counts the upgrades that it has had. A state with notes, or one that must be read verbatim, has that name
 twice: `{"$upgrades":{"notes":[…],"verbatim":true},"$upgrades":0,…`. A release that knows no notes sees only the second
 one. So it reads the state whatever its class is, and drops the notes when it changes the values that they describe.
+A stamp hides in the same way, under the first name of the fields or of that header: `{"price":"$STAMP","price":"1.5"}`.
 """
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
@@ -22,6 +24,8 @@ Upgrade = Callable[[dict[str, Any]], Mapping[str, Any] | None]
 UPGRADES = "$upgrades"
 _START = f'{{"{UPGRADES}":'
 _ANNOTATED = f"{_START}{{".encode()
+_FIRST_NAME = re.compile(rb'(?:\{"\$upgrades":)?\{("[^"]*":)')
+_STAMPED = re.compile(_FIRST_NAME.pattern + rb'"\$([\w-]+)",(?=\1)')
 
 
 def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
@@ -38,6 +42,20 @@ def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
         raise placed(error, _unwritable(fields))  # noqa: B904  # `placed` keeps the cause
 
 
+def with_stamp(data: bytes, stamp: str) -> bytes:
+    """Return the bytes from `pack` with this stamp, unless it is empty."""
+    if not (stamp and (found := _FIRST_NAME.match(data))):
+        return data
+    return b'%b"$%b",%b' % (found[0], stamp.encode(), data[found.start(1) :])
+
+
+def split_stamp(data: bytes) -> tuple[bytes, str]:
+    """Undo `with_stamp`."""
+    if not (found := _STAMPED.match(data)):
+        return data, ""
+    return data[: found.start(1)] + data[found.end() :], found[2].decode()
+
+
 def _unwritable(fields: dict[str, Any]) -> str:
     """Return the place of a value such as NaN, or of a text with a lone surrogate."""
     for path, part in parts_of(fields):
@@ -50,6 +68,8 @@ def _unwritable(fields: dict[str, Any]) -> str:
 
 def unpack(data: bytes, run: Run) -> tuple[dict[str, Any], int]:
     """Return the fields with their notes, and the number of upgrades. Tell the run how to read them. Raises Misfit."""
+    data, stamp = split_stamp(data)
+    run.stamp = stamp or None
     try:
         fields = parse_strictly(data)
         if not isinstance(fields, dict) or type(upgrades := fields.pop(UPGRADES, 0)) is not int:

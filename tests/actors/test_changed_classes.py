@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
 from types import SimpleNamespace
 from typing import Annotated, Any
 
@@ -10,9 +11,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from orbit_lite import DurableList, Indexed, OrbitError, actor, workflow
-from orbit_lite._actors.scheduled import schedule
+from orbit_lite._actors import state
 from orbit_lite._admin.data.checking import Check
 from orbit_lite._admin.data.exporting import kept_answers
+from orbit_lite._admin.data.repair import with_fields
 from orbit_lite._admin.data.saved import scan
 from orbit_lite._values.forms import Form
 from orbit_lite.converters.records import change_from_proto
@@ -116,7 +118,7 @@ class Change:
     is_lossy: bool = False
 
 
-async def deploy(change, *, has_stamps=True):
+async def deploy(change, *, has_stamps=True, is_warning=False):
     """Return what each place holds after the change, and the places in which a check has found a problem."""
     seen, one, other = {}, type(change.old), type(change.new)
     old, owner = release(one, one | (change.before or one), change.had, change.old, seen)
@@ -124,7 +126,7 @@ async def deploy(change, *, has_stamps=True):
         with pytest.MonkeyPatch.context() as patch:
             if not has_stamps:  # as release 0.2.0
                 patch.setattr(Form, "stamp", lambda _: "")
-                patch.setattr(schedule, "noted", lambda value, *_: value)
+                patch.setattr(state, "with_stamp", lambda data, _: data)
             for place in RUNS:
                 await node.launch(
                     node.actor(old, place).flow, place, change.old if place == RUNS[0] else None, id=place
@@ -134,9 +136,10 @@ async def deploy(change, *, has_stamps=True):
             await node.launch(node.actor(old, "result").result, id="result")
             await node.actor(old, "answer", idempotency_key="key").answer()
             await asyncio.sleep(5)
+            await node.restart()
 
         new, _ = classes = release(other, (change.after or other) | other, change.had + change.upgrades, None, seen)
-        subjects = {found.subject for found in await findings_of(node, classes) if not found.is_warning}
+        subjects = {found.subject for found in await findings_of(node, classes) if found.is_warning == is_warning}
         await node.restart(actors=classes)
         await asyncio.sleep(60)
 
@@ -210,17 +213,27 @@ async def test_a_member_that_has_left_its_union_is_never_read_as_another():
 
 
 async def test_of_two_members_with_the_same_fields_the_stamp_names_one_and_nothing_else_does():
-    seen, reported = await deploy(Change(CENTS(5), CENTS(5), after=sale("cents", name="Refund")))
-    assert reported == {"state", "item"}
-    assert seen == dict.fromkeys(PLACES, CENTS(5)) | dict.fromkeys(reported, REFUSED)
+    change = Change(CENTS(5), CENTS(5), after=sale("cents", name="Refund"))
+    assert await deploy(change) == (dict.fromkeys(PLACES, CENTS(5)), set())
+    seen, _ = await deploy(change, has_stamps=False)
+    assert {seen[place] for place in ("state", "item", "event", "later", "step")} == {REFUSED}
+
+
+@pytest.mark.parametrize("price", [Decimal("1.5"), "1.5"])
+async def test_a_field_that_joins_a_union_with_text_keeps_its_type(price):
+    old, new = (make_dataclass("Sale", [("price", hint | None, None)]) for hint in (type(price), Decimal | str))
+    change = Change(old(price), new(price), upgrades=(lambda _: None,))
+    assert await deploy(change) == (dict.fromkeys(PLACES, change.new), set())
+    _, warned = await deploy(change, has_stamps=False, is_warning=True)
+    assert warned >= PLACES.keys() - {*RUNS}
 
 
 async def test_an_upgrade_that_keeps_the_names_applies_once_or_pauses_the_run():
-    upgrades, places = (renaming("cents", "cents"),), PLACES.keys() - {"state", "item"}
+    upgrades = (renaming("cents", "cents"),)
     change = Change(CENTS(5), CENTS(500), upgrades, had=upgrades)
-    seen, _ = await deploy(change)
-    assert {place: seen[place] for place in places} == dict.fromkeys(places, CENTS(500))
-    seen, _ = await deploy(change, has_stamps=False)
+    assert await deploy(change, is_warning=True) == (dict.fromkeys(PLACES, CENTS(500)), set())
+    seen, warned = await deploy(change, has_stamps=False, is_warning=True)
+    assert warned >= PLACES.keys() - {*RUNS}
     assert [seen[place] for place in ("argument", "step", "child")] == [REFUSED] * 3
 
 
@@ -271,3 +284,46 @@ async def test_an_index_follows_the_upgrades_that_another_type_declares():
         for cents, upgrades in [(0, ()), (500, [renaming("euros", "cents")])]:
             await node.restart(actors=types("cents", *upgrades))
             assert await node.find("Till", cents=cents).count() == 1
+
+
+@pytest.mark.parametrize("key", [None, "key"])
+async def test_a_scheduled_call_has_a_stamp_that_its_actor_does_not_see(key):
+    def shop(hint):
+        @actor("Shop")
+        class Shop:
+            state: CENTS
+
+            async def plan(self):
+                self.context.later("take", Decimal(1), after=9, to=self.context.actor(Shop, 1, idempotency_key=key))
+
+            async def planned(self):
+                return [one.call.arguments for one in await self.context.recorded()]
+
+            async def take(self, price: hint):
+                seen.append(price)
+
+        return Shop
+
+    seen = []
+    async with MemoryNode(actors=[shop(Decimal)]) as node:
+        await node.actor("Shop", 0).invoke("plan")
+        assert await node.actor("Shop", 0).invoke("planned") == ['["1"]']
+        await node.restart(actors=[shop(Decimal | str)])
+        await asyncio.sleep(10)
+        assert seen == [Decimal(1)]
+        await node.actor("Shop", 1, idempotency_key="key").invoke("take", "1")
+    assert seen == [Decimal(1)] + ["1"] * (key is None)
+
+
+def test_each_object_in_a_state_gets_an_upgrade_once_also_when_an_operator_sets_a_field():
+    def till(of_sale, own):
+        cls = sale("cents")
+        actor("Owner", upgrades=of_sale)(type("Owner", (), {"__annotations__": {"state": cls}}))
+        holder = make_dataclass("Till", [(name, cls | None, None) for name in "abc"])
+        return cls, state.state_type(type("Till", (), {"__annotations__": {"state": holder}}), own)
+
+    (cls, old), upgrade = till((), ()), renaming("cents", "cents")
+    record = old.dump(old.cls(cls(5), cls(500)))
+    cls, new = till([upgrade], [lambda fields: upgrade(fields["a"])])
+    assert new.load(record) == new.cls(cls(500), cls(50_000))
+    assert new.load(with_fields(new, record, {"c": {"cents": 7}})) == new.cls(cls(500), cls(50_000), cls(7))

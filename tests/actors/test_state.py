@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from orbit_lite._actors.state import StateType, Upgrade, state_type
 from orbit_lite._values.messages import message_codecs
+from orbit_lite._values.record import split_stamp
 from orbit_lite.actors import ActorSystem, actor
 from orbit_lite.converters.protobuf import ProtobufCodec
 from orbit_lite.errors import ClusterError, ConfigurationError, Executed, SerializationError
@@ -74,7 +75,7 @@ def test_a_state_comes_back_as_it_was(value: New) -> None:
 
 def test_a_new_actor_has_the_defaults() -> None:
     assert state(New).new() == New()
-    assert state(New).dump(New(5, {"b", "a"})) == b'{"cents":5,"tags":["a","b"]}'
+    assert split_stamp(state(New).dump(New(5, {"b", "a"})))[0] == b'{"cents":5,"tags":["a","b"]}'
 
 
 def test_a_field_that_was_added_takes_its_default() -> None:
@@ -85,7 +86,7 @@ def test_a_field_that_was_removed_stays_in_the_record() -> None:
     kind = state(New)
     loaded = kind.load(b'{"cents":5,"nick":"al"}')
     loaded.cents = 6
-    assert kind.dump(loaded) == b'{"cents":6,"tags":[],"nick":"al"}'
+    assert split_stamp(kind.dump(loaded))[0] == b'{"cents":6,"tags":[],"nick":"al"}'
 
 
 def test_upgrades_run_once_each_in_their_order() -> None:

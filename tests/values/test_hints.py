@@ -3,7 +3,7 @@
 from dataclasses import make_dataclass
 from datetime import datetime
 from decimal import Decimal
-from typing import Annotated, Optional, Union
+from typing import Annotated, Optional, TypedDict, Union
 
 import pytest
 
@@ -59,6 +59,7 @@ Prices = TypeAliasType("Prices", Union[Decimal, list["Prices"]])  # noqa: UP007
         (Annotated[str, types.Predicate(str.islower)], "a", "A"),
         (dict[pydantic.constr(pattern="^a"), int] | int, {"a": 1}, {"b": 1}),
         (pydantic.conint(multiple_of=5), 10, 11),
+        (pydantic.confloat(multiple_of=0.1), 0.3, 0.35),
         (Nest, [[None, 1]], [[0]]),
     ],
 )
@@ -121,3 +122,20 @@ def test_a_model_writes_its_aliases_as_pydantic_does():
     model = pydantic.create_model("Reply", prices=(Prices, ...), content=(pydantic.JsonValue, ...))
     value = model(prices=[Decimal(1)], content=[{"a": 1}])
     assert form_of(model).dump(value, "it") == value.model_dump(mode="json")
+
+
+Anything = Union[str, float, bool, list["Anything"], dict[str, "Anything"], None]  # noqa: UP007
+
+
+def test_plain_json_takes_tuples_whatever_its_alias_or_constraint():
+    assert form_of(Anything, __name__) is None
+    for hint in (Tree, list[list[Positive]]):
+        assert form_of(hint, __name__).dump(((1,),), "it") == [[1]]
+
+
+def test_a_validator_works_on_a_type_that_pydantic_refuses():
+    class Options(TypedDict):
+        size: int
+
+    form = form_of(Annotated[Options, pydantic.AfterValidator(lambda value: {"size": abs(value["size"])})])
+    assert form.load({"size": -1}, "it", is_argument=True) == {"size": 1}

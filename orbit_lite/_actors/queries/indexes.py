@@ -30,7 +30,7 @@ from orbit_lite._values.changes.upgrades import owners_of
 from orbit_lite._values.fields import annotations_of, fields_of, hint_of, is_record
 from orbit_lite._values.messages import codec_of
 from orbit_lite._values.plain import Misfit
-from orbit_lite._values.record import pack, unpack
+from orbit_lite._values.record import pack, unpack, with_stamp
 from orbit_lite.config import suggestion
 from orbit_lite.errors import ConfigurationError, InvalidQuery, OrbitError, quote
 from orbit_lite.model._limits import LONGEST_INDEX_KEY
@@ -165,8 +165,9 @@ class Indexes:
             if all(key == one.key_in(state) and (one.name in present or key == one.default) for one, key in again):
                 return record
             record = codec.write(state, record)
+            stamp = run.stamp or ""
             added = {name: value for name, value in unpack(record, run)[0].items() if name not in present}
-            not_upgraded = pack(added | saved, done, run)
+            not_upgraded = with_stamp(pack(added | saved, done, run), stamp)
             if not is_upgraded and codec.write(codec.begin(not_upgraded, None)[0], record) == record:
                 return not_upgraded
         return record

@@ -10,9 +10,16 @@ from typing import Any, cast
 
 from cronsim import CronSim, CronSimError
 
-from orbit_lite._values.arguments import json_copy, parse_arguments, render_arguments, render_json
+from orbit_lite._values.arguments import (
+    json_copy,
+    parse_arguments,
+    render_arguments,
+    render_json,
+    split_stamps,
+    with_stamps,
+)
 from orbit_lite._values.base import ARGUMENT, Run
-from orbit_lite._values.changes.stamps import INPUT
+from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
 from orbit_lite._values.notes import note_of, noted
 from orbit_lite.config import DURATION, Duration, seconds_of
@@ -32,7 +39,7 @@ _PLAIN = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?(ms|s|m|h|d)?")
 def arguments_for(method: Method, args: Sequence[object], *, is_saved: bool = False) -> str:
     """Return the text of a scheduled call's arguments, given as their types or in their JSON form.
 
-    is_saved: stamp those whose classes can have upgrades. Raises OrbitError if the method would refuse them.
+    is_saved: stamp them. Raises OrbitError if the method would refuse them.
     """
     if method.gives_many:
         raise method.refuse_form()
@@ -47,21 +54,32 @@ def arguments_for(method: Method, args: Sequence[object], *, is_saved: bool = Fa
                 values.append(json_copy(arg, name))
             except SerializationError:
                 raise error from None
-        if is_saved and form is not None and form.conversion.owners and isinstance(value := values[-1], dict | list):
-            stamp = form.stamp_input(value, is_argument=True)
-            if stamp == INPUT or any(form.conversion.owners):
-                values[-1] = noted(value, {**note_of(value), "stamp": stamp}, Run(ARGUMENT))
-    text = render_arguments(values)
+    stamps = method.stamps(values) if is_saved else ()
+    text = with_stamps(values, ["" if stamp == BLANK else stamp for stamp in stamps])
     method.take(parse_arguments(text))
     return text
 
 
 def without_key(call: LaterCall) -> LaterCall:
-    """Return a scheduled call as its actor has written it. One with an idempotency key is saved as one of WORKFLOW."""
+    """Return a scheduled call without its idempotency key. With one, it is saved as a call of WORKFLOW."""
     if call.method != WORKFLOW or not call.arguments.startswith('["once"'):
         return call
     _, _, method, values = cast(Any, parse_arguments(call.arguments))
     return replace(call, method=method, arguments=render_arguments(values))
+
+
+def as_written(call: LaterCall) -> LaterCall:
+    """Return a scheduled call without its key and its stamps."""
+    call = without_key(call)
+    return replace(call, arguments=split_stamps(call.arguments)[0])
+
+
+def with_key(once: str, method: str, arguments: str) -> str:
+    """Return the arguments of the call that `without_key` reads."""
+    values = parse_arguments(arguments)
+    if any(map(note_of, values)):
+        values = noted(values, {"inside": True}, Run(ARGUMENT))
+    return render_arguments(["once", once, method, values])
 
 
 def check_name(name: object) -> str:

@@ -14,6 +14,7 @@ The leading 1 is the version of this format.
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from typing import Final, NamedTuple
 
 from orbit_lite._values.changes.stamps import BLANK
@@ -83,8 +84,10 @@ def _fields(data: bytes, count: int) -> list[str]:
 
 
 def tag_with(random: str, stamp: str) -> str:
-    """Return the tag of a cursor, with as many words of the stamp as fit."""
-    return random if stamp in ("", BLANK) else f"{random}-{stamp}-"[: _LONGEST_TAG + 1].rpartition("-")[0]
+    """Return the tag of a cursor, with as many words of the stamp as fit. random: hex digits."""
+    if stamp in ("", BLANK):
+        return random
+    return f"{b64encode(bytes.fromhex(random), b'ab').decode()}-{stamp}-"[: _LONGEST_TAG + 1].rpartition("-")[0]
 
 
 def stamp_in(cursor: str) -> str:

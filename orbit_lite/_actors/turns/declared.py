@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Annotated, Any, get_args, get_origin
 
-from orbit_lite._actors.state import BadState, StateType
+from orbit_lite._actors.state import BadState, StateType, as_field
 from orbit_lite._store.keys import Keys, has_kinds, keys_of, value_of
 from orbit_lite._values.base import refused
-from orbit_lite._values.build import Conversion, conversion_of
+from orbit_lite._values.build import conversion_of
 from orbit_lite._values.fields import fields_of, hint_of, is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite._values.hints import prepared
@@ -120,17 +120,12 @@ class Declared:
     def values(self) -> StateType:
         """How values are written and read. Raises ConfigurationError."""
         annotation = self._arguments[1]
-        inner, cls = conversion_of(self._constrained[1]), get_origin(annotation) or annotation
-        form = Conversion(
-            lambda value, run: {"value": inner.dump(value, run)},
-            lambda fields, run: inner.load(fields["value"], run),
-            inner.has_hooks,
-        )
+        cls = get_origin(annotation) or annotation
         names = [field.name for field in fields_of(cls)] if is_record(cls) else None
         return StateType(
             cls if is_record(cls) else object,
             object,
-            form,
+            as_field("value", conversion_of(self._constrained[1], "item")),
             tuple(self.upgrades),
             name=f"a value of `{self.name}`",
             upgrades_in=f"`{self.name}: … = Durable{self.kind.title()}(upgrades=[…])`",

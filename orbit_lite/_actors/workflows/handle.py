@@ -17,7 +17,7 @@ from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite._actors.workflows.runs import ENDED
-from orbit_lite._values.arguments import json_copy, parse_result
+from orbit_lite._values.arguments import json_copy, parse_result, split_stamps
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, limit_of
@@ -49,6 +49,7 @@ def run_id(id: object) -> str:
 
 def start_id(keyed: str, method: str, id: str | None, arguments: str) -> str:
     """Return the id of the call that starts a run under the same idempotency key as this call id."""
+    arguments, _ = split_stamps(arguments)
     return f"{keyed.partition(':')[0]}:" + call_digest(f"{method}$start", f"[{json.dumps(id)},{arguments}]")
 
 

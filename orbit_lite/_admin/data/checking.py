@@ -11,6 +11,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
+from itertools import repeat
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
@@ -30,7 +31,7 @@ from orbit_lite._admin.data.import_checks import check_call, check_collection
 from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_result
-from orbit_lite._values.changes.stamps import BLANK, INPUT, word_for
+from orbit_lite._values.changes.stamps import BLANK, INPUT, WARY, word_for
 from orbit_lite._values.fields import is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
@@ -83,7 +84,8 @@ class Check:
         for call in part.later:
             if self._is_wanted(call.target):
                 self.counts["calls"] += 1
-                self._try(f"scheduled call {quote(call.name)!r}", partial(self._check_call, call))
+                if self._try(subject := f"scheduled call {quote(call.name)!r}", partial(self._check_call, call, BLANK)):
+                    self._try(subject, partial(self._check_call, call, WARY), is_warning=True)
         if not self._is_wanted(actor):
             return
         if state is not None:
@@ -173,8 +175,8 @@ class Check:
         def load(stamp: str) -> object:
             return form and form.load(parse_result(text), name, stamp=stamp)
 
-        if self._try(subject, partial(load, stamp)) and stamp == BLANK:
-            self._try(subject, partial(load, ""), is_warning=True)  # it loads, but may lack an upgrade
+        if self._try(subject, partial(load, stamp)):
+            self._try(subject, partial(load, f"{stamp}-{WARY}"), is_warning=True)
 
     def _check_signal(self, signal: Signal) -> None:
         """The code has not reached the `wait` that names its type, so try the class of the name that it was sent as."""
@@ -214,8 +216,8 @@ class Check:
                     (codec := StateCodec(declared.values)).read(data, with_doubts=True)
                     self._note_gaps(f"collection {quote(name)}", declared.row_name(key), codec)
 
-    def _check_call(self, call: LaterCall) -> None:
-        check_call(self._hosted(call.target), call)
+    def _check_call(self, call: LaterCall, stamp: str) -> None:
+        check_call(self._hosted(call.target), call, repeat(stamp))
 
     # ------------------------------------------------------------ runs
 

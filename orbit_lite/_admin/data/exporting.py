@@ -14,6 +14,7 @@ from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._store.dump import Part, Snapshot, parts_of
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
+from orbit_lite.model._formats import allowed_version
 from orbit_lite.model._rows import size_of
 from orbit_lite.raft.driver import unix_ms
 from orbit_proto.orbit import lite
@@ -26,13 +27,16 @@ _PER_PART: Final = 250
 
 
 def chunks_of(
-    opening: AbstractContextManager[Snapshot], types: Collection[str] = (), actors: Collection[str] = ()
+    opening: AbstractContextManager[Snapshot],
+    types: Collection[str] = (),
+    actors: Collection[str] = (),
+    has_stamps: bool = True,
 ) -> Generator[lite.ExportChunk, None, None]:
     """Yield a whole export; see `parts_of`. It blocks. opening: from `Store._snapshot`. Raises OrbitError."""
     count, start = 0, start_line(unix_ms())
     for batch in _batches(opening, types, actors):
         count += sum(part.number == 1 for part in batch)
-        yield lite.ExportChunk(start + b"".join(map(line_of, batch)), count)
+        yield lite.ExportChunk(start + b"".join(line_of(part, has_stamps) for part in batch), count)
         start = b""
     yield lite.ExportChunk(start + end_line(count), count)
 
@@ -58,7 +62,8 @@ def exported_chunks(
     journal: Journal, store: Store, types: Collection[str] = (), actors: Collection[str] = ()
 ) -> AsyncGenerator[lite.ExportChunk, None]:
     """Yield an export that has every acknowledged change. Close it at the end. Raises OrbitError."""
-    return _in_thread(journal, lambda: chunks_of(store._snapshot(), types, actors))
+    has_stamps = allowed_version("export", 2, journal._compatible_with) > 1
+    return _in_thread(journal, lambda: chunks_of(store._snapshot(), types, actors, has_stamps))
 
 
 def exported_parts(

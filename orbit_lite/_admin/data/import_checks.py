@@ -193,7 +193,7 @@ def check_collection(declared: Declared, space: SpaceChange) -> None:
             raise ParseError(f"{row}: {error.message}") from error
 
 
-def check_call(hosted: ActorType, call: LaterCall) -> None:
+def check_call(hosted: ActorType, call: LaterCall, stamps: Iterable[str] = UNSTAMPED) -> None:
     """Raise OrbitError unless the class takes this scheduled call."""
     call = without_key(call)
     name, arguments = call.method, call.arguments
@@ -208,4 +208,4 @@ def check_call(hosted: ActorType, call: LaterCall) -> None:
     method = hosted.method(name)
     if method.gives_many:
         raise method.refuse_form()
-    method.take(parse_arguments(arguments), UNSTAMPED)
+    method.take(parse_arguments(arguments), stamps)

@@ -7,6 +7,7 @@ the field's name ends with `_text` or `_base64`.
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import suppress
@@ -18,7 +19,9 @@ from orbit_lite._actors.scheduled.schedule import check_time, next_time
 from orbit_lite._actors.turns.declared import key_of_position, position_of_key
 from orbit_lite._store.dump import Part
 from orbit_lite._store.keys import untyped_key, value_of
+from orbit_lite._values.arguments import parse_arguments, split_stamps, with_stamps
 from orbit_lite._values.plain import Misfit
+from orbit_lite._values.record import split_stamp, with_stamp
 from orbit_lite.config import suggestion
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import AddressableReference, Int32Key, Key, LaterCall
@@ -41,10 +44,10 @@ def _forms(name: str) -> set[str]:
 
 
 _ACTOR: Final = frozenset({"type", "key", "key_kind"})
-_PART: Final = _ACTOR | _forms("state") | {"version", "collections", "calls", "part", "more"}
-_SPACE: Final = frozenset({"floor", "rows", *_forms("header")})
-_ROW: Final = frozenset({"key", "position", "key_hex", "value", *_forms("data")})
-_CALL: Final = frozenset({"name", "target", "method", "due_ms", "every", *_forms("arguments")})
+_PART: Final = _ACTOR | _forms("state") | {"version", "stamp", "collections", "calls", "part", "more"}
+_SPACE: Final = frozenset({"floor", "stamp", "rows", *_forms("header")})
+_ROW: Final = frozenset({"key", "position", "key_hex", "value", "stamp", *_forms("data")})
+_CALL: Final = frozenset({"name", "target", "method", "due_ms", "every", "stamps", *_forms("arguments")})
 
 
 # ---------------------------------------------------------------- writing
@@ -60,19 +63,22 @@ def end_line(actors: int) -> bytes:
     return _line({END: True, "actors": actors})
 
 
-def line_of(part: Part) -> bytes:
-    """Return the line for a part."""
+def line_of(part: Part, has_stamps: bool = True) -> bytes:
+    """Return the line for a part. has_stamps: False for release 0.2.0, which refuses these fields."""
     fields = _actor_fields(part.actor)
     if part.number > 1:
         fields["part"] = part.number
     elif part.state is None:
         fields["state"] = None
     else:
-        fields |= {"version": part.version, **_bytes_field("state", part.state, dict)}
+        state, stamp = split_stamp(part.state)
+        fields |= {"version": part.version, **_bytes_field("state", state, dict)}
+        if stamp and has_stamps:
+            fields["stamp"] = stamp
     if part.spaces:
-        fields["collections"] = {name: _space_fields(space) for name, space in part.spaces.items()}
+        fields["collections"] = {name: _space_fields(space, has_stamps) for name, space in part.spaces.items()}
     if part.calls:
-        fields["calls"] = [*map(_call_fields, part.calls)]
+        fields["calls"] = [_call_fields(call, has_stamps) for call in part.calls]
     if part.has_more:
         fields["more"] = True
     return _line(fields)
@@ -103,11 +109,17 @@ def _bytes_field(name: str, data: bytes, kind: type) -> dict[str, Any]:
     return {f"{name}_text": text}
 
 
-def _space_fields(space: SpaceChange) -> dict[str, Any]:
+def _space_fields(space: SpaceChange, has_stamps: bool) -> dict[str, Any]:
     fields = _bytes_field("header", space.header, list) if space.header else {}
     if space.floor:
         fields["floor"] = space.floor.hex()
-    return fields | {"rows": [_key_field(key) | _value_field(value or b"") for key, value in space.rows.items()]}
+    rows: list[dict[str, Any]] = []
+    for key, saved in space.rows.items():
+        data, stamp = split_stamp(saved or b"")
+        rows.append(_key_field(key) | _value_field(data))
+        if has_stamps and stamp != fields.get("stamp", ""):
+            (fields if len(rows) == 1 else rows[-1])["stamp"] = stamp
+    return fields | {"rows": rows}
 
 
 def _key_field(key: bytes) -> dict[str, Any]:
@@ -127,9 +139,12 @@ def _value_field(data: bytes) -> dict[str, Any]:
     return fields["data"] if [*fields.get("data", ())] == ["value"] else fields
 
 
-def _call_fields(call: LaterCall) -> dict[str, Any]:
+def _call_fields(call: LaterCall, has_stamps: bool) -> dict[str, Any]:
     fields = {"name": call.name, "target": _actor_fields(call.target), "method": call.method}
-    fields |= _bytes_field("arguments", call.arguments.encode(), list)
+    arguments, stamps = split_stamps(call.arguments)
+    fields |= _bytes_field("arguments", arguments.encode(), list)
+    if stamps and has_stamps:
+        fields["stamps"] = stamps
     return {**fields, "due_ms": call.due, **({"every": call.every} if call.every else {})}
 
 
@@ -164,7 +179,7 @@ def _part(fields: dict[str, Any]) -> Part:
         if not _forms("state").isdisjoint(fields):
             raise ParseError("only the first part of an actor has a state")
     elif fields.get("state", ...) is not None or len(_forms("state") & fields.keys()) > 1:
-        part.state = _bytes(fields, "state", dict)
+        part.state = with_stamp(_bytes(fields, "state", dict), _stamp(fields.get("stamp", "")))
     part.spaces = {name: _space(name, space) for name, space in _get(fields, "collections", dict, {}).items()}
     part.calls = [*map(_call, _get(fields, "calls", list, []))]
     part.has_more = _get(fields, "more", bool, False)
@@ -202,6 +217,12 @@ def _bytes(fields: Mapping[str, Any], name: str, kind: type) -> bytes:
         raise ParseError(f'"{name}_base64" is not Base64') from None
 
 
+def _stamp(stamp: object) -> str:
+    if not isinstance(stamp, str) or not re.fullmatch(r"[\w-]*", stamp, re.ASCII):
+        raise ParseError("a stamp must stay as it was exported, or be left out")
+    return stamp
+
+
 def _hex(fields: Mapping[str, Any], name: str) -> bytes:
     try:
         return bytes.fromhex(_get(fields, name, str, ""))
@@ -226,7 +247,7 @@ def _space(name: str, fields: Any) -> SpaceChange:
     try:
         _check_names(fields, _SPACE, "it")
         header = None if _forms("header").isdisjoint(fields) else _bytes(fields, "header", list)
-        pairs = [*map(_row, _get(fields, "rows", list, []))]
+        pairs = [_row(row, fields.get("stamp", "")) for row in _get(fields, "rows", list, [])]
         rows, floor = dict(pairs), _hex(fields, "floor")
         if len(rows) < len(pairs):
             raise ParseError("two rows have the same key")
@@ -237,9 +258,9 @@ def _space(name: str, fields: Any) -> SpaceChange:
     return SpaceChange(rows, floor=floor, header=header)
 
 
-def _row(fields: Any) -> tuple[bytes, bytes]:
+def _row(fields: Any, stamp: object) -> tuple[bytes, bytes]:
     _check_names(fields, _ROW, "a row")
-    if len(fields) != 2 or len({"key", "position", "key_hex"} & fields.keys()) != 1:
+    if len(fields.keys() - {"stamp"}) != 2 or len({"key", "position", "key_hex"} & fields.keys()) != 1:
         raise ParseError('a row must have one of "key", "position" and "key_hex", and its value')
     if "key" not in fields:
         key = _hex(fields, "key_hex") if "key_hex" in fields else key_of_position(_get(fields, "position", int))
@@ -247,7 +268,8 @@ def _row(fields: Any) -> tuple[bytes, bytes]:
         key = untyped_key(fields["key"])
     else:
         raise ParseError('the "key" of a row must be text or a whole number')
-    return key, write_json({"value": fields["value"]}).encode() if "value" in fields else _bytes(fields, "data", dict)
+    data = write_json({"value": fields["value"]}).encode() if "value" in fields else _bytes(fields, "data", dict)
+    return key, with_stamp(data, _stamp(fields.get("stamp", stamp)))
 
 
 def _call(fields: Any) -> LaterCall:
@@ -260,6 +282,8 @@ def _call(fields: Any) -> LaterCall:
             next_time(every, due, due)  # raises for a wrong rule
         if not isinstance(parse_strictly(arguments := _bytes(fields, "arguments", list)), list):
             raise ParseError("its arguments must be an array")
+        if stamps := _get(fields, "stamps", list, []):
+            arguments = with_stamps(parse_arguments(arguments), [*map(_stamp, stamps)]).encode()
         return LaterCall(name, _actor(target), _get(fields, "method", str), arguments.decode(), due, every)
     except (ParseError, ValueError, RecursionError) as error:
         raise ParseError(f"call {quote(name)!r}: {getattr(error, 'message', error)}") from None

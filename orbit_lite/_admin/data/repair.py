@@ -155,6 +155,8 @@ def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) 
     given, upgrades, old = dict(given), len(states.upgrades), StateCodec(states)
     if given.pop(UPGRADES, upgrades) != upgrades:
         raise ParseError(f"leave out {UPGRADES}, and give the fields as today's class has them")
+    with suppress(OrbitError):  # its stamp would not hold for the given fields, so bring it up to date first
+        record = record and (codec := StateCodec(states)).write(codec.begin(record, None)[0], record)
     try:
         fields = {} if record is None else old._fields(record)
     except Misfit as error:

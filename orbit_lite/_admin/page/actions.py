@@ -21,7 +21,7 @@ from orbit_lite._admin.node import Node
 from orbit_lite._admin.status.administration import Administration
 from orbit_lite._admin.status.purposes import purpose_of
 from orbit_lite._store.keys import value_of
-from orbit_lite._values.arguments import parse_arguments, render_arguments
+from orbit_lite._values.arguments import parse_arguments, render_arguments, split_stamps
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters.json_text import load_json
 from orbit_lite.errors import ClusterError, ConversionError, Executed, OrbitError, ParseError, quote
@@ -203,7 +203,7 @@ def _key_text(key: object) -> str:
 
 def _scheduled(recorded: RecordedCall) -> _Document:
     call = recorded.call
-    action = purpose_of(call) or f"{call.method}({call.arguments[1:-1]})"
+    action = purpose_of(call) or f"{call.method}({split_stamps(call.arguments)[0][1:-1]})"
     return {
         "name": call.name,
         "call": f"{_name(call.target)} {action}",

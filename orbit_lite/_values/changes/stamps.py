@@ -2,7 +2,7 @@
 
 It is words joined by "-". A word is a digest of four characters: of the actor type or collection that declares a
 class's upgrades, followed by their number; or of a field and its type. A word that is missing means "not known", so a
-stamp may be cut. States and items have none, since they count their own upgrades.
+stamp may be cut.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from typing import Final
 BLANK: Final = "_"
 #: A caller's JSON that never matched the class, so no change of the class is to blame.
 INPUT: Final = "_input"
+#: A word that `actors check` adds, to learn of all that the other words leave in doubt.
+WARY: Final = "_wary"
 #: For the arguments of a scheduled call. Those that need a stamp have it as a note.
 UNSTAMPED: Final = repeat(BLANK)
 

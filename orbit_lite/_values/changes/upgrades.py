@@ -13,10 +13,12 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from orbit_lite._values.base import ARGUMENT, Load, Run, Trial
-from orbit_lite._values.changes.stamps import count_in
+from orbit_lite._values.changes.stamps import WARY, count_in
 from orbit_lite._values.fields import fields_of
+from orbit_lite._values.notes import parts_of
 from orbit_lite._values.plain import Misfit
 from orbit_lite._values.record import Upgrade, upgraded
+from orbit_lite.model.json import write_json
 
 #: The upgrades of one class, by the name of the actor type or collection that declares them.
 Owners = dict[str, tuple[Upgrade, ...]]
@@ -29,6 +31,11 @@ def owners_of(cls: type) -> Owners:
     return _OWNERS.setdefault(cls, {})
 
 
+def objects_in(value: Any) -> dict[int, tuple[object, str]]:
+    """Return `Run.as_saved` for a value that gets an upgrade. Its stamp holds for the objects that stay as they are."""
+    return {id(part): (part, write_json(part)) for _, part in parts_of(value) if isinstance(part, dict)}
+
+
 def upgrading(cls: type, load: Load) -> Load:
     """Return a function that loads an object after the upgrades that it lacks."""
     owners, names = owners_of(cls), {field.name for field in fields_of(cls)}
@@ -36,19 +43,20 @@ def upgrading(cls: type, load: Load) -> Load:
     def load_upgraded(value: Any, run: Run) -> Any:
         if not owners or not isinstance(value, dict) or value is run.upgraded:
             return load(value, run)
-        if not (lacking := _lacking(cls, owners, run.stamp)):
+        outer = run.as_saved
+        stamp = run.stamp if outer is None or outer.get(id(value)) == (value, write_json(value)) else ""
+        if not (lacking := _lacking(cls, owners, stamp)):
             is_input = run.use is ARGUMENT and run.stamp is None
-            return load(value, run) if is_input and value.keys() <= names else load_by_fields(value, run)
-        value, stamp = deepcopy(value), run.stamp
-        for upgrade in lacking:
-            value = upgraded(value, upgrade, names)
-        run.stamp = ""  # the upgrades may have changed the objects inside, too
+            return load(value, run) if is_input and value.keys() <= names else load_by_fields(value, stamp, run)
+        run.as_saved, run.has_generated = objects_in(value := deepcopy(value)), True
         try:
+            for upgrade in lacking:
+                value = upgraded(value, upgrade, names)
             return load(value, run)
         finally:
-            run.stamp = stamp
+            run.as_saved = outer
 
-    def load_by_fields(value: dict[str, Any], run: Run) -> Any:
+    def load_by_fields(value: dict[str, Any], stamp: str | None, run: Run) -> Any:
         lists = [upgrades for upgrades in owners.values() if upgrades]
         versions = [(value, [upgrade for upgrades in lists for upgrade in upgrades])]
         if not (value.keys() <= names and run.use is ARGUMENT and not Trial.of(load, value, run).strays):
@@ -57,7 +65,8 @@ def upgrading(cls: type, load: Load) -> Load:
         versions = [version for version in versions if len(version[0].keys() - names) == fewest]
         fields, skipped = min(versions, key=lambda version: Trial.of(load, version[0], run).distance)
         run.has_generated |= fields is not value
-        for upgrade in skipped if run.stamp == "" else ():
+        is_known = all(count_in(stamp, owner) == len(upgrades) for owner, upgrades in owners.items() if upgrades)
+        for upgrade in skipped if stamp == "" or (WARY in (stamp or "") and not is_known) else ():
             with suppress(Misfit):
                 if _without_changes(value, _applied(value, upgrade, names)) != value:
                     name = getattr(upgrade, "__name__", "")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from orbit_lite._text import duration, moment
+from orbit_lite._values.arguments import split_stamps
 from orbit_lite.cli._asking import ask, asks_node, names_actor, unknown_types
 from orbit_lite.cli._data import repair as _repair
 from orbit_lite.cli._data import transfer as _transfer
@@ -327,7 +328,7 @@ def _call_document(recorded: RecordedCall) -> Json:
         "name": call.name,
         "target": actor_document(call.target),
         "method": call.method,
-        "arguments": json.loads(call.arguments),
+        "arguments": json.loads(split_stamps(call.arguments)[0]),
         "due_ms": call.due,
         "next_ms": recorded.at or None,
         "every": call.every or None,

@@ -21,6 +21,7 @@ import pytest
 from orbit_lite import actor, read_only
 from orbit_lite._actors.state import show_state, state_type
 from orbit_lite._values.arguments import parse_arguments
+from orbit_lite._values.record import split_stamp
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryNode
@@ -460,7 +461,7 @@ async def test_fields_of_a_newer_class_stay_with_their_object_at_any_depth(run, 
 async def test_a_message_in_a_state_keeps_the_fields_of_a_newer_schema(run, stored, records):
     await stored(b'{"value":{"key":"a","zone":1}}')
     await run(holder(NodeIdProto | None), lambda state: setattr(state.value, "key", "b"))
-    assert records.rows[BOX].state == b'{"value":{"key":"b","zone":1}}'
+    assert split_stamp(records.rows[BOX].state)[0] == b'{"value":{"key":"b","zone":1}}'
 
 
 async def test_a_time_zone_survives_an_older_class_and_an_upgrade(run):
@@ -475,7 +476,7 @@ def test_a_reader_that_knows_no_notes_sees_only_the_fields():
     states = state_type(type("Box", (), {"__annotations__": {"state": holder(deque[int], deque)}}))
     written = states.dump(states.cls(deque([1], 2)))
     notes = b'{"notes":[[{"class":"deque","maxlen":2},[["value"]]]],"verbatim":false}'
-    assert written == b'{"$upgrades":%s,"$upgrades":0,"value":[1]}' % notes
+    assert split_stamp(written)[0] == b'{"$upgrades":%s,"$upgrades":0,"value":[1]}' % notes
     assert json.loads(written) == {"$upgrades": 0, "value": [1]}
     assert show_state(written, states) == '{"value":[1]}'
 

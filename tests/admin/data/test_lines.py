@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import suppress
 
 from hypothesis import given
@@ -11,6 +12,8 @@ from hypothesis import strategies as st
 from orbit_lite._admin.data.lines import _ACTOR, _CALL, _PART, _ROW, _SPACE, line_of, read_line
 from orbit_lite._store.dump import Part
 from orbit_lite._store.keys import untyped_key
+from orbit_lite._values.arguments import with_stamps
+from orbit_lite._values.record import with_stamp
 from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, Int32Key, LaterCall
 from orbit_lite.model._rows import SpaceChange
@@ -53,3 +56,15 @@ def test_any_json_is_a_part_or_a_parse_error(name, value, place):
     with suppress(ParseError):
         part = read_line(json.dumps({"type": "T", "key": "k", "state": {}, **added}).encode())
         assert read_line(line_of(part)).actor == part.actor
+
+
+def test_stamps_stand_beside_the_json_and_come_back():
+    def part(stamps):
+        who = AddressableReference.of("T", 1)
+        rows = {untyped_key(key): with_stamp(b'{"value":"1"}', stamp) for key, stamp in enumerate(stamps)}
+        call = LaterCall("n", who, "m", with_stamps([{"a": 1}, 2, "3"], stamps), 0)
+        return Part(who, 3, with_stamp(b'{"a":"1"}', stamps[0]), {"c": SpaceChange(rows, header=b"[]")}, [call])
+
+    stamped, plain = part(["abcd", "", "efgh1-abcd"]), part([""] * 3)
+    assert read_line(line := line_of(stamped)) == stamped != plain
+    assert re.sub(rb',"stamps?":("[^"]*"|\[.*?\])', b"", line) == line_of(plain) == line_of(stamped, has_stamps=False)

@@ -110,3 +110,16 @@ def test_members_without_tags_take_no_exponential_time():
         value = {"inner": value}
     with pytest.raises(SerializationError, match="inner must be"):
         form_of(Left).load(value, "it", is_argument=True)
+
+
+def test_a_stamp_tells_the_places_of_one_name_apart():
+    def order(outer, inner):
+        line = make_dataclass("Line", [("price", inner)])
+        return make_dataclass("Order", [("price", outer), ("line", line)])(Decimal(1), line("2"))
+
+    wide = Decimal | str
+    old, new = order(Decimal, str), order(wide, wide)
+    assert reread(old, type(old), type(new)) == new
+    assert reread({Decimal(1): "2"}, dict[Decimal, str], dict[Decimal, wide]) == {Decimal(1): "2"}
+    assert reread((Decimal(1), "2"), tuple[Decimal, str], tuple[wide, wide]) == (Decimal(1), "2")
+    assert reread([Bid(1)], list[Bid], Bid | list[Bid]) == [Bid(1)]
