@@ -28,7 +28,7 @@ from orbit_lite._values.build import Conversion, conversion_of
 from orbit_lite._values.changes.stamps import BLANK, WARY
 from orbit_lite._values.changes.unknown import inherit
 from orbit_lite._values.changes.upgrades import objects_in
-from orbit_lite._values.defaults import is_constant, makes_constant
+from orbit_lite._values.defaults import computed_fields, makes_constant
 from orbit_lite._values.fields import annotations_of, fields_of, hint_of, hooks_of, is_record
 from orbit_lite._values.messages import MessageCodec, codec_of
 from orbit_lite._values.methods import Method, instructions
@@ -141,7 +141,7 @@ class StateCodec:
         elif isinstance(initial, states.cls):
             written = self.write(initial, states.default)
             state = self.read(written)  # a copy, since actors may share that object
-            is_lasting = states.is_init_constant and is_constant(initial)
+            is_lasting = states.is_init_constant and written == states.default
         else:
             state = states.new()
             written = self.write(state, states.default)
@@ -363,7 +363,7 @@ def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: M
         problem = f"{cls.__name__}: every field of a state needs a default, or {actor.__name__}.__init__ must set it"
         raise ConfigurationError(f"{problem} ({quote(str(error), 200)})") from error
     with suppress(BadState):  # each activation will say so
-        return replace(states, default=states.dump(first) if makes_constant(cls) else None)
+        return replace(states, default=states.dump(first) if makes_constant(cls) and not computed_fields(cls) else None)
     return states
 
 

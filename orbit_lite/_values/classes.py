@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NotRequired, Required, get_arg
 from orbit_lite._values.base import STATE, Converter, Gap, Run, misfit, placed
 from orbit_lite._values.changes.unknown import UNKNOWN, keep, with_unknown
 from orbit_lite._values.containers import ANY
-from orbit_lite._values.defaults import has_constant_default, may_generate
+from orbit_lite._values.defaults import computed_fields, has_constant_default, may_generate
 from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
 from orbit_lite._values.messages import MessageCodec
 from orbit_lite._values.plain import Misfit
@@ -62,6 +62,7 @@ def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]
         run.has_generated |= is_changing or not generated <= given.keys()
         made = cls(**given) if is_simple else construct(given, run)
         if not len(value) == len(given) == len(known):
+            run.has_generated |= run.use is STATE and not computed_fields(cls) <= given.keys()
             run.gaps.append(Gap(cls.__name__, (*sorted(value.keys() - known),), (*sorted(known - value.keys()),)))
         if len(value) > len(given):
             unknown = {name: item for name, item in value.items() if name not in known}
@@ -127,7 +128,6 @@ def of_named_tuple(annotation: Any, cls: Any, builder: Builder) -> Converter:
     """Return the converter of a named tuple, which is a JSON array."""
     fields = fields_of(cls)
     parts = [(field, builder.member(annotation, field.name)) for field in fields]
-    generated = generated_fields(fields)
 
     def dump(value: Any, run: Run) -> Any:
         if not isinstance(value, cls):
@@ -152,7 +152,7 @@ def of_named_tuple(annotation: Any, cls: Any, builder: Builder) -> Converter:
                     raise Misfit("is missing")
                 else:
                     items.append(field.default)
-                    run.has_generated |= field.name in generated
+                    run.has_generated |= run.use is STATE and field.name in computed_fields(cls)
         except Exception as error:  # noqa: BLE001  # it is raised again, with its place
             raise placed(error, f".{field.name}")  # noqa: B904  # `placed` keeps the cause
         made = cls._make(items)

@@ -1,30 +1,36 @@
 """Whether a default is plainly the same in every run of a program. Every other default is saved, which costs one write.
 
-What a function makes never counts as constant: it may read a clock, a setting or a file.
+What a function makes never counts as constant: it may read a clock, a setting or a file. Of
+`price: int = settings.PRICE` Python keeps only a number, so the source must show that a value is a literal.
 """
 
 from __future__ import annotations
 
+import ast
 import builtins
 import collections
 import decimal
+import inspect
 import math
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import MISSING
 from datetime import timedelta
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from types import CodeType, FunctionType, NoneType
 from typing import Any, get_origin
 
-from orbit_lite._values.fields import Field, fields_of, hooks_of, is_record, users_function
+from orbit_lite._values.fields import Field, annotations_of, fields_of, hooks_of, is_record, users_function
 from orbit_lite._values.messages import codec_of
 
-_LITERALS = (NoneType, bool, int, float, str, bytes, decimal.Decimal, timedelta)
+LITERALS = (NoneType, bool, int, float, str, bytes, decimal.Decimal, timedelta)
 _CONTAINERS = (list, tuple, set, frozenset, dict, collections.deque, collections.Counter, collections.OrderedDict)
-_PLAIN = (*_LITERALS, *_CONTAINERS, collections.defaultdict)
-_COMPUTING = (*_PLAIN, abs, isinstance, len, max, min, range, round, sorted, sum, collections, decimal, math)
+_PLAIN = (*LITERALS, *_CONTAINERS, collections.defaultdict)
+COMPUTING = (*_PLAIN, abs, isinstance, len, max, min, range, round, sorted, sum, collections, decimal, math)
+#: The functions of dataclasses, attrs and pydantic that take a default.
+_DECLARING = ("field", "ib", "Field", "PrivateAttr")
 
 
 def is_constant(value: Any) -> bool:
@@ -34,7 +40,7 @@ def is_constant(value: Any) -> bool:
         return all(map(is_constant, value))
     if is_record(cls):
         return all(is_constant(getattr(value, field.name, None)) for field in fields_of(cls))
-    return value is MISSING or cls in _LITERALS or issubclass(cls, Enum) or (cls in _CONTAINERS and not value)
+    return value is MISSING or cls in LITERALS or issubclass(cls, Enum) or (cls in _CONTAINERS and not value)
 
 
 def has_constant_default(field: Field) -> bool:
@@ -49,6 +55,56 @@ def makes_constant(factory: Any) -> bool:
     if cls in _PLAIN or codec_of(cls) is not None:
         return True
     return _has_fields(cls) and not may_generate(cls) and all(map(has_constant_default, fields_of(cls)))
+
+
+@lru_cache(1024)
+def computed_fields(cls: type) -> frozenset[str]:
+    """Return the fields whose default is no literal in the source. Without a source, only empty values and 0 are."""
+
+    def is_literal(field: Field) -> bool:
+        if field.default is MISSING:
+            inner = get_origin(field.factory) or field.factory
+            return not (makes_constant(inner) and computed_fields(inner))
+        owner = next((base for base in cls.__mro__ if field.name in annotations_of(base)), cls)
+        found = _assignments(sys.modules.get(owner.__module__)).get((owner.__name__, field.name))
+        if not is_constant(field.default):
+            return False
+        return all(_is_literal(node, {*_makers(field.default)}) for node in found) if found else not field.default
+
+    fields = fields_of(cls) if _has_fields(cls) and codec_of(cls) is None else ()
+    return frozenset(field.name for field in fields if not is_literal(field))
+
+
+@lru_cache(256)
+def _assignments(module: Any) -> dict[tuple[str, str], list[ast.expr]]:
+    """Return the defaults in a module's source, by the names of class and field."""
+    found = collections.defaultdict(list)
+    with suppress(OSError, SyntaxError, TypeError):
+        for cls in ast.walk(ast.parse(inspect.getsource(module))):
+            if isinstance(cls, ast.ClassDef):
+                for line in cls.body:
+                    if isinstance(line, ast.AnnAssign) and line.value:
+                        found[cls.name, ast.unparse(line.target)].append(line.value)
+    return found
+
+
+def _makers(value: Any) -> Iterator[str]:
+    """Yield the names that a literal of this value may have, such as `Decimal` and `Color.RED`."""
+    cls: type = type(value)
+    if not computed_fields(cls):
+        yield f"{cls.__name__}.{value.name}" if isinstance(value, Enum) else cls.__name__
+    parts = [getattr(value, field.name, None) for field in fields_of(cls)] if is_record(cls) else ()
+    for part in value if isinstance(value, tuple | frozenset) else parts:
+        yield from _makers(part)
+
+
+def _is_literal(node: ast.AST, makers: set[str]) -> bool:
+    if isinstance(node, ast.Name | ast.Attribute):
+        return any(f".{ast.unparse(node)}".endswith(f".{name}") for name in makers)
+    parts = [*ast.iter_child_nodes(node)]
+    if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] in _DECLARING:
+        parts = [*node.args, *(keyword for keyword in node.keywords if keyword.arg in ("default", None))]
+    return all(_is_literal(part, makers) for part in parts)
 
 
 def may_generate(cls: type) -> bool:
@@ -73,7 +129,7 @@ def is_self_contained(factory: Any) -> bool:
     """
     waiting, seen = [factory], set()
     for thing in waiting:
-        if id(thing) in seen or is_constant(thing) or any(thing is known for known in _COMPUTING):
+        if id(thing) in seen or is_constant(thing) or any(thing is known for known in COMPUTING):
             continue
         seen.add(id(thing))
         if type(thing) in _CONTAINERS:
@@ -82,7 +138,7 @@ def is_self_contained(factory: Any) -> bool:
             waiting += thing.func, thing.args, thing.keywords
         elif type(thing) is FunctionType:
             scope = collections.ChainMap(thing.__globals__, vars(builtins), sys.modules)  # it may import one
-            waiting += [scope.get(name) for name in _names(thing.__code__)]
+            waiting += [scope.get(name) for name in names_in(thing.__code__)]
             waiting += [thing.__defaults__, thing.__kwdefaults__]
             waiting += [cell.cell_contents for cell in thing.__closure__ or ()]
         elif not isinstance(cls := get_origin(thing) or thing, type):
@@ -97,8 +153,9 @@ def is_self_contained(factory: Any) -> bool:
     return True
 
 
-def _names(code: CodeType) -> Iterator[str]:
+def names_in(code: CodeType) -> Iterator[str]:
+    """Yield the globals and attributes that code may use."""
     yield from code.co_names
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
-            yield from _names(inner)
+            yield from names_in(inner)

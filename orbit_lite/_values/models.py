@@ -19,7 +19,7 @@ from orbit_lite._values.base import ARGUMENT, RESULT, STATE, Converter, Gap, Run
 from orbit_lite._values.changes.unknown import keep, with_unknown
 from orbit_lite._values.classes import generated_fields, refusal, set_fields
 from orbit_lite._values.containers import ANY
-from orbit_lite._values.defaults import may_generate
+from orbit_lite._values.defaults import computed_fields, may_generate
 from orbit_lite._values.fields import Field, fields_of, hint_of
 from orbit_lite._values.notes import note_of, noted
 from orbit_lite._values.plain import Misfit, name_of
@@ -184,6 +184,7 @@ class _Model:
             if unknown != (self._cls.__name__,) and (is_taken or (is_open and (run.use is ARGUMENT or not missing))):
                 unknown = ()
             run.gaps.append(Gap(self._cls.__name__, unknown, missing))
+            run.has_generated |= run.use is STATE and not computed_fields(self._cls).isdisjoint(missing)
         made.model_fields_set.difference_update(unset)
         run.has_generated |= self._is_changing or not self._generated <= value.keys()
         if rest:

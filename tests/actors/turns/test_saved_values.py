@@ -301,6 +301,32 @@ class Token:
     value: UUID = field(default_factory=uuid4)
 
 
+@dataclass(frozen=True)
+class Setting:
+    value: int = LIMITS["day"] * 0
+
+
+@dataclass
+class Called:
+    value: int = field(default=clock.localtime().tm_year)
+
+
+class Inherited(Setting):
+    pass
+
+
+@dataclass
+class Nested:
+    value: Setting = Setting()
+
+
+@dataclass
+class Literals:
+    a: int = -5 * 60
+    b: tuple[Size, str] = (Size.SMALL, "")
+    c: Decimal = field(default=Decimal(1), metadata=LIMITS)
+
+
 @dataclass
 class Stamped:
     value: date | None = None
@@ -317,6 +343,12 @@ class Stamped:
     [
         Token,
         Stamped,
+        Setting,
+        Called,
+        Inherited,
+        Nested,
+        holder(Setting, Setting),
+        make_dataclass("NoSource", [("value", int, 5)]),
         holder(Token, Token),
         holder(list[Token], lambda: [Token()]),
         holder(date, date.today),
@@ -349,9 +381,7 @@ async def test_a_default_that_may_differ_next_time_is_saved(run, stored, records
         holder(set[int], set),
         holder(NodeIdProto, NodeIdProto),
         holder(inner := holder(list[int], list[int]), inner),
-        make_dataclass(
-            "Literals", [("a", int, 5), ("b", tuple[Size, str], (Size.SMALL, "")), ("c", Decimal, Decimal(1))]
-        ),
+        Literals,
     ],
 )
 async def test_reading_constant_defaults_stores_nothing(run, records, cls):
