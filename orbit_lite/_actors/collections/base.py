@@ -18,6 +18,7 @@ from orbit_lite._actors.collections.pending import Pending, Read
 from orbit_lite._actors.turns.buffer import WriteBuffer
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.state_attribute import turns_of
+from orbit_lite._actors.turns.tracking import HAS_COUNTS
 from orbit_lite._actors.turns.usage import Usage, swap_problem
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import current_turn
@@ -43,7 +44,7 @@ class Collection(Declarable):
         bound = self._bind(instance)
         if (usage := bound._running_usage()) is not None:
             bound._usage, bound._assignments = usage, usage.assignments.get(name := self._name, 0)
-            usage.newest[name] = ref(bound)
+            usage.returned[name][id(bound) if HAS_COUNTS else 0] = ref(bound)
         return bound
 
     def _bind(self, instance: object) -> Self:
@@ -78,8 +79,8 @@ class Collection(Declarable):
             own.clear()
         if (usage := own._running_usage()) is not None:
             usage.assignments[own._name] = usage.assignments.get(own._name, 0) + 1
-            if (newest := usage.newest.pop(own._name, None)) and not getattr(newest(), "_is_used", True):
-                usage.swapped[own._name] = newest
+            returned = usage.returned.pop(own._name, {}).values()
+            usage.swapped += [(own._name, one) for one in returned if not getattr(one(), "_is_used", True)]
 
     def _take(self, content: Any) -> Any:
         """Return what `_replace` puts in. Raises InvocationFailed as soon as that is more than a call may change."""
@@ -99,7 +100,8 @@ class Collection(Declarable):
                 turn.flaw = swap_problem(self._name)
             raise Misuse(swap_problem(self._name))
 
-    def _access(self, *, is_use: bool = True) -> Access:
+    def _access(self, *, is_use: bool = not HAS_COUNTS) -> Access:
+        """is_use: this object need not be watched for a swap. Without reference counts, watching is slow."""
         if self._usage is not None and self._usage.assignments:
             self._check_swap()
         self._is_used |= is_use

@@ -158,7 +158,7 @@ class DurableDict(Collection, Generic[_K, _V]):
         return self._read_later("{}.get(key)", lambda: self._get(key, default))
 
     async def _get(self, key: _K, default: Any) -> Any:
-        access = self._access()
+        access = self._access(is_use=True)
         row = access.declared.encode(key)
         if (data := await access.get(row)) is not None:
             access.tell_loops(self._usage, (row,), data)
@@ -233,7 +233,7 @@ class DurableDict(Collection, Generic[_K, _V]):
         first, end, most = max(starts, default=b""), min(ends, default=None), checked_count(limit, "limit")
 
         async def each() -> AsyncIterator[_T]:
-            access = self._access()
+            access = self._access(is_use=True)
             async for key, data in access.scan(
                 first, end, is_reversed=reverse, limit=most, usage=self._running_usage()
             ):

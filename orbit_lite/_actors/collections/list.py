@@ -13,7 +13,6 @@ from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.collections.base import Collection, checked_count
 from orbit_lite._actors.collections.pending import Scan
 from orbit_lite._actors.turns.declared import Misuse, key_of_position, list_header, position_of_key, positions_in
-from orbit_lite._actors.turns.tracking import HAS_COUNTS
 from orbit_lite.errors import StorageError
 from orbit_lite.model._limits import MOST_ROWS
 from orbit_lite.model._rows import SpaceChange
@@ -57,8 +56,7 @@ class DurableList(Collection, Generic[_V]):
     @property
     def positions(self) -> range:
         """The positions of the items, from the oldest to the newest. `positions.stop` is that of the next one."""
-        # A swap may follow `if batch:`. Without reference counts, to look for one each time would take too long.
-        return _positions(self._access(is_use=not HAS_COUNTS))
+        return _positions(self._access())
 
     def __len__(self) -> int:
         return len(self.positions)
@@ -143,7 +141,7 @@ class DurableList(Collection, Generic[_V]):
             self._refuse("pop(position)")
 
         async def pop() -> Any:
-            access = self._access()
+            access = self._access(is_use=True)
             while positions := _positions(access):
                 data = await _row(access, key := key_of_position(positions[position]))
                 with access.writing():
@@ -176,7 +174,7 @@ class DurableList(Collection, Generic[_V]):
         return self.slice(position.start, position.stop)
 
     async def _get(self, position: int) -> Any:
-        access, data = self._access(), None
+        access, data = self._access(is_use=True), None
         while data is None:  # another task has removed the item
             data = await _row(access, key := self._key(position, _positions(access)))
         return access.load(key, data)
@@ -235,7 +233,7 @@ class DurableList(Collection, Generic[_V]):
         before = self.positions if make is Access.load and not reverse else range(0)  # a slice looks like a copy
 
         async def each() -> AsyncIterator[_T]:
-            access = self._access()
+            access = self._access(is_use=True)
             positions = _positions(access)
             if positions != before:
                 meant = range(before.stop)[start:stop]

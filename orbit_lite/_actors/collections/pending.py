@@ -46,6 +46,7 @@ class Pending(Coroutine[Any, Any, _T]):
     def _started(self) -> Coroutine[Any, Any, _T]:
         if (work := self._work) is None:
             _set(self, "_work", work := self._begin())
+            _set(self, "_begin", None)  # a finished task must not keep the collection, as a swap would
         return work
 
     def __await__(self) -> Generator[Any, None, _T]:

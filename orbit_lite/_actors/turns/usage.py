@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from collections import defaultdict
 from dataclasses import dataclass
 from weakref import ref
 
@@ -24,28 +25,30 @@ class Writes:
 class Usage:
     """The notes of one turn, or of an instance without a node. Collections go by their names."""
 
-    __slots__ = ("assignments", "loops", "newest", "swapped", "unawaited")
+    __slots__ = ("assignments", "loops", "returned", "swapped", "unawaited")
 
     def __init__(self) -> None:
         #: The reads that have not begun, each with its collection and its form.
         self.unawaited: dict[object, tuple[ref[object], str, str]] = {}
         self.assignments: dict[str, int] = {}
-        #: What each attribute has returned last, and what it had returned in order to be swapped.
-        self.newest: dict[str, ref[object]] = {}
-        self.swapped: dict[str, ref[object]] = {}
+        #: What each attribute has returned, and what it had returned in order to be swapped.
+        self.returned: dict[str, dict[int, ref[object]]] = defaultdict(dict)
+        self.swapped: list[tuple[str, ref[object]]] = []
         #: The last link, by space and by the id of a task that has begun a loop over it.
         self.loops: dict[tuple[str, int], Writes] = {}
 
     def check(self) -> None:
         """Raise Misuse if a read was dropped without `await`, or if someone still expects replaced items."""
-        watched = [*self.swapped.values(), *(read for read, _, _ in self.unawaited.values())]
-        if not HAS_COUNTS and any(each() is not None for each in watched):
+        watched = [collection for _, collection in self.swapped]  # a cycle may hold one
+        if not HAS_COUNTS:
+            watched += [read for read, _, _ in self.unawaited.values()]
+        if any(each() is not None for each in watched):
             gc.collect()
         for read, name, form in self.unawaited.values():
             if read() is None:
                 text = form.format(f"self.{name}")
                 raise Misuse(f"`{text}` was never awaited: write `await {text}`")
-        for name, collection in self.swapped.items():
+        for name, collection in self.swapped:
             if collection() is not None:
                 raise Misuse(swap_problem(name))
 

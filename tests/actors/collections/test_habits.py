@@ -128,6 +128,13 @@ async def swap_if_any(me):
         me.messages, me.batch = [], batch
 
 
+async def swap_after_a_look(me):
+    me.batch = me.messages
+    me.batch.extend([])
+    if await me.batch.length() == len(me.messages):
+        me.messages = []
+
+
 async def swap_back(me):
     batch = me.messages
     del me.messages
@@ -147,7 +154,15 @@ async def slice_and_drop(me):
 
 @pytest.mark.parametrize(
     "script",
-    [swap, swap_and_catch, swap_for_later, swap_back, swap_in_loop, slice_and_drop, *[swap_if_any] * HAS_COUNTS],
+    [
+        swap,
+        swap_and_catch,
+        swap_for_later,
+        swap_back,
+        swap_in_loop,
+        slice_and_drop,
+        *[swap_if_any, swap_after_a_look] * HAS_COUNTS,
+    ],
 )
 @virtual_time
 async def test_a_batch_that_is_no_copy_is_refused_and_stays(chat, script):
@@ -160,6 +175,7 @@ async def test_a_batch_that_is_no_copy_is_refused_and_stays(chat, script):
 @virtual_time
 async def test_a_copy_can_be_swapped_and_a_name_from_an_earlier_call_follows_the_attribute(chat):
     async def script(me):
+        await asyncio.gather(me.posts.length(), me.posts.contains("a"), me.posts["z"], return_exceptions=True)
         posts = me.posts
         batch, me.posts = dict(await posts.items()), {"b": 2}
         return batch, await me.alias.keys()
