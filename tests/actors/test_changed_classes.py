@@ -285,6 +285,13 @@ async def test_an_index_follows_the_upgrades_that_another_type_declares():
             await node.restart(actors=types("cents", *upgrades))
             assert await node.find("Till", cents=cents).count() == 1
 
+    async with MemoryNode(actors=types("euros")) as node:
+        await node.actor("Till", "a").invoke("sell")
+        for factor in (2, 3):  # the upgrade is corrected
+            await node.restart(actors=types("euros", lambda fields, by=factor: {"euros": fields["euros"] * by}))
+            await asyncio.sleep(5)
+            assert await node.find("Till", euros=5 * factor).count() == 1
+
 
 @pytest.mark.parametrize("key", [None, "key"])
 async def test_a_scheduled_call_has_a_stamp_that_its_actor_does_not_see(key):
@@ -311,7 +318,7 @@ async def test_a_scheduled_call_has_a_stamp_that_its_actor_does_not_see(key):
         await node.restart(actors=[shop(Decimal | str)])
         await asyncio.sleep(10)
         assert seen == [Decimal(1)]
-        await node.actor("Shop", 1, idempotency_key="key").invoke("take", "1")
+        await node.actor("Shop", 1).invoke("take", "1", idempotency_key="key")
     assert seen == [Decimal(1)] + ["1"] * (key is None)
 
 

@@ -17,6 +17,7 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import cast
 
+from orbit_lite._actors.queries.fingerprint import fingerprint
 from orbit_lite._actors.queries.indexes import Field, Indexes, shortened
 from orbit_lite._store.keys import NONE, after
 from orbit_lite._store.prepared import committed_state
@@ -49,6 +50,7 @@ class Filler:
         self.unchecked = [indexes.mark] if indexes.mark else []
         self._records = records
         self._type = actor_type
+        self._code: bytes | None = None  # the fingerprint of the upgrades during a pass
         self._is_wanted = asyncio.Event()
         self._filling: dict[Field, None] = {}  # those of which the log says so
 
@@ -68,7 +70,8 @@ class Filler:
                     await self.look()
                 elif self.indexes.mark and now() > checked + _LONGEST_PAUSE:  # another class may have come and gone
                     checked = now()
-                    await self._pass([self.indexes.mark])
+                    if not await self._has_same_origin():
+                        await self._pass([self.indexes.mark])
                 await self._report()
             except OrbitError as error:
                 pause = min(pause, 10 * _FIRST_PAUSE)
@@ -82,6 +85,8 @@ class Filler:
 
     async def look(self) -> Sequence[Field]:
         """Return the fields whose index is not ready. Raises OrbitError."""
+        if self.unchecked and await self._has_same_origin():
+            self.unchecked = []
         fields = self.indexes.fields
         names = [*self.unchecked, *(field.index for field in fields)]
         questions = [ScanActors(self._type, [name], limit=1, with_records=False) for name in names]
@@ -92,6 +97,15 @@ class Filler:
         if not self.lacked:
             self.problem = ""
         return self.lacked
+
+    async def _has_same_origin(self) -> bool:
+        """Return whether all keys that come from upgrades surely come from those of this node."""
+        origin, code = self.indexes.origin, fingerprint(self.indexes.upgrades, self.indexes.mark)
+        if not origin or code is None:
+            return False
+        others = [ScanIndex(self._type, origin, *ends, limit=1) for ends in [(b"", code), (code + b"\0", None)]]
+        pages = await self._records.read([ScanActors(self._type, [origin], limit=1), *others], is_fresh=True)
+        return not any(page.actors for page in cast("list[ActorPage]", pages))
 
     async def _report(self) -> None:
         for field in [field for field in self._filling if field not in self.lacked]:
@@ -115,6 +129,7 @@ class Filler:
             if field not in self._filling:
                 self._filling[field] = None
                 _log.info("the index of %s on %s is being filled", self._type, field.name)
+        self._code = fingerprint(self.indexes.upgrades, self.indexes.mark)
         names = [*mark, *(field.index for field in self.lacked)]
         page = await self._lacking(names, None)
         if page.has_more and not mark:  # another node may be at work
@@ -170,15 +185,21 @@ class Filler:
     def _keys(self, actor: AddressableReference, record: bytes) -> tuple[dict[str, bytes | None], str]:
         """Return the keys that a record has by index, and why it lacks others."""
         indexes, keys, problem = self.indexes, dict[str, bytes | None](), ""
+        if indexes.origin:
+            keys[indexes.origin] = self._code or b"unknown"
         with suppress(OrbitError):
             found = zip(indexes.fields, indexes.keys_in(record, indexes.fields), strict=True)
-            keys = {field.index: shortened(key) for field, key in found}
-            return keys | {indexes.mark: None} if indexes.mark and indexes.is_upgraded(record) else keys, ""
+            keys |= {field.index: shortened(key) for field, key in found}
+            if indexes.mark and indexes.is_upgraded(record):
+                keys |= dict.fromkeys(filter(None, [indexes.mark, indexes.origin]))
+            return keys, ""
         for field in indexes.fields:  # a field that does not load must not keep the other indexes incomplete
             try:
                 keys[field.index] = shortened(indexes.keys_in(record, [field])[0])
             except OrbitError as error:
                 problem = f"{quote(str(actor))}: {error.message}"
+        if problem and indexes.origin:
+            keys[indexes.origin] = b"unknown"
         return keys, problem
 
     async def duplicates(self, field: Field) -> list[tuple[AddressableReference, AddressableReference]]:
@@ -236,7 +257,8 @@ class ActorKeys:
         """
         if not (mark := self._indexes.mark) or not keys:
             return keys
-        keys = [key for key in keys if key.name != mark]
+        origin = self._indexes.origin
+        keys = [key for key in keys if key.name not in (mark, origin)] + [IndexKey(origin, None)] * bool(origin)
         taken = [key for key in keys if key.is_unique or key.is_reserved] if self.filler.unchecked else None
         return [*keys, IndexKey(mark, hashlib.sha256(repr(taken).encode()).digest() if taken else None, bool(taken))]
 

@@ -8,6 +8,7 @@ differs in these has another index, which is filled before anyone relies on it. 
 - A default that the name lacks, such as a factory's, is saved in the record before its key is.
 - Keys that come from upgrades are checked by each node when it starts. To save those states would make a wrong upgrade
   final, and lock out the nodes with the older class. All other actors have the `mark`, an index without entries.
+  The index `origin` has the fingerprint of the upgrades that gave an actor its keys, so the same code skips the check.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import MISSING, dataclass
 from datetime import date
+from itertools import chain
 from types import UnionType
 from typing import Annotated, Any, Final, Literal, NewType, Union, get_args, get_origin
 from uuid import UUID
@@ -26,7 +28,7 @@ from orbit_lite._actors.state import BadState, StateCodec, StateType
 from orbit_lite._store.keys import Keys, keys_of
 from orbit_lite._values.base import STATE, Run, refused
 from orbit_lite._values.build import Conversion, conversion_of
-from orbit_lite._values.changes.upgrades import owners_of
+from orbit_lite._values.changes.upgrades import has_had, owners_of
 from orbit_lite._values.fields import annotations_of, fields_of, hint_of, is_record
 from orbit_lite._values.messages import codec_of
 from orbit_lite._values.plain import Misfit
@@ -83,24 +85,26 @@ def shortened(key: bytes) -> bytes:
 class Indexes:
     """The fields of an actor class's state. Raises ConfigurationError for a marked field that cannot be indexed.
 
-    annotations: those of all fields, by name. fields: those with an index. mark: empty if no actor needs one.
+    annotations: those of all fields, by name. fields: those with an index. mark, origin: empty if no actor needs one.
+    upgrades: its own, or else those that others declare for its class.
     """
 
     def __init__(self, actor: type, states: StateType) -> None:
         self.states = states
         is_message = not isinstance(states.form, Conversion)
         self.annotations = {} if is_message else dict(_annotations(hint_of(actor, "state", states.cls)))
+        self.upgrades = states.upgrades or tuple(chain.from_iterable(owners_of(states.cls).values()))
         self.fields = tuple(self._indexed())
         self.has_unique = any(field.is_unique for field in self.fields)
         self.mark = ""
-        if self.fields and (states.upgrades or not all(field.default for field in self.fields)):
+        if self.fields and (self.upgrades or not all(field.default for field in self.fields)):
             names = " ".join(sorted([field.index for field in self.fields]))
             self.mark = _index_name(max(self.fields, key=lambda field: field.is_unique).name, names)
+        self.origin = "origin/upgrades" if self.mark and self.upgrades else ""
 
     def _indexed(self) -> Iterator[Field]:
         cls = self.states.cls
         defaults = {field.name: field.default for field in fields_of(cls)} if self.annotations else {}
-        upgrades = len(self.states.upgrades) or sum(map(len, owners_of(cls).values()))  # else those of others apply
         for name, annotation in self.annotations.items():
             try:
                 if not (marks := list(_marks(annotation, [cls]))):
@@ -109,7 +113,7 @@ class Indexes:
             except ConfigurationError as error:
                 raise ConfigurationError(f"{cls.__name__}.{name} cannot be indexed: {error.message}") from error
             is_unique, default = Unique in marks, _default_key(keys, defaults[name])
-            index = _index_name(name, f"{keys.shape} {is_unique} {upgrades} {default.hex()}")
+            index = _index_name(name, f"{keys.shape} {is_unique} {len(self.upgrades)} {default.hex()}")
             yield Field(name, annotation, keys, index, is_unique, default)
 
     def field(self, name: str) -> Field:
@@ -151,14 +155,17 @@ class Indexes:
 
     def is_upgraded(self, record: bytes) -> bool:
         """Return whether a state that loads has had all upgrades."""
-        return unpack(record, Run(STATE))[1] == len(self.states.upgrades)
+        _, done = unpack(record, run := Run(STATE))
+        if self.states.upgrades:
+            return done == len(self.upgrades)
+        return has_had(owners_of(self.states.cls), run.stamp)
 
     def lasting(self, record: bytes) -> bytes:
         """Return a saved state with the values of indexed fields that the next read would make anew, if it has any."""
         with suppress(Misfit, OrbitError):  # `keys_in` says why it does not load
             saved, done = unpack(record, run := Run(STATE))
             is_upgraded, codec = done == len(self.states.upgrades), StateCodec(self.states)
-            if is_upgraded and all(field.name in saved for field in self.fields):
+            if self.is_upgraded(record) and all(field.name in saved for field in self.fields):
                 return record
             present, state = saved if is_upgraded else codec._fields(record), codec.begin(record, None)[0]
             again = zip(self.fields, self.keys_in(record, self.fields), strict=True)

@@ -31,6 +31,11 @@ def owners_of(cls: type) -> Owners:
     return _OWNERS.setdefault(cls, {})
 
 
+def has_had(owners: Owners, stamp: str | None) -> bool:
+    """Return whether the stamp says that a value has had all these upgrades."""
+    return all(count_in(stamp, owner) == len(upgrades) for owner, upgrades in owners.items() if upgrades)
+
+
 def objects_in(value: Any) -> dict[int, tuple[object, str]]:
     """Return `Run.as_saved` for a value that gets an upgrade. Its stamp holds for the objects that stay as they are."""
     return {id(part): (part, write_json(part)) for _, part in parts_of(value) if isinstance(part, dict)}
@@ -65,8 +70,7 @@ def upgrading(cls: type, load: Load) -> Load:
         versions = [version for version in versions if len(version[0].keys() - names) == fewest]
         fields, skipped = min(versions, key=lambda version: Trial.of(load, version[0], run).distance)
         run.has_generated |= fields is not value
-        is_known = all(count_in(stamp, owner) == len(upgrades) for owner, upgrades in owners.items() if upgrades)
-        for upgrade in skipped if stamp == "" or (WARY in (stamp or "") and not is_known) else ():
+        for upgrade in skipped if stamp == "" or (WARY in (stamp or "") and not has_had(owners, stamp)) else ():
             with suppress(Misfit):
                 if _without_changes(value, _applied(value, upgrade, names)) != value:
                     name = getattr(upgrade, "__name__", "")

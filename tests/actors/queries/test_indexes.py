@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from dataclasses import dataclass, field, make_dataclass
+from functools import partial
 from typing import Annotated
 from uuid import UUID, uuid4
 
@@ -401,6 +402,7 @@ async def test_a_ready_index_has_the_value_that_the_actor_shows(orbit_node, smal
         if is_old_fill:  # 0.2.0 saved no value and no mark
             patch.setattr(Indexes, "lasting", lambda _, record: record)
             patch.setattr(Indexes, "is_upgraded", lambda *_: False)
+            patch.setattr(_filler, "fingerprint", lambda *_: None)
         await deploy(orbit_node, make(0))
         await until_ready(orbit_node)
     await deploy(orbit_node, cls := make(1))
@@ -449,3 +451,28 @@ async def test_a_new_actor_with_a_generated_unique_value_waits_for_the_index(orb
     await save_plain(orbit_node, "abcdefghij")
     await deploy(orbit_node, cls := random_id())
     assert dict(await orbit_node.find(cls, id=await orbit_node.actor(cls, "new").id_of())).keys() == {"new"}
+
+
+SUFFIX = {}
+
+
+def suffix():
+    return SUFFIX["slug"]
+
+
+@pytest.mark.parametrize("is_plain", [True, False])
+@virtual_time
+async def test_a_start_checks_no_actor_if_the_upgrades_are_surely_the_same(orbit_node, monkeypatch, is_plain):
+    source, fill = suffix if is_plain else partial(suffix), _filler.Filler._fill
+    cls, checked = chat(upgrades=[lambda fields: fields.update(slug=fields["slug"] + source())]), []
+    monkeypatch.setattr(_filler.Filler, "_fill", lambda *arguments: checked.append(1) or fill(*arguments))
+    await save_plain(orbit_node, "ab")
+    for number, (text, is_same) in enumerate([("!", False), ("!", True), ("?", False), ("!", False), ("!", True)]):
+        monkeypatch.setitem(SUFFIX, "slug", text)
+        checked.clear()
+        await deploy(orbit_node, cls)
+        with pytest.raises(UniqueViolation):
+            await orbit_node.actor(cls, "new").open("a" + text)
+        await orbit_node.actor(cls, "new").open(str(number))
+        assert await orbit_node.find(cls, slug="b" + text).count() == 1
+        assert bool(checked) != (is_same and is_plain)

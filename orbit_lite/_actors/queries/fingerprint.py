@@ -1,0 +1,39 @@
+"""A digest of all that some functions compute with. It only spares a check: where it is unknown, the check runs."""
+
+from __future__ import annotations
+
+import builtins
+import hashlib
+import opcode
+import sys
+from collections import ChainMap
+from types import CodeType, FunctionType
+from typing import Any
+
+from orbit_lite._values.defaults import COMPUTING, LITERALS, names_in
+from orbit_lite.fast import IS_KNOWN_PYTHON
+
+
+def fingerprint(*things: object) -> bytes | None:
+    """Return the digest; None if a function can reach more than plain data and other such functions, like a clock."""
+    try:
+        return hashlib.sha256(f"{sys.version}{_text(things)}".encode()).digest()[:12] if IS_KNOWN_PYTHON else None
+    except (ValueError, RecursionError):
+        return None
+
+
+def _text(thing: Any) -> str:
+    cls = type(thing)
+    if cls in (*LITERALS, slice) or any(thing is known for known in COMPUTING):
+        return repr(thing)
+    if cls in (tuple, list, dict, frozenset, set):
+        parts = [*map(_text, thing.items() if cls is dict else thing)]
+        return f"{cls.__name__}({','.join(sorted(parts) if cls in (frozenset, set) else parts)})"
+    if cls is CodeType and opcode.opmap["IMPORT_NAME"] not in thing.co_code[::2]:
+        names = thing.co_names, thing.co_varnames
+        return _text((thing.co_code, thing.co_consts, names, getattr(thing, "co_exceptiontable", None)))
+    if cls is not FunctionType:
+        raise ValueError(cls)
+    scope, cells = ChainMap(thing.__globals__, vars(builtins)), [cell.cell_contents for cell in thing.__closure__ or ()]
+    used = [scope.get(name) for name in names_in(thing.__code__)]
+    return _text((thing.__code__, used, cells, thing.__defaults__, thing.__kwdefaults__, vars(thing)))
