@@ -11,6 +11,7 @@ from hashlib import blake2b
 import pytest
 
 from orbit_lite import NodeId, OrbitNode
+from orbit_lite._values.record import split_stamp
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
@@ -87,7 +88,10 @@ def formats(files):
         "snapshot": (snapshot[:5], pieces(snapshot)),
         "records": tables(records),
         "head of the records": shape(head | {"authors": list(head["authors"].values())}),
-        "states": query(records, "SELECT actor, state FROM records ORDER BY actor"),
+        "states": [  # a stamp is the only difference, and a JSON parser does not see it
+            (actor, split_stamp(state)[0], state[:1] == b"{" and json.loads(state))
+            for actor, state in query(records, "SELECT actor, state FROM records ORDER BY actor")
+        ],
         "name": json.loads((files / "bank/identity.json").read_bytes()),
         "backup": (line, shape(json.loads(backup[8 : 8 + int.from_bytes(backup[:8])]))),
         **{
