@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import struct
 import sys
-from functools import cache
 from itertools import repeat, starmap
 from textwrap import indent
 
 from orbit_lite.codec.plan import FieldPlan, Label, MessagePlan
 from orbit_lite.codec.scalars import SCALARS, is_negative_zero
-from orbit_lite.codec.wire import LEN, PAIRS, Fault, head_table, tag_of, varint
+from orbit_lite.codec.wire import INNER, LEN, ONE_BYTE, Fault, head_table, tag_of, varint
 from orbit_lite.fast import FAST
 
 _ENABLED = FAST and sys.implementation.name == "cpython"  # PyPy's JIT compiler inlines the ordinary functions
@@ -85,28 +84,26 @@ def rows_reader_source(plan: MessagePlan, number: int, decode: object) -> tuple[
     return _READ.format(tag=tag, fields=indent("\n".join(tests), " " * 6)), names
 
 
-@cache
-def _short_varints() -> list[bytes]:
-    return list(map(varint, range(1 << 14)))
-
-
 def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, object]]:
-    """Return the source of `write(rows, o)` and its free names. It appends to `o`, and returns whether it could."""
+    """Return the source of `write(rows, out)` and its free names. It appends to `out` and returns True, if it can."""
     tag = tag_of(number, LEN)
     names: dict[str, object] = {"c": plan.cls, "h": head_table(tag), "t": varint(tag), "varint": varint}
-    names |= {"pairs": PAIRS, "short": _short_varints(), "is_negative_zero": is_negative_zero}
-    lines = ["at = len(o)", "o.append(None)", "s = 0"]
+    names |= {"inner": INNER, "last": ONE_BYTE, "is_negative_zero": is_negative_zero}
+    # `join` takes 80 bytes for each part, so few parts at a time stay in the processor's cache.
+    lines = ["if (at := len(o)) > 200: out.append(b''.join(o)); o = []; at = 0", "o.append(None)", "s = 0"]
     for i, field in enumerate(plan.fields):
         scalar, size = SCALARS[field.kind], len(varint(_tag(field)))
         names |= {f"t{i}": varint(_tag(field)), f"h{i}": head_table(_tag(field)), f"w{i}": scalar.write}
         names[f"n{i}"], cases = field.name, []
         lines.append(f"v = m.attr{i}")
         if field.kind in _PLAIN_VARINTS:
-            three = f"o.append(t{i}); o.append(pairs[v & 16383]); o.append(b := short[v >> 14])"
+            names[f"g{i}"] = [varint(_tag(field)) + byte for byte in INNER]
+            start, bits = f"o.append(g{i}[v & 127]); o.append", 63 if "64" in field.kind else 31
             cases = [
-                f"v > 16383 and v < 1 << 28: {three}; s += {size + 2} + len(b)",
-                f"v > 127 and v < 16384: o.append(t{i}); o.append(short[v]); s += {size + 2}",
+                f"v > 16383 and v < 1 << 21: {start}(inner[v >> 7 & 127]); o.append(last[v >> 14]); s += {size + 3}",
+                f"v > 127 and v < 16384: {start}(last[v >> 7]); s += {size + 2}",
                 f"v > 0 and v < 128: o.append(h{i}[v]); s += {size + 1}",
+                f"0 < v < 1 << {bits}: {start}(b := varint(v >> 7)); s += {size + 1} + len(b)",
             ]
         elif field.kind == "string":
             cases = [f"(n := len(b := v.encode())) < 128: o.append(h{i}[n]); o.append(b); s += {size + 1} + n"]
@@ -119,5 +116,5 @@ def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, o
         lines.append("if v is not None:" if field.label is Label.EXPLICIT else f"if {present}:")
         lines += [f"  {'el' * bool(at)}if {case}" for at, case in enumerate([*cases, f"True: {put}"])]
     lines += ["if u := m._unknown_fields: o.append(u); s += len(u)", "o[at] = h[s] if s < 128 else t + varint(s)"]
-    head = "def write(rows, o):\n  for m in rows:\n    if type(m) is not c: return False\n  for m in rows:"
-    return "\n    ".join([head, *lines]) + "\n  return True", names
+    head = "def write(rows, out):\n  o = []\n  for m in rows:\n    if type(m) is not c: return False\n  for m in rows:"
+    return "\n    ".join([head, *lines]) + "\n  out += o\n  return True", names

@@ -228,8 +228,8 @@ def _skip_group(buffer: bytes, pos: int, end: int, opening: int, depth: int) -> 
 
 
 ONE_BYTE = tuple(bytes((value,)) for value in range(128))
-_INNER = tuple(bytes((value | 128,)) for value in range(128))  # more bytes follow
-PAIRS = tuple(low + high for high in _INNER for low in _INNER)  # 0.7 MB, made in 1 ms; halves the time of varint()
+INNER = tuple(bytes((value | 128,)) for value in range(128))  # more bytes follow
+_PAIRS = tuple(low + high for high in INNER for low in INNER)  # 0.7 MB, made in 1 ms; halves the time of varint()
 
 
 def varint(value: int) -> bytes:
@@ -237,13 +237,13 @@ def varint(value: int) -> bytes:
     if value < 128:
         return ONE_BYTE[value]
     if value < 1 << 14:
-        return _INNER[value & 127] + ONE_BYTE[value >> 7]
+        return INNER[value & 127] + ONE_BYTE[value >> 7]
     if value < 1 << 21:
-        return PAIRS[value & 0x3FFF] + ONE_BYTE[value >> 14]
+        return _PAIRS[value & 0x3FFF] + ONE_BYTE[value >> 14]
     low, high = value & 0xFFF_FFFF, value >> 28
     if 0 < high < 1 << 14:  # milliseconds since 1970, until the year 2109
-        return PAIRS[low & 0x3FFF] + PAIRS[low >> 14] + varint(high)
-    return PAIRS[low & 0x3FFF] + varint(value >> 14)
+        return _PAIRS[low & 0x3FFF] + _PAIRS[low >> 14] + varint(high)
+    return _PAIRS[low & 0x3FFF] + varint(value >> 14)
 
 
 def tag_of(number: int, wire_type: int) -> int:

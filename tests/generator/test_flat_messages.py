@@ -31,7 +31,7 @@ def test_long_lists_are_read_and_written_as_by_google_protobuf(made, seed, damag
 
     ours, theirs, row = made.module().Table, made.theirs("Table"), made.theirs("Row")
     odd = [row(), row(len=1), row(m="x" * 125), row(m="x" * 200), row.FromString(b"\x08\x01\x70\x01")]
-    rows = [made.filled("Row", seed + at) for at in range(14)]
+    rows = [made.filled("Row", seed + at) for at in range(20)]
     data = theirs(rows=rows[:6] + odd + rows[6:], total=row()).SerializeToString()
     assert encode(decode(ours, data)) == data
     for back, byte in damage:
