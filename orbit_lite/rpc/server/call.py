@@ -152,7 +152,7 @@ class ServerCall(Generic[Q, R]):
         head: RequestHead,
         on_abandoned: Callable[[ServerCall[Any, Any]], object],
     ) -> None:
-        """on_abandoned: called when the peer cancels or its connection is lost."""
+        """on_abandoned: called when the peer cancels, its connection is lost, or the deadline passes."""
         # Set every attribute here: if calls add them in different orders, PyPy's JIT fails, and retries forever.
         self.method = served.method
         #: Metadata that the caller sent with the request.
@@ -505,8 +505,7 @@ class ServerCall(Generic[Q, R]):
     def expire(self) -> None:
         """End the call at its deadline, and cancel the handler. The caller does not wait for the handler's cleanup."""
         self.finish(StatusReply(Status.DEADLINE_EXCEEDED, "the deadline passed in the handler"))
-        if self.task is not None:
-            self.task.cancel()
+        self._on_abandoned(self)
 
     def ok(self) -> StatusReply:
         """Return the status for a handler that has returned."""

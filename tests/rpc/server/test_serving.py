@@ -485,6 +485,21 @@ async def test_a_deadline_cancels_the_handler_and_answers_at_once(serve: Serve, 
     await ended.wait()
 
 
+async def test_a_call_that_expires_before_its_task_begins_is_forgotten(serve: Serve, raw_client: RawClient) -> None:
+    server = (await serve(hang)).server
+    start = server._start
+
+    def start_and_expire(*arguments):  # as when the timer is due in the same turn of the loop
+        start(*arguments)
+        next(iter(server._calls.values())).expire()
+
+    server._start = start_and_expire
+    peer = await raw_client(server)
+    peer.headers(1, [*REQUEST, ("grpc-timeout", "1m")])
+    assert dict((await peer.next(HeadersFrame, 1)).fields)["grpc-status"] == "4"
+    assert server.in_flight == 0
+
+
 async def test_a_handler_that_ignores_its_deadline_keeps_neither_caller_nor_server(
     serve: Serve, raw_client: RawClient, caplog: pytest.LogCaptureFixture
 ) -> None:
