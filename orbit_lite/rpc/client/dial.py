@@ -62,6 +62,7 @@ class Dialer:
         self.on_quiet: Callable[[], None] | None = None
         #: The name that TLS asks for and verifies, if not the endpoint's.
         self.server_hostname: str | None = None
+        self._http2: Http2Config | None = None  # in place of the usual limits
         self._config = config
         self._credentials = credentials
         self._proxy = credentials.proxy_for(endpoint)
@@ -148,7 +149,7 @@ class Dialer:
     def make(self, on_leave: OnLeave | None = None) -> Connection:
         """Return a connection without a transport."""
         return Connection(
-            _settings(self._config, self._keep_alive),
+            _settings(self._config, self._keep_alive, self._http2),
             on_start=self._started,
             on_leave=partial(self._left, on_leave),
             on_end=self._ended,
@@ -220,11 +221,11 @@ def _reason(error: Exception) -> str:
 
 
 @lru_cache(100)
-def _settings(config: TransportConfig, keep_alive: float | None) -> ConnectionSettings:
+def _settings(config: TransportConfig, keep_alive: float | None, http2: Http2Config | None) -> ConnectionSettings:
     """Return the connection settings. Creating them validates them, which costs as much as several calls."""
     return ConnectionSettings(
         client=True,
-        http2=Http2Config(adaptive_window=config.http2_adaptive_window),
+        http2=http2 or Http2Config(adaptive_window=config.http2_adaptive_window),
         keep_alive_interval=keep_alive,
         keep_alive_timeout=config.keep_alive_timeout or DEFAULT_KEEP_ALIVE_TIMEOUT,
         tcp_keepalive=config.tcp_keepalive,

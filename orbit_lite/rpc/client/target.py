@@ -41,7 +41,7 @@ class UnaryMethod(Generic[R]):
 
     __slots__ = ("decode", "frame", "method", "path", "stats")
 
-    def __init__(self, method: Method, max_size: int, *, packed: bool) -> None:
+    def __init__(self, method: Method, max_size: int, *, packed: bool | str) -> None:
         self.method = method
         self.path = method.path
         self.stats: MethodStats | None = None
@@ -72,7 +72,7 @@ class Target:
         self.request_timeout = config.request_timeout
         self.max_request_size = self.max_reply_size = config.max_message_size
         self._max_result_size = LARGEST_MESSAGE
-        self.packed = check_compression(compression) is not None
+        self.packed: bool | str = check_compression(compression) is not None
         self.interceptors = tuple(interceptors)
         self.wait_for_ready = wait_for_ready
         #: Makes the calls in place of `ClientCall`, if the channel has grpclib's listeners or codecs.

@@ -33,12 +33,12 @@ class Exchange(Wakeup):
     expires: when to reset it, in monotonic seconds. max_size: most bytes of a reply.
     """
 
-    __slots__ = ("_connection", "_id", "_stream", "expires", "max_size", "reply", "tail", "ticket")
+    __slots__ = ("_connection", "_id", "_stream", "expires", "head", "max_size", "reply", "tail", "ticket")
 
     #: The connection reads this attribute of an open stream.
     failure = None
     #: The pool reads these attributes of a stream that has ended. It sees an exchange only after its reply.
-    head, is_head_only, receive_ended = None, False, True
+    is_head_only, receive_ended = False, True
 
     def __init__(self, connection: Connection, stream_id: int, expires: float, max_size: int) -> None:
         self.loop = connection.loop  # set here, since calling the parent's __init__ would double the time
@@ -50,6 +50,7 @@ class Exchange(Wakeup):
         self.max_size = max_size
         self.expires: float | None = expires
         self.reply: bytes | None = None
+        self.head: HeaderBlock | None = None
         self.tail: HeaderBlock | None = None
         #: For the channel that has opened it.
         self.ticket: Any = None
@@ -100,7 +101,7 @@ def deliver(responses: ResponsesReceived, connection: Connection) -> bool:
         if is_ok and type(owner) is Exchange and size <= owner.max_size:
             reply = data.removeprefix(SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size))
             if len(reply) == size:
-                owner.reply, owner.tail = reply, tail
+                owner.head, owner.reply, owner.tail = head, reply, tail
                 del streams[stream_id]
                 answered.append(owner)
                 continue

@@ -1,4 +1,4 @@
-"""Compression of messages: gzip, or `identity` for none. Source: grpc/doc/compression.md.
+"""Compression of messages: gzip, deflate, or `identity` for none. Source: grpc/doc/compression.md.
 
 A small message can unpack to a huge one, so `decompress` unpacks in steps and checks the limit at each step.
 """
@@ -19,9 +19,9 @@ else:
 __all__ = ["ACCEPTED", "GZIP", "IDENTITY", "accepts", "compress", "decompress"]
 
 IDENTITY = "identity"
-GZIP = "gzip"
+GZIP, DEFLATE = "gzip", "deflate"
 #: Encodings that this side accepts, as the value of grpc-accept-encoding.
-ACCEPTED = f"{IDENTITY},{GZIP}" if HAS_GZIP else IDENTITY
+ACCEPTED = f"{IDENTITY},{DEFLATE},{GZIP}" if HAS_GZIP else IDENTITY
 
 #: Smaller messages, in bytes, are not compressed.
 WORTH_IT = 256
@@ -30,6 +30,7 @@ STEP = 1 << 18
 #: A message above _LARGE bytes may be at most _RATIO times as large as its compressed form.
 _LARGE, _RATIO = 4 << 20, 100
 _GZIP_BITS = 31  # zlib's value for exactly one gzip member
+_EITHER_BITS = 47  # the same, or the zlib format, which gRPC calls deflate
 
 
 def accepts(header: str | None, encoding: str) -> bool:
@@ -37,11 +38,11 @@ def accepts(header: str | None, encoding: str) -> bool:
     return encoding == IDENTITY or (header is not None and encoding in (part.strip() for part in header.split(",")))
 
 
-def compress(message: bytes) -> bytes | None:
-    """Return the message as gzip, or None if that saves nothing."""
+def compress(message: bytes, *, deflate: bool = False) -> bytes | None:
+    """Return the message as gzip or deflate, or None if that saves nothing."""
     if len(message) < WORTH_IT:
         return None
-    packer = zlib.compressobj(level=6, wbits=_GZIP_BITS)
+    packer = zlib.compressobj(level=6, wbits=zlib.MAX_WBITS if deflate else _GZIP_BITS)
     packed = packer.compress(message) + packer.flush()
     return packed if len(packed) < len(message) else None
 
@@ -49,9 +50,9 @@ def compress(message: bytes) -> bytes | None:
 def decompress(packed: bytes, max_size: int) -> Iterator[bytes]:
     """Yield the message in pieces of at most STEP bytes, so that other tasks can run between two pieces.
 
-    Raises ResourceExhausted above max_size and for a decompression bomb, Internal unless `packed` is one gzip member.
+    Raises ResourceExhausted above max_size and for a decompression bomb, Internal unless `packed` is one whole stream.
     """
-    unpacker = zlib.decompressobj(wbits=_GZIP_BITS)
+    unpacker = zlib.decompressobj(wbits=_EITHER_BITS)
     size, most = 0, max(_LARGE, _RATIO * len(packed))
     try:
         while not unpacker.eof:

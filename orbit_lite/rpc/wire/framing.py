@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from orbit_lite.errors import Executed
-from orbit_lite.rpc.wire.compression import IDENTITY, compress
+from orbit_lite.rpc.wire.compression import DEFLATE, IDENTITY, compress
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted
 
 __all__ = ["PREFIX", "SHORT", "SHORT_PREFIXES", "MessageReader", "frame_message", "framer"]
@@ -36,8 +36,8 @@ RESULT_PATHS: Final = frozenset(
 )
 
 
-def frame_message(message: bytes, max_size: int, *, packed: bool = False) -> bytes:
-    """Return the message with its prefix. packed: compress it if that saves something.
+def frame_message(message: bytes, max_size: int, *, packed: bool | str = False) -> bytes:
+    """Return the message with its prefix. packed: compress it if that saves something; True = by gzip.
 
     Raises ResourceExhausted above max_size bytes. Nothing was sent then, and a retry cannot help.
     """
@@ -48,7 +48,7 @@ def frame_message(message: bytes, max_size: int, *, packed: bool = False) -> byt
             executed=Executed.NO,
             retryable=False,
         )
-    if packed and (compressed := compress(message)) is not None:
+    if packed and (compressed := compress(message, deflate=packed == DEFLATE)) is not None:
         return PREFIX.pack(1, len(compressed)) + compressed
     return PREFIX.pack(0, len(message)) + message
 
@@ -57,7 +57,7 @@ def framer(
     encode: Callable[[object], bytes],
     max_size: int,
     *,
-    packed: bool = False,
+    packed: bool | str = False,
     record: Callable[[int], None] | None = None,
 ) -> Callable[[object], bytes]:
     """Return one function for `encode` and then `frame_message`, for a stream's messages. It raises what both raise.

@@ -238,13 +238,13 @@ class RequestHeads:
     __slots__ = ("_authority", "_fixed", "_known", "_last", "_recent", "_scheme", "_user_agent", "packed")
 
     def __init__(
-        self, scheme: str, authority: str, user_agent: str, *, packed: bool = False, metadata: Metadata = NOTHING
+        self, scheme: str, authority: str, user_agent: str, *, packed: bool | str = False, metadata: Metadata = NOTHING
     ) -> None:
-        """packed: messages are compressed. metadata: sent with every request."""
+        """packed: the encoding of messages; True = gzip. metadata: sent with every request."""
         self.packed = packed
         self._fixed = metadata.encode()
         if packed:
-            self._fixed = ("grpc-encoding", GZIP), *self._fixed
+            self._fixed = ("grpc-encoding", GZIP if packed is True else packed), *self._fixed
         self._scheme = scheme
         self._authority = authority
         self._user_agent = user_agent

@@ -80,6 +80,11 @@ class Metadata:
         pairs = metadata.items() if isinstance(metadata, Mapping) else metadata or ()
         self._pairs: tuple[tuple[str, Value], ...] = tuple(pairs)
 
+    @staticmethod
+    def _is_reserved(name: str) -> bool:
+        is_own = name.startswith((":", "grpc-")) and name not in (PUSHBACK_METADATA, ATTEMPTS_METADATA)
+        return is_own or name in _RESERVED
+
     @classmethod
     def decode(cls, headers: Iterable[tuple[str, str]]) -> Metadata:
         """Return the user's metadata in a header block: no pseudo-headers, no headers of gRPC or HTTP itself.
@@ -88,7 +93,7 @@ class Metadata:
         """
         pairs: list[tuple[str, Value]] = []
         for name, text in headers:
-            if _is_reserved(name):
+            if cls._is_reserved(name):
                 continue
             if name.endswith("-bin"):
                 pairs += [(name, value) for value in map(_decode_binary, text.split(",")) if value is not None]
@@ -107,7 +112,7 @@ class Metadata:
         for name, value in self._pairs:
             if not _is_name(name):
                 raise MetadataError(f"metadata name {quote(str(name))!r}: only 0-9 a-z _ . - are allowed")
-            if _is_reserved(name):
+            if self._is_reserved(name):
                 raise MetadataError(f"metadata name {name!r} is reserved")
             if name.endswith("-bin"):
                 if not isinstance(value, bytes | bytearray | memoryview):
@@ -207,10 +212,6 @@ def decode_message(text: str) -> str:
 def _is_name(name: object) -> bool:
     """Return whether this may be the name of metadata. Callers without a type checker may pass anything."""
     return isinstance(name, str) and _NAME.fullmatch(name) is not None
-
-
-def _is_reserved(name: str) -> bool:
-    return (name.startswith((":", "grpc-")) and name not in (PUSHBACK_METADATA, ATTEMPTS_METADATA)) or name in _RESERVED
 
 
 def _decode_binary(text: str) -> bytes | None:

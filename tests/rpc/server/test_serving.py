@@ -215,7 +215,7 @@ async def test_what_is_no_grpc_request_gets_an_http_status(
             {"grpc-status": "12", "grpc-message": "unknown method /test.Echo/Nothing"},
         ),
         (changed(":path", "/unknown.Service/Call"), {"grpc-status": "12"}),
-        ([*REQUEST, ("grpc-encoding", "br")], {"grpc-status": "12", "grpc-accept-encoding": "identity,gzip"}),
+        ([*REQUEST, ("grpc-encoding", "br")], {"grpc-status": "12", "grpc-accept-encoding": "identity,deflate,gzip"}),
         ([*REQUEST, ("grpc-timeout", "1x")], {"grpc-status": "13"}),
         ([*REQUEST, ("grpc-timeout", "0S")], {"grpc-status": "4"}),
         ([*REQUEST, ("x", "y" * 17_000)], {"grpc-status": "8"}),

@@ -115,7 +115,7 @@ def test_an_unknown_encoding_is_answered_with_those_that_are_known() -> None:
     with pytest.raises(StatusRefusal) as caught:
         read_request(block([*GOOD, ("grpc-encoding", "br")]), KNOWN)
     assert caught.value.status is Status.UNIMPLEMENTED
-    assert ("grpc-accept-encoding", "identity,gzip") in RESPONSE_HEAD
+    assert ("grpc-accept-encoding", "identity,deflate,gzip") in RESPONSE_HEAD
     head = read_request(block([*GOOD, ("grpc-encoding", "gzip"), ("grpc-accept-encoding", "deflate, gzip")]), KNOWN)
     assert (head.encoding, head.accepts_gzip) == ("gzip", True)
     assert head.path == "/s.S/M"
@@ -150,7 +150,7 @@ def test_a_request_is_written_in_the_order_of_the_specification() -> None:
         ("grpc-timeout", "500000u"),
         ("content-type", "application/grpc"),
         ("user-agent", "u"),
-        ("grpc-accept-encoding", "identity,gzip"),
+        ("grpc-accept-encoding", "identity,deflate,gzip"),
         ("x", "1"),
         ("y-bin", "AQ"),
     )

@@ -64,7 +64,7 @@ class Course:
         if not (before := len(self._tried) - 1):
             return self._metadata
         own = (pair for pair in self._metadata.items() if pair[0] != ATTEMPTS_METADATA)
-        return Metadata([*own, (ATTEMPTS_METADATA, str(before))])
+        return type(self._metadata)([*own, (ATTEMPTS_METADATA, str(before))])
 
     async def pick(self) -> PooledChannel:
         """Return the channel for the next attempt. Raises ConnectError and DeadlineExceeded."""
