@@ -42,6 +42,7 @@ PYPY = (
     "two_phase/test_holds.py",
     "codec",
     "generator/test_plugin.py",
+    "grpcio",
     "http2",
     "rpc",
     "storage",
@@ -83,7 +84,7 @@ NOT_PYPY = (
 #: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 #: The packages that have fast paths, or choose between them and the plain ones.
-PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "converters", *CALLS, "services", "etcd", "client")]
+PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "grpcio", "converters", *CALLS, "services", "etcd", "client")]
 PLAIN += ["tests/actors/workflows/test_steps.py"]
 PLAIN += ["tests/admin/status/test_activity.py", "tests/admin/status/test_service.py"]
 #: Where the tasks of users meet ours, for `asyncio.eager_task_factory`.
@@ -268,6 +269,22 @@ def wheel(session: nox.Session) -> None:
     session.install(".")
     with tempfile.TemporaryDirectory() as folder, session.chdir(folder):
         session.run("orbit-lite", "demo", "--no-keep", env={"XDG_STATE_HOME": folder, "PYTHONPATH": None})
+
+
+@nox.session
+def without_grpcio(session: nox.Session) -> None:
+    """Run libraries that were written for grpcio on orbit_lite.grpcio, where grpcio is not installed."""
+    session.install(".[testing]", *groups("test", "grpcio-users"))
+    uninstall = (find_uv()[1], "pip", "uninstall") if session.venv_backend == "uv" else ("pip", "uninstall", "--yes")
+    session.run(*uninstall, "grpcio", external=True, silent=True)
+    session.run("python", "-m", "orbit_lite.grpcio", "-m", "pytest", "tests/grpcio/libraries.py", *session.posargs)
+
+
+@nox.session(python="3.14t")
+def free_threaded(session: nox.Session) -> None:
+    """Run the tests of orbit_lite.grpcio without the GIL; needs python3.14t on PATH."""
+    session.install(".[testing]", "pytest", "pytest-asyncio", "pytest-timeout", "protobuf")
+    session.run("pytest", "tests/grpcio", *session.posargs, env={"PYTHON_GIL": "0"})
 
 
 @nox.session

@@ -12,6 +12,7 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `http2.connection` makes no object for a stream that carries only a whole request and its response | an `http2.streams.Stream` for each |
 | `http2.connection` joins small messages in one DATA frame | a frame for each |
 | `rpc.client.unary` runs a call in one coroutine, with an `rpc.link.exchange` instead of a stream | `ClientCall` |
+| `grpcio._rpc` makes a unary call by such an exchange, without a task | a task with a `ClientCall` |
 | `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` |
 | `_runtime.wakeup` resumes a task as soon as its message is read | an `asyncio.Future` resumes it in the loop's next iteration |
 | `_runtime.eager` and `rpc.server.routes` start a handler's task at once, without betterproto's wrapper | starts it in the loop's next iteration |

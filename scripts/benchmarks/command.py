@@ -30,6 +30,7 @@ from benchmarks.cluster.failover import CASES, failover
 from benchmarks.cluster.raft import raft
 from benchmarks.network.balancing import balancing
 from benchmarks.network.codec import codec
+from benchmarks.network.drop_in import drop_in
 from benchmarks.network.first_reply import first_reply
 from benchmarks.network.foreign import foreign
 from benchmarks.network.layers import layers
@@ -54,6 +55,7 @@ SCENARIOS = {
     "pool": pool,
     "payload": payload,
     "table": table,
+    "drop-in": drop_in,
     "stream": stream,
     "memory": memory,
     "scaling": scaling,

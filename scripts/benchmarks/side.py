@@ -141,7 +141,9 @@ async def main() -> None:
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
     contender, role = sys.argv[1:]
-    module, server, client = CONTENDERS[contender]
+    if contender.startswith("our "):  # grpcio's program on our engine
+        importlib.import_module("orbit_lite.grpcio").install()
+    module, server, client = CONTENDERS[contender.removeprefix("our ")]
     found = importlib.import_module(module)
     side = ServerSide(getattr(found, server)()) if role == "server" else ClientSide(getattr(found, client))
     await serve(side.commands())

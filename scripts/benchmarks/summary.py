@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from benchmarks.actors import actors, durable, live, rows, shards, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, RELEASE, STAGES, WORKS
 from benchmarks.cluster import etcd, failover, raft
-from benchmarks.network import balancing, first_reply, memory, stream, telemetry, tls, unary
+from benchmarks.network import balancing, drop_in, first_reply, memory, stream, telemetry, tls, unary
 from benchmarks.network import table as echo_table
 from benchmarks.operations import data, following
 from benchmarks.results import Results
@@ -55,6 +55,10 @@ TABLES = {
             (REFERENCE,),
             has_ratio=True,
         ),
+    ),
+    "grpcio": tuple(
+        Figure(f"{case.name}, calls/s", drop_in.SCENARIO, case.name, peers=(drop_in.THEIRS,), has_ratio=True)
+        for case in drop_in.CASES
     ),
     "start": tuple(
         Figure(f"`{case}`, ms of CPU", first_reply.SCENARIO, case, "cpu_ms", ("grpclib",), has_ratio=True)

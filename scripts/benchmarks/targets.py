@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from benchmarks.actors import commit, live, rows, shards, workflows
 from benchmarks.cluster import failover
-from benchmarks.network import balancing, first_reply, table
+from benchmarks.network import balancing, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
 from benchmarks.operations import data, following
@@ -122,6 +122,13 @@ def _large_message_targets() -> Iterator[Target]:
     yield Target("1 MB messages, against the raw echo", times("payload", "1 MB", theirs=FLOOR), 0.5)
 
 
+def _drop_in_targets() -> Iterator[Target]:
+    for case in drop_in.CASES:
+        speed = times(drop_in.SCENARIO, case.name, theirs=drop_in.THEIRS)
+        if case.least:
+            yield Target(f"grpcio's API, {case.name}, against grpcio", speed, case.least, case.goal)
+
+
 def _data_targets() -> Iterator[Target]:
     for command in data.COMMANDS:
         for metric, text in data.RATIOS.items():
@@ -197,6 +204,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield Target("cost of a call, 1 to 1,000 open streams", growth("open stream"), 1.2, more=False)
     yield Target("cost of a call, 1 to 1,000 connections", growth("connection"), 1.2, more=False)
     yield from _large_message_targets()
+    yield from _drop_in_targets()
     alone, many = (times("raft", f"{count} in flight", theirs="etcd") for count in (1, 64))
     yield Target("put into three nodes, 1 in flight, against etcd", alone, 0.5)
     yield Target("puts into three nodes, 64 in flight, against etcd", many, 0.25, 0.5)

@@ -59,6 +59,7 @@ nav:
       - Use the network layer:
           - The network layer: guides/network-layer.md
           - gRPC calls: guides/transport.md
+          - Programs written for grpcio: guides/grpcio.md
           - Balancing and overload: guides/balancing.md
           - State machines: guides/state-machines.md
           - The etcd client: guides/etcd-client.md
@@ -111,6 +112,7 @@ nav:
       - Network layer:
           - gRPC: reference/python/orbit_lite.rpc.md
           - Interceptors: reference/python/orbit_lite.rpc.interceptors.md
+          - In place of grpcio: reference/python/orbit_lite.grpcio.md
           - HTTP/2 settings: reference/python/orbit_lite.http2.md
           - Services and their clients: reference/python/orbit_lite.services.md
           - Raft and state machines: reference/python/orbit_lite.raft.md

@@ -1,0 +1,77 @@
+"""gRPC's names for targets and ports (grpc/doc/naming.md)."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from urllib.parse import unquote
+
+from orbit_lite._text import ip_of
+from orbit_lite.grpcio._install import missing
+from orbit_lite.grpcio._interfaces import LocalConnectionType
+from orbit_lite.rpc.context import Peer
+from orbit_lite.rpc.endpoint import Endpoint
+
+
+def _path_of(name: str) -> str | None:
+    scheme, _, rest = name.partition(":")
+    return {"unix": unquote(rest.removeprefix("//")), "unix-abstract": f"\0{unquote(rest)}"}.get(scheme)
+
+
+def split(address: str) -> tuple[str, str]:
+    """Return the host without brackets, and the port or ""."""
+    host, colon, port = address.rpartition(":")
+    if not colon or address.endswith("]") or ip_of(address) is not None:
+        host, port = address, ""
+    return host.strip("[]"), port
+
+
+def endpoints_of(target: str, *, tls: bool) -> list[Endpoint]:
+    """Return the endpoints that a target names. Raises ParseError and NotImplementedError."""
+    if (path := _path_of(target)) is not None:
+        return [Endpoint(None, None, path, tls)]
+    scheme, _, rest = target.partition(":")
+    names = [target]
+    if scheme in ("xds", "google-c2p", "vsock") and not rest.isdigit():
+        missing("vsock" if scheme == "vsock" else "xDS")()
+    if scheme in ("dns", "ipv4", "ipv6") and not rest.isdigit():
+        if rest.startswith("//") and not rest.startswith("///"):
+            missing(f"choice of the DNS server, as in {target!r} (dns:///HOST:PORT asks the system)")()
+        names = unquote(rest).lstrip("/").split(",")
+    bracketed = (f"[{name}]" if ":" in name and ip_of(name) is not None else name for name in names)
+    return [replace(Endpoint.parse(f"https://{name}"), tls=tls) for name in bracketed]  # the default port is 443
+
+
+def is_allowed(host: str | None, local: LocalConnectionType | None) -> bool:
+    """Return whether local credentials, if there are any, allow a peer. host: None on a Unix socket."""
+    return local is None or (Peer(host).is_local and (host is None) == (local is LocalConnectionType.UDS))
+
+
+def bind(address: str, *, reuse_port: bool) -> list[socket.socket]:
+    """Return listening sockets for all addresses of a name, with one port. Raises OSError and ValueError."""
+    if (path := _path_of(address)) is not None:
+        if Path(path).is_socket():
+            os.unlink(path)
+        return [socket.create_server(path, family=socket.AF_UNIX)]
+    host, port_text = split(address.removeprefix("dns:///"))
+    port, reuse_port = int(port_text or 0), reuse_port and hasattr(socket, "SO_REUSEPORT")
+    is_any = host in ("::", "0.0.0.0")  # noqa: S104  # in gRPC, each means both
+    found = socket.getaddrinfo(None if is_any else host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    bound = []
+    with ExitStack() as undo:
+        for family, _, _, _, (ip, _, *scope) in dict.fromkeys(found):
+            try:
+                where = (ip, port, *scope)
+                bound.append(undo.enter_context(socket.create_server(where, family=family, reuse_port=reuse_port)))
+                port = bound[0].getsockname()[1]
+            except OSError as error:
+                if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):  # a host may lack IPv6
+                    raise
+        undo.pop_all()
+    if not bound:
+        raise OSError("this machine does not have that address")
+    return bound

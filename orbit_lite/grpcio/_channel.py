@@ -1,0 +1,267 @@
+"""The synchronous channel, its methods and its calls."""
+
+from __future__ import annotations
+
+import concurrent.futures
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from typing import Any, Self
+
+from orbit_lite.background import start_thread
+from orbit_lite.grpcio import _interfaces as api
+from orbit_lite.grpcio._credentials import ChannelCredentials
+from orbit_lite.grpcio._link import READY, Link, Links, Settings
+from orbit_lite.grpcio._metadata import pairs_of
+from orbit_lite.grpcio._rpc import END, OK, Outcome, Stub, ThreadRpc
+from orbit_lite.grpcio._threads import Worker, complete, log, post, shared_loop
+from orbit_lite.rpc.client.handover import CAPACITY
+from orbit_lite.rpc.method import Cardinality
+
+
+class Future(api.Future):
+    """What follows from `done` and `result`."""
+
+    def running(self) -> bool:
+        return not self.done()
+
+    def exception(self, timeout: float | None = None) -> Any:
+        try:
+            self.result(timeout)
+        except (api.FutureTimeoutError, api.FutureCancelledError):
+            raise
+        except Exception as error:  # noqa: BLE001
+            return error
+        return None
+
+    def traceback(self, timeout: float | None = None) -> Any:
+        return getattr(self.exception(timeout), "__traceback__", None)
+
+
+class Call(api.RpcError, api.Call, Future):
+    """As in grpcio, one object is the call, its future, the iterator of its replies, and its error."""
+
+    def __init__(self, rpc: ThreadRpc) -> None:
+        self._rpc, self.args = rpc, ()
+
+    def initial_metadata(self) -> Any:
+        self._rpc.wait(lambda: self._rpc.head)
+        return pairs_of(self._rpc.head)
+
+    def trailing_metadata(self) -> Any:
+        return pairs_of(complete(self._rpc.outcome()).tail)
+
+    def code(self) -> Any:
+        return complete(self._rpc.outcome()).code
+
+    def details(self) -> str:
+        return complete(self._rpc.outcome()).details
+
+    def debug_error_string(self) -> str:
+        return f"{self.code().name}: {self.details()} ({self._rpc})"
+
+    def time_remaining(self) -> float | None:
+        return self._rpc.time_remaining()
+
+    def cancel(self) -> bool:
+        return self._rpc.cancel()
+
+    def cancelled(self) -> bool:
+        return self.done() and self._rpc.ends[0].is_withdrawn
+
+    def done(self) -> bool:
+        return bool(self._rpc.ends)
+
+    is_active = Future.running
+
+    def add_callback(self, callback: Callable[[], object]) -> bool:
+        return self._rpc.when_done(partial(self._rpc.stub._channel._worker.run, copy_context().run, callback))
+
+    def add_done_callback(self, fn: Callable[[Any], object]) -> None:
+        if not self.add_callback(partial(fn, self)):
+            fn(self)
+
+    def result(self, timeout: float | None = None) -> Any:
+        self._rpc.want_status()
+        if not self._rpc.wait(timeout=timeout):
+            raise api.FutureTimeoutError
+        if (reply := self._rpc.reply()) is not END:
+            return reply
+        if self.code() is not OK:
+            raise api.FutureCancelledError if self.cancelled() else self
+        return None
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        if (reply := complete(self._rpc.read())) is END:
+            raise StopIteration if self.code() is OK else self
+        return reply
+
+    next = __next__
+
+    def __repr__(self) -> str:
+        state = f'status = {self.code()}, details = "{self.details()}"' if self.done() else "running"
+        return f"<call of {self._rpc}: {state}>"
+
+    __str__ = __repr__
+
+    def __del__(self) -> None:
+        if not self._rpc.ends:
+            self.cancel()
+
+
+#: Private in grpcio, but many programs catch them.
+_InactiveRpcError = _MultiThreadedRendezvous = _Rendezvous = Call
+
+
+def _feed(rpc: ThreadRpc, requests: Any) -> None:
+    try:
+        while complete(rpc.write(request := next(requests, END), CAPACITY)) and request is not END:
+            pass
+    except Exception:  # noqa: BLE001
+        log.exception("iterating the requests of %s failed", rpc)
+        rpc.end(Outcome(api.StatusCode.UNKNOWN, "Exception iterating requests!"))
+
+
+class _Method(Stub):
+    def __call__(
+        self,
+        request: Any = None,
+        timeout: float | None = None,
+        metadata: Any = None,
+        credentials: Any = None,
+        wait_for_ready: bool | None = None,
+        compression: Any = None,
+        *,
+        request_iterator: Any = None,
+        _blocks: bool = False,
+    ) -> Any:
+        given = request if request_iterator is None else request_iterator
+        return self._channel._call(self, given, (timeout, metadata, credentials, wait_for_ready, compression), _blocks)
+
+
+class _OneReply(_Method):
+    future = _Method.__call__
+
+    def with_call(self, *args: Any, **options: Any) -> tuple[Any, Any]:
+        call = self.future(*args, **options, _blocks=True)
+        return call.result(), call
+
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        return self.future(*args, **options, _blocks=True).result()
+
+
+class BaseChannel(api.Channel):
+    """A channel whose methods use its `_call`."""
+
+    unary_unary, unary_stream, stream_unary, stream_stream = (
+        (_Method if shape.server_streaming else _OneReply).maker(api, shape) for shape in Cardinality
+    )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Channel(BaseChannel):
+    def __init__(self, settings: Settings) -> None:
+        self._links, self._worker = Links(settings), Worker()
+        self._subscribers: list[Any] = []
+        self._news = Worker()  # a subscriber may block
+        self._link()  # Python 3.12 could not start the thread at exit
+
+    def _link(self) -> Link:
+        if self._links.is_closed:
+            raise ValueError("Cannot invoke RPC on closed channel!")
+        return self._links.on(shared_loop())
+
+    def _call(self, stub: Stub, request: Any, options: tuple[Any, ...], blocks: bool) -> Call:
+        rpc = ThreadRpc(stub, self._link(), *options)
+        try:
+            rpc.start(request)
+            if stub.shape.client_streaming:
+                start_thread(partial(copy_context().run, _feed, rpc, request), "orbit-lite requests")
+            if blocks:
+                rpc.wait()
+        except BaseException:  # such as KeyboardInterrupt
+            rpc.cancel()
+            raise
+        return Call(rpc)
+
+    def subscribe(self, callback: Callable[[Any], object], try_to_connect: bool | None = False) -> None:
+        def deliver(state: object) -> None:
+            if entry in self._subscribers:
+                callback(state)
+
+        def begin() -> None:
+            link.watchers.append(watcher)
+            watcher(link.state)
+            if try_to_connect:
+                link.connect()
+
+        link, watcher = self._link(), partial(self._news.run, deliver)
+        self._subscribers.append(entry := (callback, link, watcher))
+        post(link.loop, begin)
+
+    def unsubscribe(self, callback: Callable[[Any], object]) -> None:
+        with suppress(StopIteration, ValueError):
+            _, link, watcher = entry = next(one for one in self._subscribers[:] if one[0] == callback)
+            self._subscribers.remove(entry)
+            post(link.loop, link.watchers.remove, watcher)
+
+    def close(self) -> None:
+        self._links.is_closed = True
+        self._subscribers.clear()
+        for rpc in self._links.calls():
+            rpc.end(Outcome(api.StatusCode.CANCELLED, "Channel closed!"))
+        self._links.shut()
+
+
+class Promise(Future):
+    """A future of the standard library with grpcio's errors."""
+
+    def __init__(self) -> None:
+        self.inner: concurrent.futures.Future[Any] = concurrent.futures.Future()
+
+    cancel = property(lambda self: self.inner.cancel)
+    cancelled = property(lambda self: self.inner.cancelled)
+    done = property(lambda self: self.inner.done)
+
+    def result(self, timeout: float | None = None) -> Any:
+        try:
+            self.inner.exception(timeout)
+        except TimeoutError:
+            raise api.FutureTimeoutError from None
+        except concurrent.futures.CancelledError:
+            raise api.FutureCancelledError from None
+        return self.inner.result()
+
+    def add_done_callback(self, fn: Callable[[Any], object]) -> None:
+        self.inner.add_done_callback(lambda _: fn(self))
+
+
+def channel_ready_future(channel: api.Channel) -> api.Future:
+    def watch(state: object) -> None:
+        if state is READY:
+            with suppress(concurrent.futures.InvalidStateError):
+                ready.inner.set_result(None)
+
+    ready = Promise()
+    ready.add_done_callback(lambda _: channel.unsubscribe(watch))
+    channel.subscribe(watch, try_to_connect=True)
+    return ready
+
+
+def insecure_channel(target: str, options: Any = None, compression: Any = None) -> api.Channel:
+    return Channel(Settings(target, ChannelCredentials(), options, compression))
+
+
+def secure_channel(target: str, credentials: Any, options: Any = None, compression: Any = None) -> api.Channel:
+    if credentials.tls is None and credentials.local is None:
+        raise ValueError("these credentials secure nothing: use insecure_channel")
+    return Channel(Settings(target, credentials, options, compression))

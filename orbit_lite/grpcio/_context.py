@@ -1,0 +1,276 @@
+"""One served call: what the contexts of both APIs share, and how a handler runs in a thread."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any, NoReturn
+from urllib.parse import quote
+
+from orbit_lite._runtime.host import ssl
+from orbit_lite.errors import OrbitError, Status
+from orbit_lite.grpcio import _interfaces as api
+from orbit_lite.grpcio._metadata import pairs_of, sendable, text_of
+from orbit_lite.grpcio._options import encoding_of
+from orbit_lite.grpcio._rpc import END, OK
+from orbit_lite.grpcio._threads import log, post
+from orbit_lite.grpcio._tls import names_in
+from orbit_lite.rpc.server.call import ServerCall
+from orbit_lite.rpc.wire.compression import accepts
+from orbit_lite.rpc.wire.errors import Cancelled, Internal, StatusReply
+from orbit_lite.rpc.wire.headers import RESPONSE_HEAD
+from orbit_lite.rpc.wire.metadata import NOTHING
+
+_ALTERNATIVE, _COMMON = "x509_subject_alternative_name", "x509_common_name"
+
+
+class Context:
+    """Only its coroutines and `_finish` need the loop."""
+
+    _code: Any = None
+    _details: Any = None
+    _trailing: Any = None
+    _trailers = NOTHING
+    _abortion: Exception | None = None
+    _skips_compression = False
+    _encoding = ""  # as the headers have announced it
+
+    def __init__(self, call: ServerCall[bytes, bytes], handler: Any, packed: str) -> None:
+        self._call, self._handler, self._packed = call, handler, packed
+        self._callbacks: list[Callable[[], object]] = []
+
+    def invocation_metadata(self) -> Any:
+        return pairs_of(self._call.stream.head)
+
+    def peer(self) -> str:
+        peer = self._call.peer
+        return "unix:" if peer.host is None else f"ipv{6 if ':' in peer.host else 4}:{quote(str(peer), safe=':')}"
+
+    def auth_context(self) -> dict[str, list[bytes]]:
+        transport = self._call.stream.connection.outbox.transport
+        if transport is None or (tls := transport.get_extra_info("ssl_object")) is None:
+            return {"transport_security_type": [b"insecure"], "security_level": [b"TSI_SECURITY_NONE"]}
+        found = {"transport_security_type": ["ssl"], "security_level": ["TSI_PRIVACY_AND_INTEGRITY"]}
+        found["ssl_session_reused"] = [str(tls.session_reused).lower()]
+        certificate: Any = self._call.peer.certificate
+        if certificate:
+            found[_COMMON], found[_ALTERNATIVE] = names_in(certificate)
+            found["x509_pem_cert"] = [ssl.DER_cert_to_PEM_cert(tls.getpeercert(True))]
+        return {key: [value.encode() for value in values] for key, values in found.items() if values}
+
+    def peer_identity_key(self) -> str | None:
+        return next(filter(self.auth_context().__contains__, (_ALTERNATIVE, _COMMON)), None)
+
+    def peer_identities(self) -> list[bytes] | None:
+        return self.auth_context().get(self.peer_identity_key() or "")
+
+    def time_remaining(self) -> float | None:
+        return None if self._call.deadline is None else self._call.deadline.remaining()
+
+    def set_compression(self, compression: Any) -> None:
+        self._packed = encoding_of(compression)
+
+    def disable_next_message_compression(self) -> None:
+        self._skips_compression = True
+
+    def set_code(self, code: Any) -> None:
+        self._code = code
+
+    def code(self) -> Any:
+        return self._code
+
+    def set_details(self, details: Any) -> None:
+        self._details = details
+
+    def details(self) -> Any:
+        return self._details
+
+    def set_trailing_metadata(self, trailing_metadata: Any) -> None:
+        self._trailers, self._trailing = sendable(trailing_metadata), trailing_metadata
+
+    def trailing_metadata(self) -> Any:
+        return self._trailing
+
+    def _deserialize(self, data: bytes | None) -> Any:
+        deserialize = self._handler.request_deserializer
+        try:
+            return END if data is None else data if deserialize is None else deserialize(data)
+        except Exception as error:
+            log.exception("a request of %s cannot be deserialized", self._call.method.path)
+            raise Internal("Exception deserializing request!") from error
+
+    def _serialize(self, reply: Any) -> bytes:
+        serialize = self._handler.response_serializer
+        try:
+            data = reply if serialize is None else serialize(reply)
+            return data if type(data) is bytes else bytes(memoryview(data))
+        except Exception as error:
+            log.exception("a reply of %s cannot be serialized", self._call.method.path)
+            self._note(api.StatusCode.INTERNAL, "Failed to serialize response!")
+            self._abortion = error
+            raise
+
+    def _choose_encoding(self) -> None:
+        call = self._call
+        if self._packed and not call._head_sent:
+            head: Any = call.stream.head
+            if accepts(dict(head.fields).get("grpc-accept-encoding"), self._packed):
+                call.opening, self._encoding = (*RESPONSE_HEAD, ("grpc-encoding", self._packed)), self._packed
+        if self._encoding:
+            call._frame = partial(call._served.frame, packed="" if self._skips_compression else self._encoding)  # type: ignore[call-arg]
+
+    async def _send_head(self, metadata: Any) -> None:
+        self._choose_encoding()
+        await self._call.send_initial_metadata(metadata=sendable(metadata))
+
+    def _send(self, data: bytes) -> Coroutine[Any, Any, None]:
+        self._choose_encoding()
+        self._skips_compression = False
+        return self._call.send_message(data)
+
+    def _note(self, code: Any, details: str) -> None:
+        """Set the status of a failure, where the handler has set none."""
+        self._code = code if self._code in (None, OK) else self._code
+        self._details = self._details or details
+
+    def _failed(self, error: BaseException, text: str) -> None:
+        """Note an exception of the handler."""
+        if self._abortion is None and not (self._call.is_over and isinstance(error, api.RpcError | OrbitError)):
+            log.error("the handler of %s failed", self._call.method.path, exc_info=error)
+            with suppress(Exception):  # its `__str__` may fail
+                text += f": {error}"
+            self._note(api.StatusCode.UNKNOWN, text)
+
+    def _finish(self, error: OrbitError | None = None) -> None:
+        """Send the status: that of the transport's error, or else the handler's."""
+        self._call.closing += self._trailers.encode()
+        if error is not None:
+            self._call.finish(StatusReply(error.code, error.message))
+        else:
+            code = self._code or OK
+            status = Status[code.name] if isinstance(code, api.StatusCode) else Status.UNKNOWN
+            self._call.finish(StatusReply(status, text_of(self._details or "")))
+
+    async def _conclude(self, reply: bytes | None) -> None:
+        if reply is not None:
+            await self._send(reply)
+            if self._trailers is NOTHING and not self._details and self._call.finish_at_once():
+                return
+            await self._call.flush_reply()
+        self._finish()
+
+
+class _Requests:
+    def __init__(self, context: ThreadContext) -> None:
+        self._context = context
+
+    def __iter__(self) -> _Requests:
+        return self
+
+    def __next__(self) -> Any:
+        context = self._context
+        ready: Any = context._call._ready  # the loop uses these messages only while this thread waits for it
+        data = ready.popleft() if ready and context.is_active() else context._on_loop(context._call.recv_message)
+        if (request := context._request_of(data)) is END:
+            raise StopIteration
+        return request
+
+    next = __next__
+
+
+class ThreadContext(Context, api.ServicerContext):
+    """The context of a handler that runs in a thread."""
+
+    _is_cancelled = False
+
+    def is_active(self) -> bool:
+        return not self._call.is_over and not self._is_cancelled
+
+    def time_remaining(self) -> float:
+        left = super().time_remaining()
+        return 2.0**63 if left is None else left  # what grpcio returns, though it documents None
+
+    def details(self) -> bytes | None:
+        return None if self._details is None else text_of(self._details).encode()
+
+    def cancel(self) -> None:
+        self._break(Cancelled("CANCELLED"))
+
+    def add_callback(self, callback: Callable[[], object]) -> bool:
+        self._callbacks.append(callback)
+        if self._call.is_over:
+            with suppress(ValueError):  # the loop has just taken it
+                self._callbacks.remove(callback)
+                return False
+        return True
+
+    def send_initial_metadata(self, initial_metadata: Any) -> None:
+        if self._call._head_sent:
+            raise ValueError("initial metadata was sent already")
+        self._on_loop(self._send_head, initial_metadata)
+
+    def abort(self, code: Any, details: Any = "") -> NoReturn:
+        self._code, self._details = (api.StatusCode.UNKNOWN, "") if code in (None, OK) else (code, details)
+        self._abortion = Exception()  # interceptors know an abortion by this very class
+        raise self._abortion
+
+    def abort_with_status(self, status: Any) -> NoReturn:
+        self.set_trailing_metadata(status.trailing_metadata)
+        self.abort(status.code, status.details)
+
+    def _break(self, error: OrbitError) -> api.RpcError:
+        """End the call while the handler runs. Return the error for the handler."""
+        self._is_cancelled = True
+        post(self._call.stream.loop, self._finish, error)
+        if (task := self._call.task) is not None:
+            post(self._call.stream.loop, task.cancel)
+        self._abortion = failure = api.RpcError(error.message)
+        return failure
+
+    def _on_loop(self, work: Callable[..., Any], *args: object) -> Any:
+        try:
+            if not self.is_active():
+                raise Cancelled("the call is over")
+            return asyncio.run_coroutine_threadsafe(work(*args), self._call.stream.loop).result()
+        except OrbitError as error:
+            if isinstance(error, ValueError):  # the handler's metadata
+                raise
+            raise self._break(error) from None
+
+    def _request_of(self, data: bytes | None) -> Any:
+        try:
+            return self._deserialize(data)
+        except OrbitError as error:
+            raise self._break(error) from None
+
+    def _run(self, behavior: Any, data: bytes | None, done: Callable[[bytes | None], None]) -> None:
+        """Run the handler. done: gets the only reply, or None."""
+
+        def send(reply: object) -> None:
+            if reply is None:
+                done(None)
+            else:
+                with suppress(api.RpcError):
+                    self._on_loop(self._send, self._serialize(reply))
+
+        doing, reply = "calling application", None
+        try:
+            if self._call.is_over:  # while it waited for a thread
+                raise api.RpcError
+            request = _Requests(self) if data is None else self._request_of(data)
+            if not self._handler.response_streaming:
+                result = behavior(request, self)
+                reply = self._serialize(result) if self._code in (None, OK) and self.is_active() else None
+            elif getattr(behavior, "experimental_non_blocking", False):  # so health checks occupy no thread
+                behavior(request, self, send)
+                return
+            else:
+                replies, doing = behavior(request, self), "iterating responses"
+                while self.is_active() and (result := next(replies, None)) is not None:
+                    send(result)
+        except BaseException as error:  # noqa: BLE001
+            self._failed(error, f"Exception {doing}")
+            self._abortion = None  # its traceback has the handler's variables
+        done(reply)

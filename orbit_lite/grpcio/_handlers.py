@@ -1,0 +1,47 @@
+"""Describe the methods that a server serves."""
+
+from __future__ import annotations
+
+from collections import namedtuple
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from orbit_lite.grpcio._interfaces import RpcMethodHandler, ServiceRpcHandler
+
+_Fields = namedtuple(
+    "_Fields",
+    "request_streaming response_streaming request_deserializer response_serializer "
+    "unary_unary unary_stream stream_unary stream_stream",
+    defaults=(None, None, None, None),
+)
+
+
+class _Handler(_Fields, RpcMethodHandler):
+    pass
+
+
+def _handler(shape: str, behavior: Any, request_deserializer: Any = None, response_serializer: Any = None) -> Any:
+    sides = shape.startswith("stream"), shape.endswith("stream")
+    return _Handler(*sides, request_deserializer, response_serializer, **{shape: behavior})
+
+
+unary_unary_rpc_method_handler = partial(_handler, "unary_unary")
+unary_stream_rpc_method_handler = partial(_handler, "unary_stream")
+stream_unary_rpc_method_handler = partial(_handler, "stream_unary")
+stream_stream_rpc_method_handler = partial(_handler, "stream_stream")
+
+
+class _Service(ServiceRpcHandler):
+    def __init__(self, service: str, method_handlers: Mapping[str, Any]) -> None:
+        self._name = service
+        self._method_handlers = {f"/{service}/{name}": handler for name, handler in method_handlers.items()}
+
+    def service_name(self) -> str:
+        return self._name
+
+    def service(self, handler_call_details: Any) -> Any:
+        return self._method_handlers.get(handler_call_details.method)
+
+
+method_handlers_generic_handler = _Service

@@ -1,0 +1,87 @@
+"""Take grpcio's place: under its module names, and among the installed distributions."""
+
+from __future__ import annotations
+
+import importlib
+import re
+import sys
+from collections.abc import Callable, Iterator
+from types import ModuleType
+from typing import Any, NoReturn
+
+from orbit_lite.errors import ConfigurationError
+
+#: The release of grpcio whose API this is.
+VERSION = "1.86.1"
+_PACKAGE = "orbit_lite.grpcio"
+
+
+def install() -> None:
+    """Make `import grpc` give this package from now on. Calling it again does nothing.
+
+    Raises ConfigurationError if grpcio is imported already, since the objects of both cannot be mixed.
+    """
+    package = sys.modules[_PACKAGE]
+    if (present := sys.modules.get("grpc")) is package:
+        return
+    if present is not None:
+        raise ConfigurationError(
+            "grpcio is already imported: call orbit_lite.grpcio.install() before anything imports grpc, "
+            "or start the program by `python -m orbit_lite.grpcio program.py`"
+        )
+    for name, module in list(sys.modules.items()):
+        if name.startswith(_PACKAGE):
+            sys.modules[re.sub(f"^{_PACKAGE}", "grpc", name)] = module
+    for module in package, package.aio:
+        vars(module)["__all__"] = _own_names(vars(module))
+    shapes = "unary_unary", "unary_stream", "stream_unary", "stream_stream"
+    _add_module("grpc.experimental", aio=package.aio, **dict.fromkeys(shapes, missing("calls without a channel")))
+    sys.modules["grpc.experimental.aio"] = package.aio
+    _add_module("grpc.experimental.gevent", init_gevent=lambda: None)
+    # Generated files ask this whether grpcio is older than their generator. They use the same few names since 1.63.
+    _add_module("grpc._utilities", first_version_is_lower=lambda ours, theirs: _major(ours) < _major(theirs))
+    sys.meta_path.insert(0, _Finder())
+
+
+def _major(version: str) -> int:
+    return int(version.partition(".")[0])
+
+
+def _add_module(name: str, **members: object) -> None:
+    module = sys.modules[name] = ModuleType(name)
+    vars(module).update(members)
+    parent, _, child = name.rpartition(".")
+    setattr(sys.modules[parent], child, module)
+
+
+class _Finder:
+    def find_spec(self, name: str, *_: object, **__: object) -> None:
+        if name == "grpc._cython":
+            raise ModuleNotFoundError(f"{_PACKAGE} has no {name}, and so no channelz or CSDS: use grpcio", name=name)
+
+    def find_distributions(self, context: Any = None) -> Iterator[Any]:
+        """Answer those who ask for grpcio by name: OpenTelemetry instruments nothing otherwise."""
+        if getattr(context, "name", None) == "grpcio":
+            library = sys.modules[type(context).__module__]  # importlib.metadata, or its backport
+            files = {"METADATA": f"Metadata-Version: 2.1\nName: grpcio\nVersion: {VERSION}\n"}
+            yield type("Grpcio", (library.Distribution,), {"read_text": files.get, "locate_file": str})()
+
+
+def missing(feature: str) -> Callable[..., NoReturn]:
+    """Return a function that raises NotImplementedError."""
+
+    def refuse(*_: object, **__: object) -> NoReturn:
+        raise NotImplementedError(f"{_PACKAGE} has no {feature}: use grpcio for that")
+
+    return refuse
+
+
+def from_tools(name: str) -> Callable[[str], Any]:
+    """Return a function that imports a .proto file. It needs grpcio-tools, as in grpcio."""
+    return lambda protobuf_path: getattr(importlib.import_module("grpc_tools.protoc"), name)(protobuf_path)  # noqa: PLW0108
+
+
+def _own_names(members: dict[str, Any]) -> list[str]:
+    """Return the public names of a module whose values this package defines."""
+    homes = {name: getattr(getattr(value, "func", value), "__module__", "") for name, value in members.items()}
+    return sorted(name for name, home in homes.items() if home.startswith(_PACKAGE) and not name.startswith("_"))

@@ -1,0 +1,213 @@
+"""What the channels of both APIs share: their settings, and a pool with a balancer on each loop that uses them."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import lru_cache
+from math import inf
+from time import monotonic
+from typing import Any
+
+from orbit_lite._runtime.loop_hooks import before_close, reset_after_fork
+from orbit_lite.background import spawn
+from orbit_lite.errors import ConnectError, ParseError
+from orbit_lite.grpcio._addresses import endpoints_of, is_allowed, split
+from orbit_lite.grpcio._credentials import ChannelCredentials
+from orbit_lite.grpcio._interfaces import ChannelConnectivity
+from orbit_lite.grpcio._metadata import text_of
+from orbit_lite.grpcio._options import UNLIMITED, Options
+from orbit_lite.grpcio._threads import post
+from orbit_lite.rpc.client.balance.course import Plan
+from orbit_lite.rpc.client.balance.group import EndpointGroup
+from orbit_lite.rpc.client.balance.resolve import AFTER_FAILURE, Address, look_up
+from orbit_lite.rpc.client.balance.rules import Retry
+from orbit_lite.rpc.client.balance.service_config import read_service_config
+from orbit_lite.rpc.client.credentials import Credentials
+from orbit_lite.rpc.client.pool import ConnectionPool
+from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
+from orbit_lite.rpc.client.retry import RetryBudget
+from orbit_lite.rpc.client.target import USER_AGENT, Target
+from orbit_lite.rpc.endpoint import Endpoint
+from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
+from orbit_lite.rpc.wire.headers import RequestHeads
+
+IDLE, CONNECTING, READY, TRANSIENT_FAILURE, SHUTDOWN = ChannelConnectivity
+#: Without a retryPolicy, a call is repeated only if no handler has seen it.
+_ONCE = Retry(1, AFTER_FAILURE, frozenset())
+#: Keeps the links until they are closed; in a forked child those of the parent stay, so that their tasks never end.
+_open: set[Link] = set()
+
+
+class Settings:
+    """The arguments of a channel in the engine's terms."""
+
+    def __init__(self, target: str, credentials: ChannelCredentials, given: Any, compression: Any) -> None:
+        self.target, self.credentials = text_of(target), credentials
+        options = self.options = Options(given, compression)
+        self.endpoints: list[Endpoint] = []
+        with suppress(ParseError):  # the calls fail with it, as in grpcio
+            self.endpoints = endpoints_of(self.target, tls=credentials.tls is not None)
+        override, authority = options.text("ssl_target_name_override"), options.text("default_authority")
+        self.authority = authority or override or "".join(one.authority for one in self.endpoints[:1])
+        if not (authority or override or self.target.endswith(":443")):
+            self.authority = self.authority.removesuffix(":443")
+        self.host = split(override or self.authority)[0]
+        agents = options.text("primary_user_agent"), USER_AGENT, options.text("secondary_user_agent")
+        self.user_agent = " ".join(filter(None, agents))
+        proxy = options.text("http_proxy") or True
+        has_proxy = bool(options.number("enable_http_proxy", 1)) and credentials.local is None
+        self.shown = Credentials(credentials.tls() if credentials.tls else None, proxy=has_proxy and proxy)
+        self.retries = options.number("enable_retries", 1)
+        self.http2 = options.http2()
+        patience = options.seconds("min_reconnect_backoff_ms", 20_000)
+        self.transport = TransportConfig(connect_timeout=patience, **options.transport(UNLIMITED))
+        longest = options.seconds("max_reconnect_backoff_ms", 120_000)
+        self.pool = PoolConfig(
+            soft_stream_limit=1_000_000,
+            max_age=UNLIMITED / 1000,
+            redial_initial=min(options.seconds("initial_reconnect_backoff_ms", 1000), longest),
+            redial_max=longest,
+            policy=options.text("lb_policy_name") or "pick_first",
+            service_config=options.text("service_config"),
+        )
+        read_service_config(self.pool.service_config or "{}")
+        options.number("use_local_subchannel_pool", 1)  # channels never share connections here
+        options.check_rest()
+
+    def addresses(self) -> Any:
+        """Return the target for the balancer."""
+
+        async def resolve() -> list[Address]:
+            named = endpoints_of(self.target, tls=self.credentials.tls is not None)
+            found: list[Any] = []
+            for one in named:
+                found += await look_up(one) if one.has_host_name else [Address(one)]
+            if not all(is_allowed(one.url.host, self.credentials.local) for one in found):
+                raise ConnectError("local credentials do not allow this address")
+            return found
+
+        resolve.__name__ = self.target
+        has_names = any(one.has_host_name and self.shown.proxy_for(one) is None for one in self.endpoints)
+        is_fixed = self.endpoints and not has_names and self.credentials.local is None
+        return [Address(one) for one in self.endpoints] if is_fixed else resolve
+
+
+class _Pool(ConnectionPool):
+    def __init__(self, settings: Settings) -> None:
+        no_breaker = BreakerConfig(failures=None, failure_codes=frozenset())
+        super().__init__(settings.transport, pool=settings.pool, breaker=no_breaker, proxy=False)
+        self.credentials, self._settings = settings.shown, settings
+
+    def hold(self, endpoint: Endpoint) -> PoolEndpoint:
+        known = super().hold(endpoint)
+        known.is_optional = True
+        known.dialer.server_hostname, known.dialer._http2 = self._settings.host, self._settings.http2
+        return known
+
+
+class Link(EndpointGroup):
+    """The connections of a channel on one loop. Any thread may make it, and read its `state`."""
+
+    def __init__(self, settings: Settings, loop: asyncio.AbstractEventLoop) -> None:
+        self.settings, self.loop, self.state = settings, loop, IDLE
+        #: Called with each new state.
+        self.watchers: list[Callable[[Any], object]] = []
+        self.calls: set[Any] = set()
+        self._is_connecting = False
+        self._closing: asyncio.Task[None] | None = None
+        super().__init__(settings.addresses(), _Pool(settings))
+        self._budget = RetryBudget(self._pool.policy.config, self.config.throttling or (0.0, 0.0))
+        self.route = lru_cache(1024)(self._route)
+        self._unhook = before_close(loop, self.shut)
+        _open.add(self)
+
+    def _route(self, path: str, packed: str, wait_for_ready: bool | None) -> tuple[Plan, Target]:
+        """Return the rules of a call, and its headers and limits, which are the same for all endpoints."""
+        settings, rules = self.settings, self.config.of_method(path)
+        if not settings.retries or not (rules.retry or rules.hedging):
+            rules = rules._replace(retry=_ONCE, hedging=None)
+        if wait_for_ready is not None:
+            rules = rules._replace(wait_for_ready=wait_for_ready)
+        target = Target(Endpoint(settings.host, 443), settings.transport, settings.shown)
+        scheme = "https" if settings.credentials.tls else "http"
+        target.request_headers = RequestHeads(scheme, settings.authority, settings.user_agent, packed=packed).request
+        target.url, target.packed = settings.target, packed
+        target = target.limited(settings.options.max_send, settings.options.max_receive)
+        plan = Plan(path, self, rules, self._pool.policy, self._budget, is_idempotent=False, is_traced=False)
+        return plan, target.limited(rules.max_request_bytes, rules.max_reply_bytes)
+
+    def connect(self) -> None:
+        """Leave the state IDLE, and dial until an endpoint is ready."""
+        if self.state is IDLE:
+            self._is_connecting = True
+            self.spawn(self._connect(), f"connect {self.name}")
+            self.wake()
+
+    async def _connect(self) -> None:
+        with suppress(ConnectError):  # it was closed
+            await self.wait(self.pick_now(monotonic()), inf, for_ready=True)
+        self._is_connecting = False
+        self.wake()
+
+    def wake(self) -> None:
+        super().wake()
+        ready = [member for member in self.members.values() if member.is_ready]
+        #: The endpoint for all calls, if the balancer has no choice.
+        self.only = ready[0] if len(ready) == 1 and self.rules.policy == "pick_first" else None
+        if self._is_closed:
+            state = SHUTDOWN
+        elif ready:
+            state = READY
+        elif not self._is_connecting:
+            state = IDLE
+        else:
+            candidates: Any = self.members.values() or self._sources
+            state = TRANSIENT_FAILURE if all(one.problem for one in candidates) else CONNECTING
+        if state is not self.state:
+            self.state = state
+            for watcher in self.watchers[:]:
+                watcher(state)
+
+    def shut(self) -> asyncio.Task[None]:
+        """Close the connections."""
+        if self._closing is None:
+            self._closing = spawn(self._pool.close(), f"close {self.name}")
+            self._closing.add_done_callback(lambda _: self._unhook())
+            self._closing.add_done_callback(lambda _: _open.discard(self))
+        return self._closing
+
+
+class Links:
+    """The links of a channel. Its methods and calls refer to this object, and the connections end with it."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings, self.is_closed = settings, False
+        self.by_loop: dict[asyncio.AbstractEventLoop, Link] = {}
+        self.shut = weakref.finalize(self, _shut_all, self.by_loop)
+        self.shut.atexit = False
+        reset_after_fork[self] = Links._leave_to_parent
+
+    def on(self, loop: asyncio.AbstractEventLoop) -> Link:
+        if (link := self.by_loop.get(loop)) is None:
+            for other in self.by_loop.copy():
+                if other.is_closed():
+                    self.by_loop.pop(other, None)
+            link = self.by_loop.setdefault(loop, Link(self.settings, loop))
+        return link
+
+    def calls(self) -> list[Any]:
+        """Return the calls that have not ended."""
+        return [rpc for link in self.by_loop.copy().values() for rpc in link.calls.copy()]
+
+    def _leave_to_parent(self) -> None:
+        for rpc in self.calls():
+            rpc.leave_to_parent()
+        self.by_loop.clear()
+
+
+def _shut_all(links: dict[asyncio.AbstractEventLoop, Link]) -> None:
+    for loop, link in links.copy().items():
+        post(loop, link.shut)

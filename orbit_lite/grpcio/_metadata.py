@@ -1,0 +1,47 @@
+"""Convert between grpcio's pairs and headers. Its programs also see the user agent and most names with `grpc-`."""
+
+from __future__ import annotations
+
+from collections import namedtuple
+from typing import Any
+
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc.wire.metadata import NOTHING, Metadata, as_metadata
+
+Metadatum = namedtuple("Metadatum", "key value")
+_OF_GRPC = {"grpc-status", "grpc-message", "grpc-timeout", "grpc-encoding", "grpc-accept-encoding"}
+#: The transport sets these. Programs pass them when they forward the metadata of a call.
+_REPLACED = {*_OF_GRPC, "user-agent", "content-type", "te"}
+
+
+class _Wide(Metadata):
+    @staticmethod
+    def _is_reserved(name: str) -> bool:
+        return name in _OF_GRPC if name.startswith("grpc-") else name != "user-agent" and Metadata._is_reserved(name)
+
+
+def pairs_of(block: HeaderBlock | None) -> tuple[Metadatum, ...]:
+    """Return the metadata that was received."""
+    return () if block is None else tuple(map(Metadatum._make, _Wide.decode(block.fields).items()))
+
+
+def sendable(pairs: Any) -> Metadata:
+    """Return the engine's form of pairs. Raises ValueError and TypeError."""
+    if not pairs:
+        return NOTHING
+    checked = []
+    for key, value in pairs:
+        if (name := text_of(key)).endswith("-bin"):
+            checked.append((name, value.encode() if isinstance(value, str) else value))
+        elif name not in _REPLACED:
+            checked.append((name, text_of(value)))
+    return as_metadata(_Wide(checked))
+
+
+def text_of(value: object) -> str:
+    """Return text for text or bytes, both of which grpcio takes everywhere. Raises TypeError."""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, bytes):
+        return value.decode(errors="replace")
+    raise TypeError(f"expected str or bytes, not {type(value).__name__}")

@@ -1,0 +1,9 @@
+"""What `import grpc` finds under `python -m orbit_lite.grpcio`. It replaces itself."""
+
+import sys
+
+from orbit_lite.grpcio import install
+
+if __name__ == "grpc":
+    del sys.modules["grpc"]
+    install()

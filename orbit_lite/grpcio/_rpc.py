@@ -1,0 +1,471 @@
+"""One call of a client, for both APIs.
+
+Its work runs on the link's loop. The program's side is written once, as coroutines: in `ThreadRpc` they block instead
+of waiting. The two sides share only lists and dicts, whose operations are atomic, so they need no lock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import namedtuple
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import Context, copy_context
+from functools import partial, partialmethod
+from math import inf
+from time import monotonic
+from typing import Any, NamedTuple
+
+from orbit_lite._runtime.wakeup import Wakeup, fire_all
+from orbit_lite.background import create_task, spawn, start_thread
+from orbit_lite.errors import ConnectError, OrbitError
+from orbit_lite.grpcio._interfaces import AuthMetadataContext, StatusCode, _of_shape
+from orbit_lite.grpcio._link import READY, TRANSIENT_FAILURE, Link
+from orbit_lite.grpcio._metadata import sendable, text_of
+from orbit_lite.grpcio._options import encoding_of
+from orbit_lite.grpcio._threads import call_back, can_wait_for, log
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc.client.balance.course import Course
+from orbit_lite.rpc.client.call import ClientCall
+from orbit_lite.rpc.client.handover import CAPACITY, PATIENCE
+from orbit_lite.rpc.client.pooled_channel import PooledChannel
+from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.link.stream import SLICE
+from orbit_lite.rpc.method import Cardinality, method_of
+from orbit_lite.rpc.wire import headers
+from orbit_lite.rpc.wire.errors import Unauthenticated, Unavailable
+from orbit_lite.rpc.wire.framing import frame_message
+from orbit_lite.rpc.wire.metadata import MetadataError
+
+OK = StatusCode.OK
+#: Follows the last message of a stream.
+END: Any = object()
+#: Most bytes of a stream of requests that a retry repeats, as in gRPC.
+_REPLAY = 256 * 1024
+
+
+class Outcome(NamedTuple):
+    """How a call has ended. is_withdrawn: the program has cancelled it."""
+
+    code: Any
+    details: str
+    tail: HeaderBlock | None = None
+    is_withdrawn: bool = False
+
+
+class _AuthContext(namedtuple("Fields", "service_url method_name"), AuthMetadataContext):
+    pass
+
+
+class Stub:
+    """A method of a channel."""
+
+    shape: Cardinality
+
+    def __init__(
+        self,
+        channel: Any,
+        method: str,
+        request_serializer: Any = None,
+        response_deserializer: Any = None,
+        _registered_method: bool = False,
+    ) -> None:
+        self._channel, self._method = channel, text_of(method).encode()
+        self._request_serializer, self._response_deserializer = request_serializer, response_deserializer
+        self._definition = method_of(text_of(method), self.shape, bytes, bytes)
+
+    @classmethod
+    def maker(cls, api: object, shape: Cardinality) -> Any:
+        """Return the channel's method that makes those of a shape. api: the module with their abstract classes."""
+        base = _of_shape(api, shape, "MultiCallable")
+        return partialmethod(type(base.__name__, (cls, base), {"shape": shape}))
+
+
+class _Course(Course):
+    """picked: the endpoint that the fast path has chosen. is_sent: the request is on its way there."""
+
+    picked: Any
+    is_sent: bool
+
+    async def pick(self) -> PooledChannel:
+        link: Any = self.plan.group
+        member, self.picked = self.picked, None
+        if member is not None and (self.is_sent or member.is_ready):
+            self._tried.append(member)
+            return PooledChannel(member.pooled)
+        link.connect()
+        if link.state is TRANSIENT_FAILURE and not self.plan.rules.wait_for_ready:
+            raise ConnectError(link.problems())
+        return await super().pick()
+
+
+class Rpc:
+    """A call that its own loop uses. Raises ValueError and TypeError for its metadata."""
+
+    head: HeaderBlock | None = None
+    is_open = False  # whether its headers were sent
+    _task: asyncio.Task[None] | None = None
+    _exchange: Any = None  # of the fast path, until it is answered or taken over
+    _member: Any = None
+    _request = _framed = b""
+    _reply: Any = END
+    _sent: Any = ()  # the requests of a stream, for another attempt
+    _sent_size = 0
+    _wants_status = False
+
+    def __init__(
+        self,
+        stub: Stub,
+        link: Link,
+        timeout: Any,
+        metadata: Any,
+        credentials: Any,
+        wait_for_ready: Any,
+        compression: Any,
+    ) -> None:
+        self.stub, self.link, self.method = stub, link, stub._definition
+        settings = link.settings
+        packed = settings.options.packed if compression is None else encoding_of(compression)
+        self._plan, self._target = link.route(self.method.path, packed, wait_for_ready)
+        self._plugins = settings.credentials.plugins + (() if credentials is None else credentials.plugins)
+        self._began = monotonic()
+        self._at: float = inf if timeout is None else self._began + timeout
+        if (longest := self._plan.rules.timeout) is not None:
+            self._at = min(self._at, self._began + longest)
+        #: Empty while the call runs. If threads race to end it, the first entry counts.
+        self.ends: list[Outcome] = []
+        self._requests: list[Any] = []
+        self._replies: list[bytes] = []
+        self._waiters: dict[Any, bool] = {}
+        self._callbacks: list[Callable[[], object]] = []
+        try:
+            self._metadata = sendable(metadata)
+        except MetadataError as error:
+            log.error("%s is not called: %s", self, error.message)
+            self.ends.append(Outcome(StatusCode.INTERNAL, "Invalid metadata"))
+
+    def __repr__(self) -> str:
+        return f"{self.method.path} at {self.link.settings.target}"
+
+    # ---------------------------------------------------------------- the program's side
+
+    def start(self, request: object) -> None:
+        if self.ends:
+            return
+        self.link.calls.add(self)
+        if not self.method.client_streaming:
+            self._request = self._serialize(request)
+        self._on_loop(self._begin)
+
+    def _on_loop(self, work: Callable[[], object]) -> None:
+        work()
+
+    def until(self, is_met: Callable[[], object] = bool) -> Awaitable[object]:
+        """Wait for a condition, or for the end of the call."""
+        return self._until(is_met)
+
+    def _serialize(self, request: object) -> bytes:
+        serialize = self.stub._request_serializer
+        try:
+            data = request if serialize is None else serialize(request)
+            return data if type(data) is bytes else bytes(memoryview(data))  # type: ignore[arg-type]
+        except Exception:  # noqa: BLE001
+            log.exception("a request of %s cannot be serialized", self.method.path)
+            self.end(Outcome(StatusCode.INTERNAL, "Exception serializing request!"))
+            return b""
+
+    def _deserialize(self, data: bytes) -> Any:
+        deserialize = self.stub._response_deserializer
+        try:
+            return data if deserialize is None else deserialize(data)
+        except Exception:  # noqa: BLE001
+            log.exception("a reply of %s cannot be deserialized", self.method.path)
+            self.end(failure := Outcome(StatusCode.INTERNAL, "Exception deserializing response!"))
+            self.ends[0] = failure
+            self._replies.clear()
+            return END
+
+    async def write(self, request: object, ahead: int = 0) -> bool:
+        """Send a request, or END. Return False if the call has ended before. ahead: most that may stay queued."""
+        self._requests.append(END if request is END else self._serialize(request))
+        if len(self._requests) == 1:
+            self._on_loop(self._notify)
+        if len(self._requests) > ahead:
+            await self.until(lambda: not self._requests)
+        return not (self.ends and self._requests)
+
+    async def read(self) -> Any:
+        """Return the next reply of a stream, or END once the call has ended in any way."""
+        replies = self._replies
+        if not replies:
+            await self.until(replies.__len__)
+        if not replies or (self.ends and self.ends[0].tail is None):  # this side has ended it
+            return END
+        data = replies.pop(0)
+        if not replies and not self.ends:
+            self._on_loop(self._notify)
+        return self._deserialize(data)
+
+    def want_status(self) -> None:
+        """Let the call end though replies are unread."""
+        if not self.ends and self.method.server_streaming:
+            self._wants_status = True
+            self._on_loop(self._notify)
+
+    async def outcome(self) -> Outcome:
+        self.want_status()
+        await self.until()
+        self.reply()
+        return self.ends[0]
+
+    def reply(self) -> Any:
+        """Return the only reply of a call that has ended, or END if it has failed."""
+        if self._reply is END and self.ends[0].code is OK and not self.method.server_streaming:
+            for data in self._replies[:1]:
+                self._reply = self._deserialize(data)
+            self._replies.clear()
+        return self._reply
+
+    def time_remaining(self) -> float | None:
+        return None if self._at == inf else max(0.0, self._at - monotonic())
+
+    def when_done(self, callback: Callable[[], object]) -> bool:
+        """Run a callback on the loop at the end of the call, or return False if it has ended."""
+        self._callbacks.append(callback)
+        if self.ends:
+            with suppress(ValueError):  # the loop has just taken it
+                self._callbacks.remove(callback)
+                return False
+        return True
+
+    def cancel(self) -> bool:
+        return self.end(Outcome(StatusCode.CANCELLED, "Locally cancelled by application!", is_withdrawn=True))
+
+    def end(self, outcome: Outcome) -> bool:
+        """End the call, or return False if it has ended."""
+        if not self.ends:
+            self.ends.append(outcome)
+            self._on_loop(self._wrap_up)
+        return self.ends[0] is outcome
+
+    def leave_to_parent(self) -> None:
+        self.ends.append(Outcome(StatusCode.CANCELLED, "the call belongs to the process that has forked this one"))
+
+    # ---------------------------------------------------------------- the loop's side
+
+    def change(self) -> Wakeup:
+        """Return the wait for any change."""
+        self._waiters[waiter := Wakeup(self.link.loop)] = True
+        return waiter
+
+    async def _until(self, is_met: Callable[[], object]) -> None:
+        while not self.ends and not is_met():
+            await self.change()
+
+    def _notify(self) -> None:
+        for waiter in self._waiters.copy():
+            if self._waiters.pop(waiter, False):
+                waiter.fire_soon()
+
+    def _wrap_up(self) -> None:
+        self.link.calls.discard(self)
+        if self._exchange is not None:
+            if self._exchange.reply is None:
+                self._exchange.expire()  # the attempt that takes it over releases it
+        elif self._task is not None:
+            self._task.cancel()
+        self._notify()
+        while self._callbacks:
+            with suppress(IndexError):  # see `when_done`
+                call_back(self._callbacks.pop(0))
+
+    def _begin(self) -> None:
+        """Send a unary request at once if it can leave: if all goes well, the call needs no task."""
+        link, target, now = self.link, self._target, monotonic()
+        if self.ends:
+            return
+        is_plain = self.method.is_unary and not self._plugins and self._plan.rules.hedging is None
+        is_small = len(self._request) <= min(target.max_request_size, SLICE)
+        if is_plain and is_small and link.state is READY and now < self._at:
+            member = self._member = link.only or link.pick_now(now)
+            if member is not None and member.is_ready:
+                channel, left = member.channel, None if self._at == inf else self._at - now
+                head = target.request_headers(self.method.path, left, self._metadata)
+                self._framed = frame_message(self._request, target.max_request_size, packed=target.packed)
+                if (exchange := channel.open_at_once(head, self._framed, now, self._at)) is not None:
+                    self._exchange, self.is_open, exchange.max_size = exchange, True, target.max_reply_size
+                    exchange.add_done_callback(self._answered, context=Context())
+                    return
+        self._task = create_task(self._run(), name=self.method.path, loop=link.loop)
+
+    def _answered(self, _: object) -> None:
+        exchange = self._exchange
+        if exchange.reply is None:
+            self._task = spawn(self._run(), self.method.path)
+            return
+        unary = self._target.method(self.method.path, bytes, bytes)
+        self._member.channel.answered(exchange, headers.OK, unary, self._began)
+        if not self._plan.budget.is_full:
+            self._plan.budget.succeeded()
+        self._exchange, self.head = None, exchange.head
+        self._replies.append(exchange.reply)
+        self.ends.append(Outcome(OK, headers.read_outcome(exchange.tail).message, exchange.tail))
+        waiters, self._waiters = self._waiters.copy(), {}
+        self._wrap_up()
+        fire_all(waiters, self.link.loop)
+
+    async def _run(self) -> None:
+        outcome = Outcome(StatusCode.CANCELLED, "the event loop has ended")
+        try:
+            async with asyncio.timeout(self.time_remaining()):
+                outcome = await self._attempts()
+                if self.method.server_streaming:  # as in grpcio, it can be cancelled until its replies are read
+                    await self._until(lambda: self._wants_status or not self._replies)
+        except TimeoutError:
+            why = "" if self.is_open or self.link.state is READY else f": {self.link.problems()}"
+            outcome = Outcome(StatusCode.DEADLINE_EXCEEDED, f"Deadline Exceeded{why}")
+        except Exception as error:  # noqa: BLE001
+            log.exception("defect in a call of %s", self.method.path)
+            outcome = Outcome(StatusCode.INTERNAL, repr(error))
+        finally:
+            self._task = None
+            self.ends.append(outcome)
+            self._wrap_up()
+
+    async def _attempts(self) -> Outcome:
+        try:
+            for plugin in self._plugins:
+                await self._authenticate(plugin)
+            course = _Course(self._plan, self._at, self._metadata)
+            course.picked, course.is_sent = self._member, self._exchange is not None
+            attempt = partial(self._attempt, course)
+            return await (course.unary(attempt) if self.method.is_unary else course.run(attempt))
+        except OrbitError as error:
+            return self._outcome_of(error)
+
+    def _outcome_of(self, error: OrbitError) -> Outcome:
+        code, tail = StatusCode[error.code.name], getattr(error, "tail", None)
+        if code is StatusCode.DEADLINE_EXCEEDED and self.time_remaining() == 0.0:
+            raise TimeoutError
+        return Outcome(code, error.message if tail is None else headers.read_outcome(tail).message, tail)
+
+    async def _authenticate(self, plugin: Any) -> None:
+        settings = self.link.settings
+        if settings.credentials.tls is None and settings.credentials.local is None:
+            raise Unauthenticated("call credentials need a secure channel")
+        service, _, name = self.method.path.rpartition("/")
+        answer: Future[tuple[Any, Any]] = Future()
+        answer.set_running_or_notify_cancel()
+
+        def ask() -> None:
+            url = f"https://{settings.authority.removesuffix(':443')}{service}"
+            try:
+                plugin(_AuthContext(url, name), lambda metadata, error: answer.set_result((metadata, error)))
+            except Exception as error:  # noqa: BLE001
+                log.exception("the plugin %r failed", plugin)
+                if not answer.done():
+                    answer.set_result(((), error))
+
+        start_thread(partial(copy_context().run, ask), "orbit-lite credentials")
+        pairs, failure = await asyncio.wrap_future(answer)
+        try:
+            self._metadata = sendable([*self._metadata.items(), *(pairs or ())])
+        except (TypeError, ValueError) as error:
+            failure = error
+        if failure is not None:
+            raise Unavailable(f"Getting metadata from plugin failed with error: {failure}")
+
+    async def _attempt(self, course: Course, channel: PooledChannel) -> Outcome:
+        """Raises the error of an attempt that another one may follow."""
+        channel.target, deadline = self._target, None if self._at == inf else Deadline(self._at)
+        caller = channel._caller_of(self.method, deadline)
+        call: Any = ClientCall(caller, self.method, course.metadata, deadline)
+        if (exchange := self._exchange) is not None:
+            self._exchange, caller.slot = None, exchange.ticket
+            call.take_over(exchange.stream(), self._framed)
+        sender = None
+        try:
+            async with call:
+                if self.ends:
+                    raise asyncio.CancelledError
+                if self.method.client_streaming:
+                    await call.send_request()
+                    sender = spawn(self._send(call), self.method.path)
+                elif exchange is None:
+                    await call.send_message(self._request)
+                self.is_open = True
+                self._notify()
+                await call.recv_initial_metadata()
+                if not call._stream.is_head_only:
+                    if self.head is not None:  # another attempt of a hedged call was faster, and will cancel this one
+                        await self._until(bool)
+                    self.head = call._stream.head
+                    self._notify()
+                async for reply in call:
+                    self._replies.append(reply)
+                    if self.method.server_streaming:
+                        self._notify()
+                        await self._until(lambda: len(self._replies) < CAPACITY)
+            return Outcome(OK, call._outcome.message, call._stream.tail or call._stream.head)
+        except OrbitError as error:
+            if call._outcome is not None and call._outcome.status is error.code:
+                error.tail = call._stream.tail or call._stream.head  # type: ignore[attr-defined]
+            is_committed = self.head is not None and getattr(call._stream, "head", None) is self.head
+            if not is_committed and self._sent_size <= _REPLAY:
+                raise
+            return self._outcome_of(error)
+        finally:
+            if sender is not None:
+                sender.cancel()
+
+    async def _send(self, call: Any) -> None:
+        self._requests[:0], self._sent, self._sent_size = self._sent, [], 0
+        try:
+            while True:
+                await self._until(self._requests.__len__)
+                if self.ends or call._stream.receive_ended:
+                    return
+                await (call.end() if self._requests[0] is END else call.send_message(self._requests[0]))
+                self._sent.append(data := self._requests.pop(0))
+                self._sent_size += 0 if data is END else len(data) + 5
+                if self._sent_size > _REPLAY:
+                    self._sent.clear()
+                self._notify()
+        except OrbitError as error:
+            if call._failure is None and call._outcome is None:  # otherwise the attempt learns of it
+                self.end(self._outcome_of(error))
+
+
+class _Blocked:
+    """A thread that waits, in the shape of a `Wakeup`."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.lock.acquire()
+        self.fire = self.fire_soon = self.lock.release
+
+
+class ThreadRpc(Rpc):
+    """A call that threads use."""
+
+    def _on_loop(self, work: Callable[[], object]) -> None:
+        self.link.loop.call_soon_threadsafe(work)
+
+    async def until(self, is_met: Callable[[], object] = bool) -> None:
+        self.wait(is_met)
+
+    def wait(self, is_met: Callable[[], object] = bool, timeout: float | None = None) -> bool:
+        """Block as `until` waits. Return False if the time has passed first."""
+        at = inf if timeout is None else monotonic() + timeout
+        while not self.ends and not is_met():
+            if (left := at - monotonic()) <= 0:
+                return False
+            if not can_wait_for(self.link.loop):
+                self.end(Outcome(StatusCode.UNAVAILABLE, "cannot wait in the transport's thread, or after its end"))
+            self._waiters[waiter := _Blocked()] = True
+            if not self.ends and not is_met():  # the loop may have missed this waiter
+                waiter.lock.acquire(timeout=min(left, PATIENCE or 3600.0))
+            self._waiters.pop(waiter, None)
+        return True

@@ -1,0 +1,266 @@
+"""What the servers of both APIs share, and the synchronous one."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+import threading
+from collections import namedtuple
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from typing import Any
+
+from orbit_lite._runtime.wakeup import Wakeup
+from orbit_lite.background import Tasks
+from orbit_lite.errors import OrbitError
+from orbit_lite.grpcio import _interfaces as api
+from orbit_lite.grpcio._addresses import bind, is_allowed
+from orbit_lite.grpcio._context import ThreadContext
+from orbit_lite.grpcio._credentials import ServerCredentials
+from orbit_lite.grpcio._handlers import _Service
+from orbit_lite.grpcio._install import missing
+from orbit_lite.grpcio._metadata import pairs_of, text_of
+from orbit_lite.grpcio._options import UNLIMITED, Options, encoding_of
+from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, post, shared_loop
+from orbit_lite.rpc.client.handover import PATIENCE
+from orbit_lite.rpc.method import Cardinality, method_of
+from orbit_lite.rpc.rpc_config import MIB, ServerConfig
+from orbit_lite.rpc.server import serving
+from orbit_lite.rpc.server.call import ServedMethod, ServerCall
+from orbit_lite.rpc.server.routes import Route
+from orbit_lite.rpc.wire.errors import ResourceExhausted, Unimplemented, UnknownError
+from orbit_lite.rpc.wire.framing import frame_message
+
+_SHAPES = {tuple(shape): (shape, shape.name.lower()) for shape in Cardinality}
+
+
+class Details(namedtuple("Fields", "method invocation_metadata"), api.HandlerCallDetails):
+    pass
+
+
+class _AnyPath(dict[str, Route]):
+    """One route for all paths: only the program's handlers know which methods there are."""
+
+    def __contains__(self, path: object) -> bool:
+        return True
+
+    def __missing__(self, path: str) -> Route:
+        return self[""]
+
+
+def _config_of(options: Options) -> ServerConfig:
+    interval = options.seconds("http2.min_ping_interval_without_data_ms", 300_000, 0.0, 7200.0)
+    http2 = options.http2(
+        ping_interval=interval if options.number("keepalive_permit_without_calls", 0) else 7200.0,
+        ping_interval_with_streams=interval,
+        ping_strikes=options.number("http2.max_ping_strikes", 2) or UNLIMITED,
+        reset_burst=10_000,
+    )
+    return ServerConfig(
+        **options.transport(7_200_000),
+        http2=http2,
+        max_concurrent_streams=options.number("max_concurrent_streams", 10_000),
+        handshake_timeout=options.seconds("server_handshake_timeout_ms", 120_000),
+        max_connection_idle=options.limit("max_connection_idle_ms"),
+        max_connection_age=options.limit("max_connection_age_ms"),
+        max_connection_age_grace=options.limit("max_connection_age_grace_ms"),
+        stall_timeout=None,
+        max_queue_time=None,
+        max_unsent=256 * MIB,
+    )
+
+
+class BaseServer:
+    """Subclasses say how interceptors run, and which handlers need a thread."""
+
+    def __init__(self, pool: Any, handlers: Any, interceptors: Any, given: Any, most: Any, compression: Any) -> None:
+        self._pool, self._interceptors, self._most = pool, tuple(interceptors or ()), most
+        self._generic: list[Any] = []
+        self._registered: dict[str, Any] = {}
+        self._ports: list[tuple[socket.socket, Any]] = []
+        self._running: set[object] = set()
+        self._has_started = False
+        self._worker, self._stops = Worker(), Tasks()
+        options = Options(given, compression)
+        self._packed, self._reuse_port = options.packed, bool(options.number("so_reuseport", 1))
+        self._engine = serving.Server([], config=_config_of(options), count=False)
+        enabled = options.number("compression_enabled_algorithms_bitset", 7)
+        self._disabled = {encoding_of(one) for one in api.Compression if not enabled >> one & 1}
+        options.check_rest()
+        served = ServedMethod(method_of("", Cardinality.STREAM_STREAM, bytes, bytes), options.max_receive, packed=False)
+        served.frame = partial(frame_message, max_size=options.max_send)
+        self._engine._routes = _AnyPath({"": Route(served.method, self._serve, served=served)})
+        self.add_generic_rpc_handlers(handlers or ())
+
+    def add_generic_rpc_handlers(self, generic_rpc_handlers: Any) -> None:
+        for handler in generic_rpc_handlers:
+            if not hasattr(handler, "service"):
+                raise AttributeError(f"{handler!r} has no method `service`, so it is no grpc.GenericRpcHandler")
+            if type(handler) is _Service and not self._generic:  # nobody needs to be asked first
+                self._registered = handler._method_handlers | self._registered
+            else:
+                self._generic.append(handler.service)
+
+    def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
+        self._registered |= _Service(service_name, method_handlers)._method_handlers
+
+    def add_insecure_port(self, address: str) -> int:
+        return self.add_secure_port(address, ServerCredentials())
+
+    def add_secure_port(self, address: str, server_credentials: ServerCredentials) -> int:
+        bound = []
+        try:
+            if self._has_started:
+                raise ValueError("the server has started")
+            tls = server_credentials.tls() if server_credentials.tls else None
+            bound = bind(text_of(address), reuse_port=self._reuse_port)
+            names = [name if isinstance(name := one.getsockname(), tuple) else (None, 1) for one in bound]
+            if not all(is_allowed(name[0], server_credentials.local) for name in names):
+                raise ValueError("local credentials need a loopback address, or a Unix socket with UDS")
+        except (OSError, ValueError, OverflowError) as error:
+            for one in bound:
+                one.close()
+            raise RuntimeError(f"Failed to bind to address {address}: {error}") from error
+        self._ports += [(one, tls) for one in bound]
+        return int(names[0][1])
+
+    async def _start(self) -> None:
+        if self._has_started:
+            raise ValueError("a server can be started only once")
+        self._has_started = True
+        while self._ports:
+            bound, tls = self._ports.pop()
+            if isinstance(path := bound.getsockname(), str):
+                self._engine._listeners._paths.append(path)
+            await self._engine.start(sock=bound, ssl=tls)
+
+    async def _begin_stop(self, grace: float | None, done: Callable[[], object]) -> None:
+        """Return once new calls are refused."""
+
+        async def stop() -> None:
+            if grace:
+                await self._engine.drain(min(grace, UNLIMITED))
+            self._engine.close()
+            await self._engine.wait_closed()
+            await asyncio.sleep(0)  # the listeners close in the next turn
+            done()
+
+        while self._ports:
+            self._ports.pop()[0].close()
+        self._stops.spawn(stop(), "stop the server")
+        await asyncio.sleep(0)
+
+    def _look_up(self, details: Any) -> Any:
+        found = (service(details) for service in self._generic)
+        return self._registered.get(details.method) or next((one for one in found if one is not None), None)
+
+    async def _find(self, details: Details) -> Any:
+        """Return the handler that the interceptors choose, or None."""
+        raise NotImplementedError
+
+    async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
+        path = call._head.path
+        if call._head.encoding in self._disabled:
+            raise Unimplemented(f"compression by {call._head.encoding} is disabled")
+        if self._interceptors or (handler := self._registered.get(path)) is None:
+            handler = await self._find(Details(path, pairs_of(call.stream.head)))
+        if handler is None:
+            raise Unimplemented("Method not found!")
+        if self._most is not None and len(self._running) >= self._most:
+            raise ResourceExhausted("Concurrent RPC limit exceeded!")
+        shape, name = _SHAPES[bool(handler.request_streaming), bool(handler.response_streaming)]
+        call.method = method_of(path, shape, bytes, bytes)
+        self._running.add(call)
+        try:
+            if (data := call.take_request()) is None and not handler.request_streaming:
+                data = await call.recv_message()
+            await self._answer(call, handler, getattr(handler, name), data)
+        finally:
+            self._running.discard(call)
+
+    async def _answer(self, call: ServerCall[bytes, bytes], handler: Any, behavior: Any, data: bytes | None) -> None:
+        """Run a handler in a thread. data: its only request."""
+        loop, context, replies = call.stream.loop, ThreadContext(call, handler, self._packed), []
+        ended = Wakeup(loop)
+
+        def done(reply: bytes | None) -> None:
+            replies.append(reply)
+            post(loop, ended.fire)
+
+        pool = getattr(behavior, "experimental_thread_pool", None) or self._pool
+        submit = partial(loop.run_in_executor, None) if pool is None else pool.submit
+        job = submit(copy_context().run, context._run, behavior, data, done)
+        try:
+            await ended
+            await context._conclude(replies[0])
+        except OrbitError as error:
+            context._finish(error)
+        finally:
+            if not replies:  # the handler counts until it returns
+                self._running.add(job)
+                job.add_done_callback(self._running.discard)
+            while context._callbacks:
+                with suppress(IndexError):  # see `add_callback`
+                    self._worker.run(context._callbacks.pop(0))
+
+
+class _Server(BaseServer, api.Server):
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self._stopped = threading.Event()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def start(self) -> None:
+        self._loop = shared_loop()
+        asyncio.run_coroutine_threadsafe(self._start(), self._loop).result()
+
+    def stop(self, grace: float | None) -> threading.Event:
+        if sys.is_finalizing() or self._loop not in (None, shared_loop()):  # it has ended, or runs in the parent
+            self._stopped.set()
+        if not self._stopped.is_set():
+            begun = asyncio.run_coroutine_threadsafe(self._begin_stop(grace, self._stopped.set), shared_loop())
+            if can_wait_for(shared_loop()):
+                begun.result()
+                self._stopped.wait(None if grace is None else 0)
+        return self._stopped
+
+    def wait_for_termination(self, timeout: float | None = None) -> bool:
+        while timeout is None and not self._stopped.wait(PATIENCE):
+            pass
+        return not self._stopped.wait(timeout)
+
+    async def _find(self, details: Details) -> Any:
+        if not self._interceptors and not self._generic:
+            return self._look_up(details)
+        find: Callable[[Any], Any] = self._look_up
+        for interceptor in reversed(self._interceptors):
+            find = partial(interceptor.intercept_service, find)
+        found: Future[Any] = Future()
+        variables = copy_context()
+        self._worker.run(fulfil, found, partial(variables.run, find, details))
+        try:
+            handler = await asyncio.wrap_future(found)
+        except Exception as error:
+            log.exception("finding the handler of %s failed", details.method)
+            raise UnknownError("Error in service handler!") from error
+        for variable, value in variables.items():  # the handler sees what interceptors have set
+            variable.set(value)
+        return handler
+
+
+def server(
+    thread_pool: Any,
+    handlers: Any = None,
+    interceptors: Any = None,
+    options: Any = None,
+    maximum_concurrent_rpcs: int | None = None,
+    compression: Any = None,
+    xds: bool = False,
+) -> api.Server:
+    if xds:
+        missing("xDS")()
+    return _Server(thread_pool, handlers, interceptors, options, maximum_concurrent_rpcs, compression)

@@ -1,0 +1,135 @@
+"""What the synchronous API adds: one event loop in a thread, and other threads for the program's callbacks.
+
+The program's code may block, so it does not run on that loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from queue import Empty, Queue
+from typing import Any, TypeVar
+
+from orbit_lite._runtime.greenlets import run_loop
+from orbit_lite._runtime.internals import running_loop
+from orbit_lite._runtime.loop_hooks import reset_after_fork
+from orbit_lite.background import in_forked_child, start_thread
+
+log = logging.getLogger("orbit_lite.grpcio")
+
+T = TypeVar("T")
+
+#: Seconds that the thread of a `Worker` waits for another job.
+_LINGER = 1.0
+#: The first entry gives this process's loop. A list settles a race without a lock, which a fork could leave locked.
+_starts: list[Future[asyncio.AbstractEventLoop]] = []
+in_forked_child(_starts.clear)
+#: A forked child must not collect its parent's loop, since both share the selector.
+_mains: list[object] = []
+
+
+def shared_loop() -> asyncio.AbstractEventLoop:
+    """Return the loop of all synchronous channels and servers. It runs until the process ends."""
+    if not _starts:
+        start: Future[asyncio.AbstractEventLoop] = Future()
+        _starts.append(start)
+        if _starts[0] is start:
+            try:
+                start_thread(lambda: run_loop(_idle(start)), "orbit-lite grpcio")
+            except Exception as error:
+                _starts.clear()
+                start.set_exception(error)
+                raise
+    return _starts[0].result()
+
+
+def can_wait_for(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether the loop runs while this thread waits. A finalizer may run in its thread, or after its end."""
+    return running_loop() is not loop and not sys.is_finalizing()
+
+
+async def _idle(start: Future[asyncio.AbstractEventLoop]) -> None:
+    _mains.append(asyncio.current_task())
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(_ThreadEach())
+    start.set_result(loop)
+    await asyncio.Event().wait()
+
+
+class _ThreadEach(ThreadPoolExecutor):
+    """Looks up names. Unlike its base it still works during `atexit`, when exporters send their last data."""
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        future: Future[T] = Future()
+        start_thread(partial(fulfil, future, partial(fn, *args, **kwargs)), "orbit-lite lookup")
+        return future
+
+
+def fulfil(future: Future[T], work: Callable[[], T]) -> None:
+    """Give a future the outcome of the work, unless it is cancelled."""
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(work())
+        except BaseException as error:  # noqa: BLE001  # the future has it
+            future.set_exception(error)
+
+
+def call_back(callback: Callable[..., object], *args: object) -> None:
+    """Run a callback of the program, and log its error."""
+    try:
+        callback(*args)
+    except Exception:
+        log.exception("the callback %r failed", callback)
+
+
+def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
+    """Run a callback on a loop, unless that is closed."""
+    with suppress(RuntimeError):
+        loop.call_soon_threadsafe(callback, *args)
+
+
+def complete(work: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a coroutine that blocks where it would wait otherwise."""
+    try:
+        work.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise RuntimeError("a synchronous call has waited for an event loop")
+
+
+class Worker:
+    """Runs callbacks in order, in a thread that exists while there are some."""
+
+    def __init__(self) -> None:
+        self._reset()
+        reset_after_fork[self] = Worker._reset
+
+    def _reset(self) -> None:
+        self._jobs: Queue[Any] = Queue()
+        self._running = threading.Lock()
+
+    def run(self, callback: Callable[..., object], *args: object) -> None:
+        self._jobs.put((callback, *args))
+        self._wake()
+
+    def _wake(self) -> None:
+        if not self._jobs.empty() and self._running.acquire(blocking=False):
+            try:
+                start_thread(partial(self._work, self._jobs, self._running), "orbit-lite callbacks")
+            except RuntimeError:
+                self._running.release()
+                log.exception("callbacks have to wait")
+
+    def _work(self, jobs: Queue[Any], running: threading.Lock) -> None:
+        with suppress(Empty, SystemExit):
+            while True:
+                call_back(*jobs.get(timeout=_LINGER))
+        running.release()
+        self._wake()

@@ -1,0 +1,100 @@
+"""Make TLS contexts from keys and certificates in memory."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from orbit_lite._runtime.host import ssl
+from orbit_lite.grpcio._install import missing
+from orbit_lite.grpcio._threads import call_back
+from orbit_lite.rpc.tls import FixedCredentials, client_context, restrict_to_http2
+
+
+@contextmanager
+def _piped(data: bytes) -> Iterator[str]:
+    """Yield a path with the data that is on no disk: `ssl` reads keys only from paths."""
+    if not os.path.isdir("/dev/fd"):
+        missing("way to load a private key on a system without /dev/fd")()
+    reader, writer = os.pipe()
+    with open(reader, "rb", buffering=0):
+        with open(writer, "wb", buffering=0) as pipe:
+            os.set_blocking(writer, False)
+            if pipe.write(data) != len(data):
+                raise ValueError(f"{len(data)} bytes are too many for a key or a certificate chain")
+        yield f"/dev/fd/{reader}"
+
+
+def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, is_server: bool) -> ssl.SSLContext:
+    """Return a context. roots: None = a client trusts the usual CAs, a server asks for nothing. Raises ValueError."""
+    try:
+        if roots is None and not is_server:
+            context = client_context(os.environ.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH") or None)
+        else:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
+        if roots is not None:
+            context.load_verify_locations(cadata=roots.decode("ascii", "ignore"))  # bundles have comments in UTF-8
+            context.verify_mode = ssl.CERT_REQUIRED
+        restrict_to_http2(context)
+        if ciphers := os.environ.get("GRPC_SSL_CIPHER_SUITES"):
+            context.set_ciphers(ciphers)
+        if key or chain or is_server:
+            with _piped(chain or b"") as chain_path, _piped(key or b"") as key_path:
+                context.load_cert_chain(chain_path, key_path, password="")  # never ask at the terminal
+    except OSError as error:
+        raise ValueError(f"certificates must be PEM, with the unencrypted key that belongs to them: {error}") from error
+    return context
+
+
+def _names_of(key: bytes, chain: bytes) -> list[str]:
+    """Return the host names of a certificate. `ssl` parses one only in a handshake."""
+    trusting, up, down = context_of(chain, None, None, is_server=False), ssl.MemoryBIO(), ssl.MemoryBIO()
+    trusting.check_hostname = False
+    trusting.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    client = trusting.wrap_bio(down, up)
+    for side in (client, context_of(None, key, chain, is_server=True).wrap_bio(up, down, server_side=True)) * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    common, alternative = names_in(client.getpeercert())
+    return alternative or common
+
+
+def names_in(certificate: Any) -> tuple[list[str], list[str]]:
+    """Return the common names and the alternative names in a result of `getpeercert`."""
+    common = [value for part in certificate["subject"] for kind, value in part if kind == "commonName"]
+    kinds = "DNS", "URI", "email", "IP Address"
+    return common, [value for kind, value in certificate.get("subjectAltName", ()) if kind in kinds]
+
+
+class ServerTls(FixedCredentials):
+    """Asks `fetch` for another configuration before each handshake. Raises ValueError."""
+
+    def __init__(self, configuration: Any, fetch: Callable[[], Any], *, is_mutual: bool) -> None:
+        super().__init__(None)
+        self._fetch, self._is_mutual = fetch, is_mutual
+        self._use(configuration.pairs, configuration.roots)
+
+    def _use(self, pairs: Sequence[tuple[bytes, bytes]], roots: bytes | None) -> None:
+        if self._is_mutual and not roots:
+            raise ValueError("a server needs root certificates to authenticate clients")
+        contexts = [context_of(roots if self._is_mutual else None, *pair, is_server=True) for pair in pairs]
+        if len(pairs) > 1:
+            hosts = {name.lower(): contexts[at] for at in reversed(range(len(pairs))) for name in _names_of(*pairs[at])}
+
+            def choose(connection: Any, host: str | None, first: Any) -> None:
+                host = (host or "").lower()
+                connection.context = hosts.get(host) or hosts.get(re.sub("^[^.]+", "*", host), first)
+
+            contexts[0].sni_callback = choose
+        self._context = contexts[0]
+
+    def _renew(self) -> None:
+        if (configuration := self._fetch()) is not None:
+            self._use(configuration.pairs, configuration.roots)
+
+    def for_server(self) -> ssl.SSLContext:
+        call_back(self._renew)
+        return self._context

@@ -1,0 +1,123 @@
+"""The channel for asyncio, and its methods."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Any, Self
+
+from orbit_lite.grpcio._credentials import ChannelCredentials
+from orbit_lite.grpcio._interfaces import _of_shape
+from orbit_lite.grpcio._link import READY, SHUTDOWN, Link, Links, Settings
+from orbit_lite.grpcio._rpc import Rpc, Stub
+from orbit_lite.grpcio.aio import _interfaces as api
+from orbit_lite.grpcio.aio._call import CALLS
+from orbit_lite.grpcio.aio._intercept import INTERCEPTED
+from orbit_lite.grpcio.aio._metadata import Metadata
+from orbit_lite.rpc.method import Cardinality
+
+#: The attributes of a channel with its interceptors. Google Cloud's clients append to them.
+_LISTS = {shape: f"_{shape.name.lower()}_interceptors" for shape in Cardinality}
+
+
+class _Method(Stub):
+    def __call__(
+        self,
+        request: Any = None,
+        timeout: float | None = None,
+        metadata: Any = None,
+        credentials: Any = None,
+        wait_for_ready: bool | None = None,
+        compression: Any = None,
+        *,
+        request_iterator: Any = None,
+    ) -> Any:
+        link, request = self._channel._link(), request if request_iterator is None else request_iterator
+        if credentials is not None and link.settings.credentials.tls is link.settings.credentials.local is None:
+            raise api.UsageError("Call credentials are only valid on secure channels")
+        if not (interceptors := getattr(self._channel, _LISTS[self.shape])):
+            rpc = Rpc(self, link, timeout, metadata, credentials, wait_for_ready, compression)
+            return CALLS[self.shape](rpc, request)
+        begin = partial(self._begin, compression)
+        for interceptor in reversed(interceptors):
+            intercept = getattr(interceptor, f"intercept_{self.shape.name.lower()}")
+            begin = partial(INTERCEPTED[self.shape], intercept, begin, loop=link.loop)
+        metadata = Metadata.from_tuple(metadata)
+        call = begin(api.ClientCallDetails(self._method, timeout, metadata, credentials, wait_for_ready), request)
+        self._channel._intercepting.add(call._task)
+        call._task.add_done_callback(self._channel._intercepting.discard)
+        return call
+
+    def _begin(self, compression: Any, details: Any, request: Any) -> Any:
+        stub = type(self)(self._channel, details.method, self._request_serializer, self._response_deserializer)
+        options = details.timeout, details.metadata, details.credentials, details.wait_for_ready, compression
+        return CALLS[self.shape](Rpc(stub, self._channel._links.on(asyncio.get_running_loop()), *options), request)
+
+
+class Channel(api.Channel):
+    unary_unary, unary_stream, stream_unary, stream_stream = (_Method.maker(api, shape) for shape in Cardinality)
+
+    def __init__(self, settings: Settings, interceptors: Any) -> None:
+        self._links, given = Links(settings), list(interceptors or ())
+        self._intercepting: set[asyncio.Task[Any]] = set()
+        for one in given:
+            if not isinstance(one, api.ClientInterceptor):
+                raise ValueError(f"{one!r} must derive from aio.UnaryUnaryClientInterceptor or one of its siblings")
+        for shape, name in _LISTS.items():
+            kind = _of_shape(api, shape, "ClientInterceptor")
+            setattr(self, name, [one for one in given if isinstance(one, kind)])
+
+    def _link(self) -> Link:
+        if self._links.is_closed:
+            raise api.UsageError("Channel is closed.")
+        return self._links.on(asyncio.get_event_loop())
+
+    def get_state(self, try_to_connect: bool = False) -> Any:
+        if self._links.is_closed:
+            return SHUTDOWN
+        link = self._link()
+        if try_to_connect:
+            link.loop.call_soon(link.connect)
+        return link.state
+
+    async def wait_for_state_change(self, last_observed_state: Any) -> None:
+        link = self._link()
+        while link.state is last_observed_state:
+            await link._news.wait()
+
+    async def channel_ready(self) -> None:
+        while (state := self.get_state(try_to_connect=True)) is not READY:
+            await self.wait_for_state_change(state)
+
+    async def close(self, grace: float | None = None) -> None:
+        if grace is not None and grace < 0:
+            raise ValueError(f"grace must not be negative: {grace}")
+        links, link = self._links, self._links.on(asyncio.get_running_loop())
+        links.is_closed = True
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(grace):
+                    while grace and (link.calls or self._intercepting):
+                        await (next(iter(link.calls)).until() if link.calls else asyncio.wait(self._intercepting))
+        finally:
+            for running in (*self._intercepting, *link.calls):
+                running.cancel()
+            links.shut()
+        await asyncio.wait([link.shut()])
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+def insecure_channel(target: str, options: Any = None, compression: Any = None, interceptors: Any = None) -> Channel:
+    return Channel(Settings(target, ChannelCredentials(), options, compression), interceptors)
+
+
+def secure_channel(
+    target: str, credentials: Any, options: Any = None, compression: Any = None, interceptors: Any = None
+) -> Channel:
+    return Channel(Settings(target, credentials, options, compression), interceptors)
