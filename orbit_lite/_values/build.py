@@ -61,17 +61,15 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
         raise ConfigurationError(f"{name_of(annotation)} contains itself with ever new type arguments") from error
     owners, load_unchanged = tuple(builder.owners), converter.load
     words = [word for word in sorted(builder.words, key=builder.words.__getitem__) if word not in builder.tagged]
-    words = words[kind == "state" : _MOST_WORDS]
+    types = "-".join(words[kind == "state" : _MOST_WORDS])
     own = owners[0] if kind != "value" and is_record(converter.cls) else None
 
     def stamp() -> str:
-        counts = [
-            f"{word_for(owner)}{len(upgrades)}"
-            for table in owners
-            if table is not own or len(table) > 1
-            for owner, upgrades in table.items()
-        ]
-        return "-".join(counts + words) or (BLANK if kind == "value" else "")
+        counts = ""
+        for table in owners:
+            if len(table) > (table is own):
+                counts += "".join(f"{word_for(owner)}{len(upgrades)}-" for owner, upgrades in table.items())
+        return (counts + types).removesuffix("-") or (BLANK if kind == "value" else "")
 
     @cache
     def adapting() -> Load:
