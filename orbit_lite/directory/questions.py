@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Hashable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite.background import create_task
 from orbit_lite.errors import DrainingError
 
@@ -34,19 +35,15 @@ class Questions(Generic[_K, _V]):
         if question is None:
             # It runs in an empty context, because it serves all callers and must not have the first one's deadline.
             task = create_task(self._find(key), context=contextvars.Context())
-            question = self._open[key] = _Question(task)
+            question = self._open[key] = _Question(task, {})
             self._tasks.add(task)
             task.add_done_callback(lambda _: self._ended(key, question))
-        question.askers += 1
+        answer: asyncio.Future[_V] = question.task.get_loop().create_future()
+        question.askers[answer] = None
         try:
-            return await asyncio.shield(question.task)
-        except asyncio.CancelledError:
-            caller = asyncio.current_task()
-            if caller is None or caller.cancelling():
-                raise
-            raise DrainingError(f"{key}: the directory was stopped before it had an answer") from None
+            return await answer
         finally:
-            question.askers -= 1
+            del question.askers[answer]
             if not question.askers and not question.task.done():
                 self._forget(key, question)
                 question.task.cancel()
@@ -54,8 +51,10 @@ class Questions(Generic[_K, _V]):
     def _ended(self, key: _K, question: _Question[_V]) -> None:
         self._forget(key, question)
         self._tasks.discard(question.task)
-        if not question.task.cancelled():
-            question.task.exception()  # marks it as retrieved: only the waiting callers get it
+        if question.task.cancelled():
+            settle(question.askers, DrainingError(f"{key}: the directory was stopped before it had an answer"))
+        else:
+            settle(question.askers, question.task.exception() or question.task.result())
 
     def _forget(self, key: _K, question: _Question[_V]) -> None:
         if self._open.get(key) is question:
@@ -71,7 +70,7 @@ class Questions(Generic[_K, _V]):
 
 @dataclass(eq=False, slots=True)
 class _Question(Generic[_V]):
-    """A call of `find`, with the number of its callers."""
+    """A call of `find`, with the futures of its callers in their order."""
 
     task: asyncio.Task[_V]
-    askers: int = 0
+    askers: dict[asyncio.Future[_V], None]

@@ -28,9 +28,12 @@ class Watch:
         self._changes: deque[Change] = deque([Resync(machine.index)])
         self._news = asyncio.Event()
         self._is_closed = False
+        self._ignored: type[Change] | None = None
         self._forget = machine.listen(self._take)
 
     def _take(self, change: Change) -> None:
+        if type(change) is self._ignored:
+            return
         if isinstance(change, Resync) or len(self._changes) >= self._max_waiting:
             self._changes.clear()
             change = Resync(change.index)

@@ -9,7 +9,7 @@ from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
 from orbit_lite.directory.replicated._leases import is_expiry
 from orbit_lite.directory.replicated.directory import ReplicatedDirectory
-from orbit_lite.directory.replicated.machine import NodeChange, NodeFull, Resync
+from orbit_lite.directory.replicated.machine import NodeChange, NodeFull, PlacementChange, Resync
 from orbit_lite.model import NodeId
 
 __all__ = ["HomeWatch"]
@@ -30,6 +30,7 @@ class HomeWatch:
         self._actors = actors
         self._forget = forget
         self._watch = directory.watch()
+        self._watch._ignored = PlacementChange  # one entry may have more of them than a watch holds
         self._tasks = Tasks()
 
     def start(self) -> None:
