@@ -1,4 +1,4 @@
-"""Convert Raft commands to the JSON text in a log entry and back.
+"""Convert Raft commands to the JSON text of Orbit-RS's wire, or to bytes, and back.
 
 The text is the one that serde derives for Orbit-RS's enum: `"HeartBeat"`, or an object with the variant as its only
 name. The field order is fixed, without white space or escapes for Unicode. Orbit-RS has a second dialect, in which node
@@ -8,6 +8,8 @@ The variant `Lite` is our own; Orbit-RS refuses it. Unknown fields in it are err
 entry in the same way, so a node that is too old for an entry must stop rather than guess.
 
 Anything else is an error, never a heartbeat: a misread log entry would make replicas differ for good.
+
+The store, backups and the streams between members have commands as bytes: ours without base64, others as their text.
 """
 
 from __future__ import annotations
@@ -15,22 +17,28 @@ from __future__ import annotations
 import base64
 import binascii
 import re
+import struct
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Final
 
 from orbit_lite.converters.json_text import dump_json, load_json_strictly
 from orbit_lite.converters.presence import domain
-from orbit_lite.errors import ConversionError, quote
+from orbit_lite.errors import ConfigurationError, ConversionError, ParseError, quote
 from orbit_lite.model import (
     CoordinatorAssignment,
     ElectLeader,
     HeartBeat,
     Json,
     LiteCommand,
+    LiteKind,
     NodeId,
     NodeJoin,
     NodeLeave,
     RaftCommand,
     is_kind,
 )
+from orbit_lite.model._formats import NEWER
 
 __all__ = ["RaftCommandConverter"]
 
@@ -151,3 +159,53 @@ def _text(path: str, members: dict[str, Json], name: str) -> str:
     if not isinstance(value, str):
         raise ConversionError(f"{path}.{name}", f"expected text, found {type(value).__name__}")
     return value
+
+
+# ---------------------------------------------------------------- bytes
+
+_LITE: Final = struct.Struct(">cBQI")  # "L", kind, seq, length of the client's name
+_AGED: Final = struct.Struct(">cBQIQ")  # "S", the same, since; or "M" with the length of the kind, which follows
+_KINDS: Final = (LiteKind.DATA, LiteKind.NOOP, LiteKind.CONFIG, LiteKind.DIRECTORY)
+_NUMBERS: Final[Mapping[str, int]] = {kind: number for number, kind in enumerate(_KINDS)}
+
+
+def dump_command(command: RaftCommand) -> bytes:
+    """Return the command as bytes. Raises ConversionError for text that JSON cannot hold."""
+    if type(command) is not LiteCommand:
+        return b"J" + RaftCommandConverter.to_proto(command).encode()
+    return _head(command.kind, command.client, command.seq, command.since) + command.data
+
+
+@lru_cache(16)  # without a session, all commands of a machine have the same
+def _head(kind: str, client: str, seq: int, since: int) -> bytes:
+    name = client.encode("utf-8", "surrogatepass")
+    if kind not in _NUMBERS:
+        return _AGED.pack(b"M", len(kind.encode()), seq, len(name), since) + kind.encode() + name
+    if since:
+        return _AGED.pack(b"S", _NUMBERS[kind], seq, len(name), since) + name
+    return _LITE.pack(b"L", _NUMBERS[kind], seq, len(name)) + name
+
+
+def load_command(data: bytes) -> RaftCommand:
+    """Parse what `dump_command` returned. Raises OrbitError, struct.error or ValueError for anything else.
+
+    The first letter is the version of the form. Check the checksum first: an unknown letter raises ConfigurationError.
+    """
+    letter = data[:1]
+    if letter == b"M":
+        _, size, seq, length, since = _AGED.unpack_from(data)
+        begin = _AGED.size + size
+        kind = data[_AGED.size : begin].decode("ascii")
+    elif letter in {b"L", b"S"} and (head := _LITE.unpack_from(data))[1] < len(_KINDS):
+        kind, seq, length = _KINDS[head[1]], head[2], head[3]
+        begin, since = (_LITE.size, 0) if letter == b"L" else (_AGED.size, _AGED.unpack_from(data)[4])
+    elif letter == b"J":
+        return RaftCommandConverter.from_proto(data[1:].decode())
+    elif letter.isupper() and letter not in b"LS":
+        raise ConfigurationError(f"a command of the log has the form {letter.decode()}; {NEWER}")
+    else:
+        raise ParseError(f"command of unknown form {data[: _LITE.size].hex()}")
+    end = begin + length
+    if end > len(data):
+        raise ParseError(f"command of {len(data)} bytes, {end} expected")
+    return LiteCommand(kind, data[begin:end].decode("utf-8", "surrogatepass"), seq, data[end:], since)

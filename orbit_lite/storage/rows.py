@@ -1,8 +1,5 @@
 """The format of values in the store's rows.
 
-Commands of our own kinds are stored as bytes, without the base64 of their JSON text; all others are stored as that
-text. Backups and the streams between members carry commands in the same form.
-
 Checksums are blake2b of eight bytes. CRC-32 would save half a microsecond on an entry of 300 bytes. But it is linear,
 so the CRC of a chain says little more than that of its last link, and it is unreliable for entries of megabytes.
 """
@@ -15,14 +12,12 @@ import struct
 from binascii import hexlify
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from types import MappingProxyType
 from typing import IO, Any, Final, NamedTuple
 
-from orbit_lite.converters import RaftCommandConverter
+from orbit_lite.converters.commands import dump_command, load_command
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
-from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId, RaftCommand
-from orbit_lite.model._formats import NEWER
+from orbit_lite.model import LogEntry, NodeId
 from orbit_lite.model.json import parse_json
 from orbit_lite.raft import HardState, SnapshotMeta, decode_configuration, encode_configuration
 
@@ -50,10 +45,6 @@ EntryRow = tuple[int, int, int, bytes, bytes]
 CHAIN_START: Final = bytes(8)
 _ENTRY: Final = struct.Struct(">QQq")  # index, term, timestamp_ms
 _BACKUP_ENTRY: Final = struct.Struct(">QQqI")  # the same, and the bytes of the command
-_LITE: Final = struct.Struct(">cBQI")  # "L", kind, seq, length of the client's name
-_AGED: Final = struct.Struct(">cBQIQ")  # "S", the same, since; or "M" with the length of the kind, which follows
-_KINDS: Final = (LiteKind.DATA, LiteKind.NOOP, LiteKind.CONFIG, LiteKind.DIRECTORY)
-_NUMBERS: Final[Mapping[str, int]] = {kind: number for number, kind in enumerate(_KINDS)}
 _STATE: Final = (
     b'{"number":%d,"store_id":"%b","term":%d,"vote":%b,"commit":%d,"base":%d,"base_checksum":"%b","last":%d,'
     b'"last_checksum":"%b",%b'
@@ -131,48 +122,6 @@ def load_entry(row: EntryRow, before: bytes) -> LogEntry:
         raise
     except (OrbitError, struct.error, TypeError, ValueError) as error:  # a damaged row may hold any type
         raise Damaged(f"entry {index!r} cannot be read: {error}") from error
-
-
-def dump_command(command: RaftCommand) -> bytes:
-    """Return the command as bytes. Raises ConversionError for text that JSON cannot hold."""
-    if type(command) is not LiteCommand:
-        return b"J" + RaftCommandConverter.to_proto(command).encode()
-    return _head(command.kind, command.client, command.seq, command.since) + command.data
-
-
-@lru_cache(16)  # without a session, all commands of a machine have the same
-def _head(kind: str, client: str, seq: int, since: int) -> bytes:
-    name = client.encode("utf-8", "surrogatepass")
-    if kind not in _NUMBERS:
-        return _AGED.pack(b"M", len(kind.encode()), seq, len(name), since) + kind.encode() + name
-    if since:
-        return _AGED.pack(b"S", _NUMBERS[kind], seq, len(name), since) + name
-    return _LITE.pack(b"L", _NUMBERS[kind], seq, len(name)) + name
-
-
-def load_command(data: bytes) -> RaftCommand:
-    """Parse what `dump_command` returned. Raises OrbitError, struct.error or ValueError for anything else.
-
-    The first letter is the version of the form. Check the checksum first: an unknown letter raises ConfigurationError.
-    """
-    letter = data[:1]
-    if letter == b"M":
-        _, size, seq, length, since = _AGED.unpack_from(data)
-        begin = _AGED.size + size
-        kind = data[_AGED.size : begin].decode("ascii")
-    elif letter in {b"L", b"S"} and (head := _LITE.unpack_from(data))[1] < len(_KINDS):
-        kind, seq, length = _KINDS[head[1]], head[2], head[3]
-        begin, since = (_LITE.size, 0) if letter == b"L" else (_AGED.size, _AGED.unpack_from(data)[4])
-    elif letter == b"J":
-        return RaftCommandConverter.from_proto(data[1:].decode())
-    elif letter.isupper() and letter not in b"LS":
-        raise ConfigurationError(f"a command of the log has the form {letter.decode()}; {NEWER}")
-    else:
-        raise ParseError(f"command of unknown form {data[: _LITE.size].hex()}")
-    end = begin + length
-    if end > len(data):
-        raise ParseError(f"command of {len(data)} bytes, {end} expected")
-    return LiteCommand(kind, data[begin:end].decode("utf-8", "surrogatepass"), seq, data[end:], since)
 
 
 def _dump_entries(entries: Iterable[LogEntry]) -> bytes:

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from orbit_lite.background import create_task, spawn
+from orbit_lite.converters.commands import dump_command, load_command
 from orbit_lite.errors import ConnectionLost, Executed, OrbitError, ParseError, TimeoutError, quote
 from orbit_lite.model import (
     AppendEntriesRequest,
@@ -33,7 +34,6 @@ from orbit_lite.model import (
     is_kind,
 )
 from orbit_lite.rpc import ClientCall, ServerCall
-from orbit_lite.storage.rows import dump_command, load_command
 
 APPEND, SUBMIT = "/orbit.lite.RaftPeer/Append", "/orbit.lite.RaftPeer/Submit"
 
