@@ -230,7 +230,7 @@ def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
     transfer, first = stages["all, for a transfer"], stages["all, for a first call"]
     assert transfer["entries"] <= 1.2
     assert transfer["messages"] <= 15
-    assert first["entries"] <= 3.2
+    assert first["entries"] <= 2.2
     assert first["messages"] <= 13  # two rounds of consensus, and no forwarding
     assert first["syncs"] <= 9
     found = stages["all"]
