@@ -28,6 +28,9 @@ A tiny unary call takes about 70 Python calls at both ends together, and 740 wit
 | `cli._node.quick` checks a node's health on a plain socket, without importing the client | the whole client |
 
 The codec's other compiled functions have no plain path. Tests compare them with google.protobuf.
+
+Two shortcuts depend only on `IS_KNOWN_PYTHON`: `_actors.turns.tracking` stops watching a value that nobody holds, and
+`_actors.queries.fingerprint` spares an index the check after a start with the same upgrades.
 """  # noqa: E501  # a table
 
 from __future__ import annotations

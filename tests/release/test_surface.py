@@ -30,6 +30,7 @@ def problems_with(subject):
 
 def test_a_removed_name_is_noticed(monkeypatch):
     monkeypatch.delattr(orbit_lite.rpc, "current_call")
+    monkeypatch.delattr("orbit_lite.rpc.context.current_call")  # from where the package would load it again
     assert problems_with("rpc.current_call")["name orbit_lite.rpc.current_call"] == "is gone"
 
 
