@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import stat
@@ -22,22 +23,25 @@ def make_directory(path: Path, *, mode: int = 0o777) -> None:
 
 
 @contextmanager
-def replacing(path: Path) -> Iterator[IO[bytes]]:
+def replacing(path: Path, *, follows: bool = True) -> Iterator[IO[bytes]]:
     """Open a new file that gets the name `path` once it is durable, unless this raises. Raises OSError.
 
     Only its owner may read it, because it holds the content of a store, or a key. Its temporary name is unique, so
-    nobody can pre-create it, and several processes can replace the same file. A link leads to the file that is
-    replaced, which keeps its owner. A pipe or a device cannot be replaced, and is written to.
+    nobody can pre-create it, and several processes can replace the same file. The file keeps its owner.
+
+    follows: a link leads to the file that is replaced, and a pipe or a device is written to. Else they are replaced.
     """
-    try:
-        old = path.stat()  # raises for a link that the system forbids to follow
-    except FileNotFoundError:
-        old = None
-    if old is not None and not stat.S_ISREG(old.st_mode):
-        with path.open("wb") as stream:
-            yield stream
-        return
-    path = path.resolve()
+    old = None
+    with suppress(FileNotFoundError):
+        if follows and _is_planted(path):
+            raise PermissionError(errno.EACCES, "it is another user's link or pipe, in a folder that all may write to")
+        old = path.stat(follow_symlinks=follows)
+    if follows:
+        if old is not None and not stat.S_ISREG(old.st_mode):
+            with path.open("wb") as stream:
+                yield stream
+            return
+        path = path.resolve()
     draft = path.with_name(f"{path.name}.{secrets.token_hex(4)}.new")
     try:
         with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
@@ -51,6 +55,12 @@ def replacing(path: Path) -> Iterator[IO[bytes]]:
         sync_directory(path.parent)
     finally:
         draft.unlink(missing_ok=True)
+
+
+def _is_planted(path: Path) -> bool:
+    about = path.lstat()
+    is_foreign = hasattr(os, "geteuid") and about.st_uid not in (0, os.geteuid())
+    return is_foreign and not stat.S_ISREG(about.st_mode) and bool(path.parent.stat().st_mode & stat.S_IWOTH)
 
 
 def _may_give_away(folder: Path) -> bool:

@@ -142,4 +142,4 @@ def _keep(keys: Keys, backup: IO[bytes], place: KeyPlace) -> None:
     if place.file is None:
         add_keys(Path(backup.name), keys.dump(place.passphrase))
     else:
-        write_private(place.file, keys.dump(place.passphrase))
+        write_private(place.file, keys.dump(place.passphrase), follows=True)

@@ -176,9 +176,12 @@ def _is_exposed(about: os.stat_result) -> bool:
     return bool(about.st_mode & (0o077 if about.st_uid == os.geteuid() else 0o037))
 
 
-def write_private(path: Path, text: str) -> None:
-    """Atomically replace a file that holds a key. Raises IoError."""
+def write_private(path: Path, text: str, *, follows: bool = False) -> None:
+    """Atomically replace a file that holds a key. follows: see `replacing`; for a path that an operator has just named.
+
+    Raises IoError.
+    """
     with as_io_error(path):
         make_directory(path.absolute().parent)
-        with replacing(path) as file:
+        with replacing(path, follows=follows) as file:
             file.write(text.encode())

@@ -69,3 +69,13 @@ def test_root_leaves_a_services_files_to_the_service(orbit):
     for command in (("restore", "b", "-n", "one"), ("actors", "export"), ("raft", "inspect"), recover):
         assert orbit(*command, "--data-dir", "state/nodes/one").status == 0
         assert [path.name for path in Path("state").rglob("*") if path.stat().st_uid != SERVICE] == ["roots"]
+
+
+@pytest.mark.skipif(sys.platform == "win32" or os.geteuid() != 0, reason="needs root")
+def test_a_link_that_another_user_has_planted_is_not_followed(orbit):
+    Path("shared").mkdir()
+    Path("shared").chmod(0o777)
+    Path("shared/link").symlink_to("theirs")
+    os.lchown("shared/link", SERVICE, SERVICE)
+    assert "another user's link" in orbit("actors", "export", "shared/link", "--data-dir", "data").err
+    assert not Path("shared/theirs").exists()

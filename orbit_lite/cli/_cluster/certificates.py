@@ -195,7 +195,7 @@ def _save(file: Path, text: str) -> None:
         with writing(file) as out:
             out.write(text.encode())
     else:
-        write_private(file, text)
+        write_private(file, text, follows=True)
 
 
 def _write(made: ClusterFile, file: Path, *, as_json: bool) -> None:
