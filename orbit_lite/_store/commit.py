@@ -27,6 +27,8 @@ PER_ITEM: Final = 5
 _PER_CHANGE: Final = 100
 #: Answers up to this many characters are always kept.
 _SHORT: Final = 1_000
+#: Packed commits have longer headers, which must not lower the limit of an answer: such a commit travels in parts.
+_HEADERS: Final = 128
 
 
 class Commit:
@@ -161,7 +163,7 @@ class Commit:
                 for change in self.changes:
                     _check(change)
             data = write_commit(self.set, self.changes, self.actors, is_packed=is_packed)
-            if len(data) > room and self._shorten(room):
+            if len(data) > room + _HEADERS * is_packed and self._shorten(room):
                 data = write_commit(self.set, self.changes, self.actors, is_packed=is_packed)
             self.data = data
         return self.data
