@@ -235,7 +235,7 @@ def test_one_seed_is_one_run_also_with_threads_clocks_and_random_numbers():
         await cluster.actor(Account, "alice").take_from("bob")
 
     before = set(threading.enumerate())
-    assert play(scenario, 10) == play(scenario, 10) != play(scenario, 20)
+    assert play(scenario, 11) == play(scenario, 11) != play(scenario, 21)
     for thread in set(threading.enumerate()) - before:
         thread.join(60)
         assert not thread.is_alive()

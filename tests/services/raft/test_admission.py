@@ -294,6 +294,8 @@ async def test_an_optional_version_waits_for_a_member_that_is_down(stack: AsyncE
         other.consensus.peers.believe(await who_is_at(leader.transport.pool, leader.url))
         assert (await join(leader, other.claim)).is_settled
         await leader.consensus.propose("ledger", b"x")
+        while leader.transport.heard_from(other.node_id) is None:  # noqa: ASYNC110  # no event tells
+            await asyncio.sleep(0.01)
     await leader.consensus.propose("ledger", b"", version=2)
     with pytest.raises(OrbitError, match=r"state machine 'ledger\.v3'"):
         await leader.consensus.propose("ledger", b"", version=3, timeout=0.2)
