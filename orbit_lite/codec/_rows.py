@@ -40,6 +40,22 @@ def read(buf, pos, end, depth, items):
   except errors: pass
   return pos"""
 
+# A field that holds UNSET raises one of `errors`. The ordinary encoder then writes the list, and skips that field.
+_WRITE = """\
+def write(rows, out):
+  o = []
+  before = len(out)
+  for m in rows:
+    if type(m) is not c: return False
+  try:
+    for m in rows:
+{row}
+  except errors:
+    del out[before:]
+    return False
+  out += o
+  return True"""
+
 _VARINT = """\
 if (v := b[q + 1]) < 128: q += 2
 elif (x := b[q + 2]) < 128: v += second[x]; q += 3
@@ -89,6 +105,7 @@ def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, o
     tag = tag_of(number, LEN)
     names: dict[str, object] = {"c": plan.cls, "h": head_table(tag), "t": varint(tag), "varint": varint}
     names |= {"inner": INNER, "last": ONE_BYTE, "is_negative_zero": is_negative_zero}
+    names["errors"] = (TypeError, AttributeError, struct.error)
     # `join` takes 80 bytes for each part, so few parts at a time stay in the processor's cache.
     lines = ["if (at := len(o)) > 200: out.append(b''.join(o)); o = []; at = 0", "o.append(None)", "s = 0"]
     for i, field in enumerate(plan.fields):
@@ -116,5 +133,4 @@ def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, o
         lines.append("if v is not None:" if field.label is Label.EXPLICIT else f"if {present}:")
         lines += [f"  {'el' * bool(at)}if {case}" for at, case in enumerate([*cases, f"True: {put}"])]
     lines += ["if u := m._unknown_fields: o.append(u); s += len(u)", "o[at] = h[s] if s < 128 else t + varint(s)"]
-    head = "def write(rows, out):\n  o = []\n  for m in rows:\n    if type(m) is not c: return False\n  for m in rows:"
-    return "\n    ".join([head, *lines]) + "\n  out += o\n  return True", names
+    return _WRITE.format(row=indent("\n".join(lines), " " * 6)), names

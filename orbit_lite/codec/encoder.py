@@ -47,7 +47,7 @@ _TABLED = 127
 
 #: Kinds whose positive numbers are plain varints, and the largest of them.
 _WHOLE = {"int32": 2**31 - 1, "int64": 2**63 - 1, "uint32": 2**32 - 1, "uint64": 2**64 - 1, "enum": 2**31 - 1}
-#: Tests whether the value `v` is set, and whether it is not empty. Classes of codec.Message (True) never hold UNSET.
+#: Tests whether the value `v` is set, and whether it is not empty. True: the class's hook keeps UNSET out.
 _PRESENT = {False: "v is not unset and v is not None", True: "v is not None"}
 _FILLED = {False: "v and v is not unset", True: "v"}
 
@@ -78,7 +78,7 @@ def encoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
     for oneof, run in groupby(numbered, key=lambda item: item[1].oneof):
         fields = [(index, field, _put(index, field, names)) for index, field in run]
         if oneof is None:
-            lines += [_field(index, field, put, lean=plan.lean) for index, field, put in fields]
+            lines += [_field(index, field, put, plan) for index, field, put in fields]
         else:
             lines.append(_oneof(plan.oneofs.index(oneof), fields, lean=plan.lean))
     if plan.lean:
@@ -93,10 +93,10 @@ def _inside(text: str) -> str:
     return indent(text, "  ")
 
 
-def _field(i: int, field: FieldPlan, put: str, *, lean: bool) -> str:
-    """Return code that writes a field outside oneofs if it is present. lean: as in MessagePlan."""
-    read = f"v = d[n{i}]\nif {_condition(field, lean=lean)}:\n{_inside(_write(i, field, put))}"
-    return f"if n{i} in d:\n{_inside(read)}" if lean else read
+def _field(i: int, field: FieldPlan, put: str, plan: MessagePlan) -> str:
+    """Return code that writes a field outside oneofs if it is present."""
+    read = f"v = d[n{i}]\nif {_condition(field, lean=plan.lean and not plan.flat)}:\n{_inside(_write(i, field, put))}"
+    return f"if n{i} in d:\n{_inside(read)}" if plan.lean else read
 
 
 def _condition(field: FieldPlan, *, lean: bool) -> str:

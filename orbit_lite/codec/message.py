@@ -202,7 +202,7 @@ class Message(betterproto.Message):
         value = raw_state(self).get(name)
         if isinstance(value, betterproto.Message) and not value._serialized_on_wire:
             return any(is_sent(field, value) for field in plan_of(type(self)).fields if field.name == name)
-        return super().is_set(name)
+        return value is not UNSET and super().is_set(name)
 
     def to_dict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> dict[str, Any]:
         """Return the fields as values that `json.dumps` turns into protobuf's JSON."""

@@ -116,7 +116,8 @@ class MessagePlan:
     fields: sorted by number. oneofs: their names. blank: the `__dict__` of a message without content.
     lean: the class derives from codec.Message, whose `__dict__` omits unset fields.
     flat: a generated class with only single scalars, none with a oneof, a default or a check. It has no hook for
-    assignments, so Python stores its fields as fast as a plain object's.
+    assignments, so Python stores its fields as fast as a plain object's, and an assigned UNSET too. The classes of
+    orbit_proto are never flat: programs get them by upgrading, and may rely on the hook to clear a field.
     unset: the values that `field_states` returns for unset fields.
     """
 
@@ -201,7 +202,8 @@ def _plan(cls: type[betterproto.Message]) -> MessagePlan:
     _mark_read_defaults(metadata, planned)
     lean = hasattr(cls, "_orbit_prepare")
     blank = {} if lean else unset | common
-    flat = lean and "_full_name" in vars(cls) and all(map(_is_flat, planned))
+    is_ours = cls.__module__.startswith("orbit_proto.")
+    flat = lean and not is_ours and "_full_name" in vars(cls) and all(map(_is_flat, planned))
     return MessagePlan(cls=cls, fields=planned, oneofs=oneofs, blank=blank, lean=lean, unset=unset | common, flat=flat)
 
 

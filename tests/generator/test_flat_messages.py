@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from orbit_lite.codec import DecodeError, EncodeError, decode, encode
 from orbit_lite.codec.plan import plan_of
+from orbit_proto.grpc.health.v1 import HealthCheckRequest
 
 SCHEMA = """syntax = "proto3";
 enum Kind { NONE = 0; SOME = 200; }
@@ -58,3 +59,22 @@ def test_a_sub_message_is_present_once_it_is_assigned_to(made):
     assert (table.total.d, betterproto.serialized_on_wire(table.total), encode(table)) == (0, False, b"")
     table.total.d = 0
     assert (betterproto.serialized_on_wire(table.total), encode(table)) == (True, b"\x22\x00")
+
+
+def test_the_placeholder_clears_a_field_of_the_library_s_messages():
+    request = HealthCheckRequest(service="shop")
+    request.service = betterproto.PLACEHOLDER
+    assert (request.service, request.is_set("service"), encode(request)) == ("", False, b"")
+
+
+def test_a_field_that_was_assigned_the_placeholder_is_not_set_and_not_sent(made):
+    ours = made.module()
+    for field in plan_of(ours.Row).fields:
+        theirs = made.filled("Row", 1)
+        row = decode(ours.Row, theirs.SerializeToString())
+        setattr(row, field.name, betterproto.PLACEHOLDER)
+        theirs.ClearField(field.name)
+        assert not row.is_set(field.name)
+        assert encode(row) == theirs.SerializeToString()
+        table = made.theirs("Table")(rows=[{"d": 1}] * 150 + [theirs])
+        assert encode(ours.Table([ours.Row(d=1)] * 150 + [row])) == table.SerializeToString()
