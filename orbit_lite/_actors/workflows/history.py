@@ -271,14 +271,16 @@ class History:
         """Notice a request that stands in the place of a saved step of its name."""
         if not self._places:
             for row in self.unasked.values():
-                may_be_mended = row.spent and not _is_required(row)  # its arguments may be why the run had failed
-                if row.branch and not row.is_added and row.status != "cancelled" and not may_be_mended:
+                if row.branch and not row.is_added and row.status != "cancelled" and not _may_be_mended(row):
                     self._places[row.kind, row.name, row.anchor].append(row)
         for one in (one for one in new if one.work is not None):
             for row in self._first(self._places[one.kind, one.name, one.anchor], 1):
                 if one.values and self._findings.values.setdefault(one.shape, one.values) != one.values:
                     self._findings.unsteady.add(one.shape)
-                self._note_other_arguments(row)
+                if (one.digest, one.target, one.values) == (row.digest, row.target, row.values):
+                    self._doubt(row)
+                else:
+                    self._note_other_arguments(row)
                 return
 
     def _note_other_arguments(self, row: StepRow) -> None:
@@ -313,7 +315,7 @@ class History:
             if len(fitting) == 1 or (fitting and row.kind == "sleep"):
                 self._take(next((one for one in fitting if one in refused), fitting[0]), row, found)
         for one, row in refused.items():
-            if _id_of(row) not in self.unasked:
+            if _id_of(row) not in self.unasked or _may_be_mended(row):
                 continue
             if one.kind != "sleep":
                 self._note_other_arguments(row)
@@ -353,6 +355,11 @@ def _is_required(row: StepRow) -> bool:
         and row.kind != "sleep"
         and (row.is_outcome or row.kind == "child" or bool(row.attempts or row.calls))
     )
+
+
+def _may_be_mended(row: StepRow) -> bool:
+    """Return whether a retry has opened a step again. Its arguments may be why the run had failed."""
+    return bool(row.spent) and not _is_required(row)
 
 
 def _order(one: Request | StepRow) -> tuple[int, list[int], int]:

@@ -372,3 +372,34 @@ async def test_now_and_uuid_stay_the_same_after_a_new_step(node, new):
     assert await new.go(code) == seen[0]
     await new.go(code)
     assert (seen[0][0], len({*seen[0][1:], *seen[-1][1:]})) == (60, 4)
+
+
+@virtual_time
+async def test_a_retry_may_correct_the_arguments_of_the_step_that_failed(node, new, any_rows):
+    async def parse(text):
+        return await new.effect(int(text))
+
+    async def flow(me):
+        numbers = [await me.context.step("parse", parse, text) for text in ("123" if new.is_new else "1x3")]
+        await me.context.sleep(600)
+        return numbers
+
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    new.is_new = True
+    await run.retry()
+    await asyncio.sleep(60)
+    await node.restart()
+    assert (await run.result(timeout=DAY), new.effects) == ([1, 2, 3], [1, 2, 3])
+
+
+@pytest.mark.parametrize("was_gathered", [False, True])
+@virtual_time
+async def test_equal_steps_that_change_their_branches_are_not_said_to_have_other_arguments(node, new, was_gathered):
+    async def code():
+        if new.is_new != was_gathered:
+            return await asyncio.gather(new.do("draw"), new.do("draw"))
+        return [await new.do("draw"), await new.do("draw")]
+
+    assert await new.go(code) == "paused"
+    assert "unclear to which place" in new.problem
