@@ -241,3 +241,18 @@ async def test_both_kinds_of_stub_of_betterproto2_work(serve, cardinality):
     types = [Second] * (1 + cardinality.client_streaming)
     call = getattr(ServiceStub(served.channel), f"_{shape}")(PATH, request, *types)
     assert ([reply async for reply in call] if cardinality.server_streaming else [await call]) == [Second("AB")]
+
+
+@pytest.mark.parametrize("client", [grpclib.client, rpc], ids=["grpclib", "ours"])
+@pytest.mark.parametrize("cardinality", Cardinality)
+async def test_a_call_knows_its_peer_once_the_request_is_sent(client, cardinality):
+    async def handler(stream):
+        await stream.send_message(await stream.recv_message())
+
+    async with (
+        connected(Service(handler, cardinality), client) as (channel, server),
+        channel.request(PATH, cardinality, StringValue, StringValue) as stream,
+    ):
+        await stream.send_message(StringValue("a"), end=True)
+        assert (stream.peer.addr(), stream.peer.cert()) == (("127.0.0.1", server.port), None)
+        assert [reply.value async for reply in stream] == ["a"]

@@ -306,6 +306,7 @@ class ClientCall(Generic[Q, R]):
         except _FAILURES as error:
             self._fail(error)
         self._ended = end
+        self.peer = stream.peer
         if self._failure is not None:  # the call was cancelled while it opened
             stream.reset(ErrorCode.CANCEL)
             raise self._failure
