@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
+import warnings
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
@@ -80,12 +81,13 @@ def former_members(enum: str, values: Mapping[str, int]) -> dict[str, int]:
 
 def of_request(package: str, type_name: str, *, streams: bool) -> str:
     """Return the name of a method's first argument, which betterproto derives from how it imports the type."""
-    reference = get_type_reference(
-        package=package,
-        imports=set(),
-        source_type=f".{type_name}",
-        typing_compiler=None,  # type: ignore[arg-type]  # only needed to unwrap
-        unwrap=False,
-    )
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # it calls `os.path.commonprefix`
+        reference = get_type_reference(
+            package=package,
+            imports=set(),
+            source_type=f".{type_name}",
+            typing_compiler=None,  # type: ignore[arg-type]  # only needed to unwrap
+            unwrap=False,
+        )
     name = safe_snake_case(reference) + "_iterator" * streams
     return f"{name}_" if name in ("self", "timeout", "deadline", "metadata") else name
