@@ -36,7 +36,8 @@ class Checks:
     """is_forced: classes may refuse what the file has. unchecked: the types for which the node has no class.
 
     A name that the code does not know is a slip in a line that a person wrote, and a leftover of earlier code in a
-    backup, where it only gives `warnings`. An export may have both: there, a name close to a known one is a slip.
+    backup, where it only gives `warnings`. An export may have both: there, a name close to a known one is a slip,
+    unless it is that of a type, whose actors replace no others.
     """
 
     def __init__(self, editor: Editor, *, is_forced: bool, is_backup: bool) -> None:

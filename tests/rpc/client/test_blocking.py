@@ -449,7 +449,9 @@ def test_ctrl_c_cancels_the_call(channel: BlockingChannel, echo: Echo, method: s
 
 
 def loop_threads() -> list[threading.Thread]:
-    return [thread for thread in threading.enumerate() if thread.name.startswith("orbit-lite")]
+    """Return our threads, but not those of `orbit_lite.grpcio`, which outlive its tests."""
+    others = ("orbit-lite grpcio", "orbit-lite callbacks")
+    return [one for one in threading.enumerate() if one.name.startswith("orbit-lite") and one.name not in others]
 
 
 def test_one_thread_starts_with_the_first_call_and_ends_with_close(port: int) -> None:
