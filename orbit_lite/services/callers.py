@@ -68,8 +68,13 @@ def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> Inv
     if is_internal(request):
         check_node(current_call())
     if allow is not None and (launcher := allow(request.reference.addressable_type, request.method)):
+        from orbit_lite._actors.idempotency import call_digest, key_mark  # noqa: PLC0415  # Raft alone needs no actors
+
         id, *others = parse_arguments(request.arguments) or [None]
-        return replace(request, arguments=render_arguments([[id, launcher], *others]))
+        call_id = request.call_id
+        if (mark := key_mark(call_id)) is not None:  # or another caller's key would give that caller's answer
+            call_id = f"{mark}:{call_digest(call_id, render_arguments([launcher]))}"
+        return replace(request, arguments=render_arguments([[id, launcher], *others]), call_id=call_id)
     return request
 
 

@@ -232,6 +232,10 @@ async def test_a_run_knows_its_launcher_and_is_kept_from_others_through_another_
         await admin.actor(Loan, "a").approve()
         for client in (ann, admin):
             assert await client.get_run(client.actor(Loan, "a").grant, "1").result() == ["ann"] * 5
+        first, again = [await ann.launch(ann.actor(Loan, "keyed", idempotency_key="k").grant) for _ in range(2)]
+        assert first.id == again.id
+        with pytest.raises(OrbitError, match="key was used before"):
+            await bob.launch(bob.actor(Loan, "keyed", idempotency_key="k").grant)
 
 
 async def test_only_those_who_may_query_learn_who_holds_a_value(tmp_path):
