@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -36,6 +37,12 @@ def files_of(descriptors: Sequence[bytes], sources: Sequence[str] = ()) -> dict[
             files.setdefault(folder / "__init__.py", b"")
         files[Path(*package.path, "__init__.py")] = _module(Scope(schema, package)).encode()
     return files
+
+
+def sources_of(module: bytes) -> set[str]:
+    """Return the names of the .proto files in the head of a module that we wrote, or betterproto's plugin."""
+    found = re.search(r"^# sources:(.*(?:\n#   .*)*)", module.decode(errors="replace"), re.MULTILINE)
+    return {name.strip() for name in re.split(r", |\n#", found[1])} - {""} if found else set()
 
 
 def _module(scope: Scope) -> str:

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
-from orbit_lite._generator.modules import DESCRIPTORS, MARK, files_of
+from orbit_lite._generator.modules import DESCRIPTORS, MARK, files_of, sources_of
 from orbit_lite.codec import DecodeError, decode
 from orbit_lite.codec.descriptors import FileSet
 from orbit_lite.errors import ConfigurationError, IoError, ParseError, quote
@@ -114,6 +114,17 @@ def state_of(target: Path, content: bytes) -> str:
     if target.suffix == ".py" and found.strip() and MARK.encode() not in found:
         raise IoError(f"{quote(str(target))!r} was not generated, and is not overwritten; name another folder by --out")
     return "differs"
+
+
+def check_sources(target: Path, content: bytes, include: Sequence[Path]) -> list[str]:
+    """Return a warning for each .proto file that an existing module loses. Raises IoError if that file still exists."""
+    lost = sorted(sources_of(target.read_bytes()) - sources_of(content))
+    if forgotten := [name for name in lost if any((folder / name).is_file() for folder in include)]:
+        raise IoError(
+            f"{quote(str(target))!r} would lose the classes of {', '.join(forgotten)}: "
+            "pass all files of its package, or delete the module first"
+        )
+    return [f"{quote(str(target))!r} loses the classes of {name}" for name in lost]
 
 
 def write(target: Path, content: bytes) -> None:

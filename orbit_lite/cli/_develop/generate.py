@@ -79,6 +79,9 @@ def generate(
     files = generated.files
     changes = {path: state for path in sorted(files) if (state := protoc.state_of(out / path, files[path]))}
     if not check:
+        for path, state in changes.items():
+            if state == "differs":
+                warn(*protoc.check_sources(out / path, files[path], include))
         for path in changes:
             protoc.write(out / path, files[path])
     if as_json:

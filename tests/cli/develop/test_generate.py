@@ -223,3 +223,20 @@ def test_a_descriptor_set_needs_no_protoc(orbit, tmp_path, monkeypatch):
     assert not (tmp_path / "out").exists()
     assert orbit(*arguments, codec / "features.binpb").status == 0
     assert "class Scalars(" in (tmp_path / "out/orbit/test/features/__init__.py").read_text()
+
+
+def test_a_part_of_a_package_does_not_replace_the_whole(orbit, protos, package):
+    command = ("generate", "-I", protos, "-o", package)
+    orbit(*command, "shop.proto")
+    before = protoc.read_tree(Path(package))
+
+    told = orbit(*command, "money.proto")
+    assert told.status != 0
+    assert "would lose the classes of shop.proto" in told.err
+    assert protoc.read_tree(Path(package)) == before
+
+    (protos / "shop.proto").unlink()
+    told = orbit(*command, "money.proto")
+    assert told.status == 0
+    assert "loses the classes of shop.proto" in told.err
+    assert "class Order" not in Path(package, "shop/v1/__init__.py").read_text()
