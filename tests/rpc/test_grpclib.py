@@ -1,6 +1,7 @@
 """A program written for grpclib runs after a change of its imports. grpclib itself is the oracle."""
 
 import asyncio
+import errno
 import json
 import pickle
 import socket
@@ -256,3 +257,29 @@ async def test_a_call_knows_its_peer_once_the_request_is_sent(client, cardinalit
         await stream.send_message(StringValue("a"), end=True)
         assert (stream.peer.addr(), stream.peer.cert()) == (("127.0.0.1", server.port), None)
         assert [reply.value async for reply in stream] == ["a"]
+
+
+@pytest.mark.parametrize("client", [grpclib.client, rpc])
+async def test_a_failed_dial_is_an_os_error(client, tmp_path):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        for address, kind, number in [
+            ({"port": closed.getsockname()[1]}, ConnectionRefusedError, errno.ECONNREFUSED),
+            ({"path": str(tmp_path / "s")}, OSError, errno.ENOENT),
+        ]:
+            async with client.Channel(**address) as channel:
+                for _ in range(2):  # ours fails the second call without a dial
+                    with pytest.raises(kind) as raised:
+                        await HealthStub(channel).check(HealthCheckRequest())
+                    assert raised.value.errno == number
+                    assert isinstance(pickle.loads(pickle.dumps(raised.value)), kind)  # noqa: S301  # our own
+                    assert isinstance(raised.value, ConnectError) == (client is rpc)
+
+
+async def test_channel_and_server_take_a_loop():
+    class Health(HealthBase):
+        async def check(self, request):
+            return HealthCheckResponse(1)
+
+    async with connected(Health(), loop=asyncio.get_running_loop()) as (channel, _):
+        assert (await HealthStub(channel).check(HealthCheckRequest())).status == 1

@@ -7,6 +7,7 @@ server, use the pool.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import random
 import warnings
@@ -51,6 +52,17 @@ _DEFAULT = TransportConfig()
 R = TypeVar("R")
 
 
+class _DialFailed(ConnectError, OSError):
+    """A ConnectError that programs written for grpclib catch, too."""
+
+
+class _DialRefused(_DialFailed, ConnectionRefusedError):
+    """The same, if nothing listens at the address."""
+
+
+_DialFailed.__name__ = _DialRefused.__name__ = ConnectError.__name__  # for logs, and for programs that compare it
+
+
 class Channel(CallMethods):
     """Calls to one server. Use it as `async with Channel(host, port) as channel`, or `close` it when done.
 
@@ -69,6 +81,7 @@ class Channel(CallMethods):
     that of `https_proxy` or `http_proxy`; False = none. Hosts in `no_grpc_proxy`, or else `no_proxy`, need none.
     server_hostname: the name that the server's certificate must have, if that is not `host`.
     codec, status_details_codec: as in grpclib, whose `Configuration` may also stand for `config`.
+    loop: has no effect; a channel uses the loop of its calls.
     """
 
     def __init__(
@@ -89,6 +102,7 @@ class Channel(CallMethods):
         server_hostname: str | None = None,
         codec: CodecBase | None = None,
         status_details_codec: StatusDetailsCodecBase | None = None,
+        loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         if path is not None and (host is not None or port is not None):
             raise ValueError("path: a channel has either a path or a host and port")
@@ -115,6 +129,7 @@ class Channel(CallMethods):
         self._redial = Redial(Backoff(redial_initial))
         self._has_to_last = 0.0  # if the connection ends before this loop time, that counts as a failed dial
         self._failure = ""  # why there is no connection now
+        self._errno: int | None = None  # of the last dial
         self._is_reachable = True
         self._dialling: asyncio.Task[Connection] | None = None
         self._closed = False
@@ -254,7 +269,7 @@ class Channel(CallMethods):
         wait = self._redial.next_dial - asyncio.get_running_loop().time()
         patience = self.config.connect_timeout if self._is_reachable else 0.0
         if wait > patience and self._dialling is None and not self._closed:
-            raise ConnectError(f"{self._failure}; next attempt in {wait:.1f} s", peer=self.endpoint.url)
+            raise self._dial_error(f"{self._failure}; next attempt in {wait:.1f} s")
         return await self._connect(wait)
 
     async def _connect(self, delay: float = 0.0) -> Connection:
@@ -270,20 +285,26 @@ class Channel(CallMethods):
         if dialling.cancelled():
             raise self._closed_error()
         if isinstance(failure := dialling.exception(), ConnectError):
-            raise ConnectError(failure.message, peer=self.endpoint.url) from failure  # a new one for each waiting call
+            raise self._dial_error(failure.message) from failure  # a new one for each waiting call
         return dialling.result()
+
+    def _dial_error(self, message: str) -> ConnectError:
+        error = (_DialRefused if self._errno == errno.ECONNREFUSED else _DialFailed)(message, peer=self.endpoint.url)
+        error.errno = self._errno
+        return error
 
     def _closed_error(self) -> ConnectError:
         return ConnectError("the channel is closed", peer=self.endpoint.url, retryable=False)
 
     def _dialled(self, task: asyncio.Task[Connection]) -> None:
-        self._dialling = None
+        self._dialling = self._errno = None
         if task.cancelled():
             return
         if (error := task.exception()) is None:
             return
         log.debug("dial of %s failed: %s", self.endpoint, error)
         self._failure = error.message if isinstance(error, OrbitError) else "cannot connect"
+        self._errno = getattr(error.__cause__, "errno", None)
         self._is_reachable = False
         self._redial.failed(asyncio.get_running_loop().time(), random.random())
 

@@ -99,6 +99,7 @@ class Server:
         utilization: Callable[[], float] | None = None,
         codec: CodecBase | None = None,
         status_details_codec: StatusDetailsCodecBase | None = None,
+        loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         """Raises ConfigurationError if two handlers serve the same method.
 
@@ -109,6 +110,7 @@ class Server:
         count: keep statistics of each method, in `stats`. tracing: makes spans for the calls; None = there are none.
         utilization: returns how busy the server is, 1 = fully, if the CPU does not show it. Implies `report_load`.
         codec, status_details_codec: as in grpclib, whose `Configuration` may also stand for `config`.
+        loop: has no effect; a server uses the loop that starts it.
         """
         if config is not None and not isinstance(config, ServerConfig):
             from orbit_lite.rpc._extensions import settings_of  # noqa: PLC0415  # see `_extend`
