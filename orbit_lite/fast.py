@@ -3,14 +3,14 @@
 A fast path handles the common case, and falls back to a plain path that handles every case. `python -X orbit-plain`
 turns all fast paths off. Use it to find out whether one of them causes a problem. `nox -s plain` runs the tests so.
 
-A tiny unary call takes about 70 Python calls at both ends together, and 740 without fast paths.
+A row stays in this table only if its own benchmark costs at least 5 % more without it.
 
 | fast path | plain path |
 |---|---|
 | `http2.whole` reads a run of requests or responses, each of two or three frames, in one step | `http2.reading`, frame by frame |
 | `http2.fields` caches header blocks for each state of the HPACK table | HPACK for each block |
 | `http2.connection` makes no object for a stream that carries only a whole request and its response | an `http2.streams.Stream` for each |
-| `http2.connection` joins small messages in one DATA frame | a frame for each |
+| `http2.reading` joins small DATA frames in one event | an event for each |
 | `rpc.client.unary` runs a call in one coroutine, with an `rpc.link.exchange` instead of a stream | `ClientCall` |
 | `grpcio._rpc` makes a unary call by such an exchange, without a task | a task with a `ClientCall` |
 | `rpc.link.connection`, `rpc.link.stream`, `rpc.client.call` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` |

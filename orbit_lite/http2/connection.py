@@ -13,7 +13,6 @@ from __future__ import annotations
 from typing import Any
 
 from orbit_lite import _compat
-from orbit_lite.fast import FAST
 from orbit_lite.http2 import frames as wire
 from orbit_lite.http2 import settings as names
 from orbit_lite.http2.abuse import Budgets
@@ -46,10 +45,7 @@ class Connection:
 
     __slots__ = (
         "_closing",
-        "_frame_at",
-        "_frame_end",
         "_frames_sent",
-        "_joinable",
         "_lending",
         "_next_id",
         "_opening",
@@ -133,8 +129,6 @@ class Connection:
         self._lending: Lending | None = None  # most connections need none
         self._opening: ReadyBlock | None = None  # first block of the last whole request or response
         self._closing: ReadyBlock | None = None  # trailers of the last whole response
-        self._joinable = 0  # the stream whose DATA frame at the end of `out` may grow
-        self._frame_at = self._frame_end = 0  # where that frame begins and ends
         self._frames_sent = 0  # DATA frames, or parts of one, that the budgets do not count yet
         self._start()
 
@@ -169,7 +163,7 @@ class Connection:
     def take_output(self) -> bytearray:
         """Remove the output and return it, to be sent now."""
         out, self.out = self.out, bytearray()
-        self.answers = self._joinable = 0
+        self.answers = 0
         self.budgets.frames_sent += self._frames_sent
         self._frames_sent = 0
         return out
@@ -277,19 +271,8 @@ class Connection:
         largest = self.peer.max_frame_size
         out = self.out
         if size <= largest:
-            at = len(out)
-            if (
-                FAST
-                and self._joinable == stream.id
-                and self._frame_end == at
-                and (whole := at - self._frame_at - 9 + size) <= largest
-            ):  # messages of one turn share a frame, since a frame costs both ends more than a small message
-                HEAD.pack_into(out, self._frame_at, whole << 8, END_STREAM if end else 0, stream.id)
-            else:
-                self._joinable, self._frame_at = stream.id, at
-                out += HEAD.pack(size << 8, END_STREAM if end else 0, stream.id)
+            out += HEAD.pack(size << 8, END_STREAM if end else 0, stream.id)
             out += data
-            self._frame_end = len(out)
             self._frames_sent += 1
         else:
             view = memoryview(data)
