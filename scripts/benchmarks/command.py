@@ -110,7 +110,7 @@ def arguments() -> argparse.Namespace:
     add("--quick", action="store_true", help="one short repeat of everything: shows that it runs, not how fast")
     add("--json", type=Path, metavar="FILE", help="write all figures of all repeats")
     add("--svg", type=Path, metavar="FILE", help="write a plot")
-    add("--markdown", type=Path, metavar="FILE", help="renew the marked tables of this page")
+    add("--markdown", type=Path, metavar="FILE", help="renew the tables of this page, by default all")
     add = parser.add_argument_group("the scenario failover").add_argument
     add("--case", action="append", default=[], metavar="TEXT", help="only cases with this in their name")
     add("--tls", action="store_true", help="nodes and clients use certificates")
@@ -169,16 +169,19 @@ def main() -> int:
     run.against = options.against and os.path.abspath(shutil.which(options.against) or "")
     if options.quick:
         run.repeats, run.seconds, run.quick = QUICK_REPEATS, QUICK_SECONDS, True
-    before = os.getloadavg()
+    everything = summary.SCENARIOS if options.markdown else [name for name in SCENARIOS if name != STEADY]
+    if options.markdown and not options.case:
+        run.cases = summary.FAULTS
+    before, status = os.getloadavg(), 0
     try:
-        measure(run, options.scenario or [name for name in SCENARIOS if name != STEADY], console)
+        measure(run, options.scenario or everything, console)
     except SideFailed as error:
         console.print(f"scripts/bench: {error}", markup=False)
-        return 1
+        status, options.markdown = 1, None  # what was measured before is still shown
     facts = report.Facts.gather(run, sys.argv[1:], before, os.getloadavg())
     report.show(Console(), run, facts)
     write(options, run, facts)
-    return 0
+    return status
 
 
 def write(options: argparse.Namespace, run: Run, facts: report.Facts) -> None:

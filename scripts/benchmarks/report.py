@@ -6,6 +6,7 @@ import json
 import os
 import platform
 import shlex
+import sysconfig
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from importlib import metadata
@@ -178,7 +179,7 @@ class Facts:
         return cls(
             command=shlex.join(["scripts/bench", *arguments]),
             machine=f"{os.cpu_count()} × {cpu_name()}, {platform.system()} {platform.release()}",
-            python=f"{platform.python_implementation()} {platform.python_version()}",
+            python=f"{platform.python_implementation()} {platform.python_version()}{build()}",
             packages={name: version for name in PACKAGES if (version := version_of(name))},
             repeats=run.repeats,
             seconds=run.seconds,
@@ -273,6 +274,13 @@ def rows(results: Results, scenario: str) -> Iterator[Row]:
             yield (case, contender, number(spread.median, decimals), width, *compared, *rest)
 
 
+def build() -> str:
+    """Return how CPython was built, if it tells: profile-guided optimization makes it a tenth faster or more."""
+    if not (arguments := sysconfig.get_config_var("CONFIG_ARGS")):
+        return ""
+    return f" built {'with' if '--enable-optimizations' in arguments else 'without'} `--enable-optimizations`"
+
+
 def target_title(facts: Facts) -> str:
     return "targets (of a quick run: not to be quoted)" if facts.quick else "targets"
 
@@ -290,9 +298,11 @@ def judged(run: Run) -> list[Verdict]:
 def target_rows(run: Run) -> Iterator[Row]:
     for verdict in judged(run):
         target, found = verdict.target, verdict.found
+        if found is None:
+            continue
         sign = "" if target.more else "≤ "
         bounds = ["" if bound is None else f"{sign}{bound:g} {target.unit}" for bound in (target.least, target.goal)]
-        figures = ("", "") if found is None else (f"{found.median:.2f}", f"{found.low:.2f}–{found.high:.2f}")
+        figures = (f"{found.median:.2f}", f"{found.low:.2f}–{found.high:.2f}")
         yield (target.name, *bounds, *figures, verdict.text)
 
 

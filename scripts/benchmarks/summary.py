@@ -1,158 +1,130 @@
 """The tables of docs/contributing/performance.md: a few figures of each scenario. Pure.
 
 Each table stands between two marks of the page. A run replaces the tables whose scenarios it has all measured.
+If it has measured only a part of the page, each of those tables says so by a caption of its own.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks.actors import actors, durable, live, rows, shards, workflows
-from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, RELEASE, STAGES, WORKS
+from benchmarks.actors import actors, durable, live, shards, workflows
+from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import etcd, failover, raft
 from benchmarks.network import balancing, drop_in, first_reply, memory, stream, telemetry, tls, unary
 from benchmarks.network import table as echo_table
-from benchmarks.operations import data, following
-from benchmarks.results import Results
+from benchmarks.operations import following
+from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
+from benchmarks.targets import against, times
 
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """A row. peers: the contenders to show beside ours. has_ratio: with ours divided by theirs."""
+    """A row. peers: the contenders to show beside ours.
+
+    quotient: finds a row that is only a ratio, since other rows have its parts.
+    """
 
     text: str
     scenario: str
     case: object
     metric: str = "calls_per_s"
     peers: tuple[str, ...] = ()
-    has_ratio: bool = False
+    quotient: Callable[[Results], Spread | None] | None = None
+
+    def of(self, results: Results) -> Spread | None:
+        if self.quotient is not None:
+            return self.quotient(results)
+        return results.spread(self.scenario, str(self.case), OURS, self.metric)
 
 
-_GRPC, _RAY = (REFERENCE, "grpclib"), (actors.RAY,)
-_DIRECT, _ALONE, _WAITING, _, _FORWARDED = (case.text for case in actors.CASES)
-_DATABASE = (durable.ON_DATABASE,)
+def _ratio(text: str, scenario: str, case: str, theirs: str, ours: str = OURS) -> Figure:
+    return Figure(text, scenario, case, quotient=times(scenario, case, ours=ours, theirs=theirs))
+
+
+def _against(text: str, scenario: str, case: object, other: object, metric: str = "calls_per_s") -> Figure:
+    return Figure(text, scenario, case, metric, quotient=against(scenario, str(case), str(other), metric))
+
+
+_GRPC, _POSTGRES = (REFERENCE, "grpclib"), (durable.POSTGRES,)
+_DIRECT, _, _WAITING, _, _FORWARDED = (case.text for case in actors.CASES)
+_TOTALS = {"all": "durable call", "all, for a transfer": "transfer", "all, for a first call": "first call"}
+#: The cases of the scenario `failover` that the page shows.
+FAULTS = (failover.LEADER, failover.FROZEN, failover.DEAF, failover.ON_ETCD)
 
 TABLES = {
     "calls": (
-        Figure("tiny gRPC calls/s", "unary", unary.case("tiny", 16), peers=_GRPC),
-        Figure("typical gRPC calls/s", "unary", unary.case("typical", 16), peers=_GRPC),
-        Figure("a tiny call alone, p50 in µs", "unary", unary.case("tiny", 1), "p50_us", _GRPC),
+        Figure("tiny gRPC calls/s, 1 in flight", "unary", unary.case("tiny", 1), peers=_GRPC),
+        Figure("tiny gRPC calls/s, 16 in flight", "unary", unary.case("tiny", 16), peers=_GRPC),
+        Figure("typical gRPC calls/s, 16 in flight", "unary", unary.case("typical", 16), peers=_GRPC),
         Figure("messages/s on one stream", "stream", stream.CASE, peers=_GRPC),
         Figure(
             "a typical message through the codec, µs", "codec", "typical", "all_us", ("betterproto", "protobuf upb")
         ),
-        Figure("a server's memory per idle connection, KB", "memory", memory.CONNECTIONS, "kb", _GRPC),
-    ),
-    echo_table.SCENARIO: (
-        Figure(
-            f"CPU of an {echo_table.CASE}, µs",
-            echo_table.SCENARIO,
-            echo_table.CASE,
-            "cpu_us",
-            (REFERENCE,),
-            has_ratio=True,
+        Figure(f"CPU of an {echo_table.CASE}, µs", echo_table.SCENARIO, echo_table.CASE, "cpu_us", (REFERENCE,)),
+        Figure("server memory per idle connection, KB", "memory", memory.CONNECTIONS, "kb", _GRPC),
+        *(
+            Figure(f"CPU from start to first reply, `{case}`, ms", first_reply.SCENARIO, case, "cpu_ms", ("grpclib",))
+            for case in first_reply.CASES
         ),
     ),
     "grpcio": tuple(
-        Figure(f"{case.name}, calls/s", drop_in.SCENARIO, case.name, peers=(drop_in.THEIRS,), has_ratio=True)
-        for case in drop_in.CASES
-    ),
-    "start": tuple(
-        Figure(f"`{case}`, ms of CPU", first_reply.SCENARIO, case, "cpu_ms", ("grpclib",), has_ratio=True)
-        for case in first_reply.CASES
-    ),
-    "actors": (
-        Figure("actor calls/s", "actors", _DIRECT, peers=_RAY),
-        Figure("actor calls/s of a method that awaits", "actors", _WAITING, peers=_RAY),
-        Figure("actor calls/s, each forwarded by another node", "actors", _FORWARDED),
-        Figure("an actor call alone, p50 in µs", "actors", _ALONE, "p50_us", _RAY),
-    ),
-    "durable": (
-        Figure("durable calls/s", "durable", durable.DIFFERENT),
-        Figure("durable calls/s of one actor", "durable", durable.ONE),
-        Figure("a durable call alone, p50 in µs", "durable", durable.ALONE, "p50_us"),
-        Figure("transactions/s across two nodes", "transactions", durable.UNIFORM, peers=(durable.POSTGRES,)),
-        Figure("transactions/s with 10 % on one hot actor", "transactions", durable.HOT, peers=(durable.POSTGRES,)),
-    ),
-    "workflows": tuple(
-        Figure(f"five-step workflows/s on {case}", workflows.SPEED, case, peers=(workflows.RESTATE,))
-        for case in (workflows.case(nodes, count) for nodes in workflows.CLUSTERS for count in workflows.IN_FLIGHT)
-    ),
-    "runs": (
-        Figure(f"{workflows.MEMORY}, MiB", workflows.SIZE, workflows.MEMORY, "figure"),
-        Figure(f"{workflows.SECOND_HALF}, MiB", workflows.SIZE, workflows.SECOND_HALF, "figure"),
-        Figure(workflows.STEP_COST, workflows.SIZE, workflows.STEP_COST, "figure"),
-    ),
-    data.SCENARIO: (
-        *(
-            Figure(f"{command}: {text}, growth for 10 times the actors", data.SCENARIO, data.compared(command), metric)
-            for command in data.COMMANDS
-            for metric, text in data.RATIOS.items()
-        ),
-        *(Figure(f"{case}, s", data.SCENARIO, case, "s") for case in map(data.sized, data.COMMANDS)),
-    ),
-    "live": tuple(Figure(case, live.SCENARIO, case, "figure") for case in (live.WAY, *live.DELIVERIES.values())),
-    "rows": (
-        *(Figure(case.text, rows.SCENARIO, case.text, "figure") for case in rows.CASES),
-        Figure(f"{rows.MEMORY}, MiB", rows.SCENARIO, rows.MEMORY, "figure"),
-    ),
-    COMMIT: tuple(
-        Figure(f"durable calls/s, {case}", COMMIT, case, peers=(durable.POSTGRES,), has_ratio=True) for case in CALLS
-    ),
-    RELEASE: tuple(Figure(f"{case}, per s", RELEASE, case) for case in WORKS),
-    following.FOLLOW: tuple(
-        Figure(f"durable calls/s, {case}", following.FOLLOW, case, peers=(following.NONE,), has_ratio=True)
-        for case in following.CASES
-    ),
-    STAGES: (Figure("all", STAGES, "all", "python_calls"),),
-    "failover": (
-        *(Figure(f"{case}, s", "failover", case, "s") for case in failover.WAITS),
-        Figure("calls that failed, in all trials", "failover", failover.ALL, "failed"),
-    ),
-    "leases": (
-        Figure(f"minutes of {failover.LOAD}", "failover", failover.LOAD, "minutes"),
-        Figure("leases lost meanwhile", "failover", failover.LOAD, "lost"),
-    ),
-    "idle": (Figure("CPU of an idle cluster, % of a core", "idle", failover.IDLE, "percent"),),
-    "raft": (
-        Figure("puts/s, 64 in flight", "raft", raft.case(64), peers=(raft.ETCD,)),
-        Figure("a put alone, p50 in µs", "raft", raft.case(1), "p50_us", (raft.ETCD,)),
-    ),
-    "state": (
-        Figure("durable calls/s on the Raft log", "state", durable.DIFFERENT, peers=_DATABASE),
-        Figure("transactions/s on the Raft log", "state", durable.UNIFORM, peers=_DATABASE),
-    ),
-    "shards": tuple(
-        Figure(f"{text}, {case.shards} shard{'s' * (case.shards > 1)}", "shards", case, metric)
-        for text, cases, metric in (
-            ("calls/s of a method that computes", shards.LONG, "calls_per_s"),
-            ("node's CPU per short call, µs", shards.SHORT, "server_us"),
-            ("node's CPU per durable call, µs", shards.DURABLE, "server_us"),
-            ("node's memory, MiB", shards.SHORT, "mib"),
-        )
-        for case in reversed(cases)
-    ),
-    "balancing": (
-        *(Figure(f"{case}: p99 in µs", "balancing", case, "p99_us") for case in (*balancing.CASES, balancing.KILLED)),
-        Figure(f"{balancing.KILLED}: lost calls", "balancing", balancing.KILLED, "lost"),
+        Figure(f"{case.name}, calls/s", drop_in.SCENARIO, case.name, peers=(drop_in.THEIRS,)) for case in drop_in.CASES
     ),
     "overhead": (
         Figure("tiny calls/s with mutual TLS", "tls", tls.CALLS, peers=(REFERENCE,)),
-        Figure("new connections/s that resume a TLS session", "tls", tls.CONNECTIONS, peers=(REFERENCE,)),
-        Figure("new connections/s with a full handshake", "tls", tls.WHOLE, peers=(REFERENCE,)),
-        Figure("tiny calls/s without metrics", "telemetry", telemetry.OFF),
-        Figure("tiny calls/s with metrics", "telemetry", telemetry.METRICS),
-        Figure("tiny calls/s with metrics, 1 % traced", "telemetry", telemetry.TRACES),
+        Figure("full TLS handshakes/s", "tls", tls.WHOLE, peers=(REFERENCE,)),
+        _against("tiny calls/s with metrics ÷ without", "telemetry", telemetry.METRICS, telemetry.OFF),
+        _against("the same, 1 % traced", "telemetry", telemetry.TRACES, telemetry.OFF),
+    ),
+    "balancing": tuple(Figure(f"{case}: p99, µs", "balancing", case, "p99_us") for case in balancing.CASES),
+    "actors": (
+        Figure("calls/s of actors without a state", "actors", _DIRECT),
+        Figure("the same, if the method awaits", "actors", _WAITING),
+        Figure("the same, forwarded by another node", "actors", _FORWARDED),
+        Figure(live.DELIVERIES[False, 1], live.SCENARIO, live.DELIVERIES[False, 1], "figure"),
+    ),
+    "durable": (
+        *(Figure(f"durable calls/s, {case}", COMMIT, case, peers=_POSTGRES) for case in CALLS),
+        Figure("transfers/s, three nodes, 64 in flight", "transactions", durable.UNIFORM, peers=_POSTGRES),
+        Figure("the same, 10 % on one hot actor", "transactions", durable.HOT, peers=_POSTGRES),
+        _ratio("calls/s over 20,000 actors ÷ over 1,000", durable.MANY, durable.SPREAD, durable.FEW),
+        _ratio("calls/s with `backup --follow` ÷ without", following.FOLLOW, "64 in flight", following.NONE),
+    ),
+    STAGES: (Figure("all", STAGES, "all", "python_calls"),),
+    "state": tuple(
+        _ratio(f"{text}/s ÷ those on the Raft log", "state", case, OURS, durable.ON_DATABASE)
+        for text, case in (("durable calls", durable.DIFFERENT), ("transfers", durable.UNIFORM))
+    ),
+    "shards": (
+        _against("calls/s of a method that computes", "shards", *shards.LONG),
+        _against("CPU per short call", "shards", *shards.SHORT, "server_us"),
+        _against("CPU per durable call", "shards", *shards.DURABLE, "server_us"),
+        _against("memory", "shards", *shards.SHORT, "mib"),
+    ),
+    "workflows": tuple(
+        Figure(f"five-step workflows/s, {case}", workflows.SPEED, case, peers=(workflows.RESTATE,))
+        for case in (workflows.case(nodes, count) for nodes in workflows.CLUSTERS for count in workflows.IN_FLIGHT)
+    ),
+    "failover": (
+        *(Figure(f"{case}, s", "failover", case, "s") for case in FAULTS),
+        Figure("failed calls, in all trials", "failover", failover.ALL, "failed"),
+    ),
+    "raft": (
+        Figure("puts/s, 64 in flight", "raft", raft.case(64), peers=(raft.ETCD,)),
+        Figure("puts/s, 1 in flight", "raft", raft.case(1), peers=(raft.ETCD,)),
     ),
     "etcd": (
-        Figure("client's CPU per put, 64 in flight, µs", "etcd", "put, 64 in flight", "client_us", (etcd.PEER,)),
-        Figure("client's CPU per put alone, µs", "etcd", "put, 1 in flight", "client_us", (etcd.PEER,)),
+        Figure("CPU per put, 64 in flight, µs", "etcd", "put, 64 in flight", "client_us", (etcd.PEER,)),
         Figure("events/s of a watch that replays history", "etcd", etcd.WATCH, peers=(etcd.PEER,)),
     ),
 }
+SCENARIOS = list(dict.fromkeys(figure.scenario for figures in TABLES.values() for figure in figures))
+#: The mark of the command and the machine.
+CAPTION = "caption"
 
 _MARKED = re.compile(r"(<!-- scripts/bench writes (\w+) -->\n).*?(<!-- to here -->)", re.DOTALL)
 
@@ -160,25 +132,31 @@ _MARKED = re.compile(r"(<!-- scripts/bench writes (\w+) -->\n).*?(<!-- to here -
 def renewed(page: str, run: Run, caption: str) -> str:
     """Return the page with the tables of this run. caption: the command and the machine."""
 
+    measured = {key.scenario for key in run.results.values}
+    is_whole = measured.issuperset(SCENARIOS)
+
     def replace(marked: re.Match[str]) -> str:
+        if marked[2] == CAPTION:
+            return f"{marked[1]}\n{caption}\n\n{marked[3]}" if is_whole else marked[0]
         figures = TABLES[marked[2]]
-        if not {figure.scenario for figure in figures} <= {key.scenario for key in run.results.values}:
+        if not {figure.scenario for figure in figures} <= measured:
             return marked[0]
         if not any(run.results.get(each.scenario, str(each.case), OURS, each.metric) for each in figures):
             return marked[0]  # --case has left them out
         others = [each.name for each in run.of_kind(OURS) if each.name != OURS]
         cells = _stage_rows(run.results) if marked[2] == STAGES else _rows(figures, run.results, others)
         lines = "".join(f"| {' | '.join(row)} |\n" for row in cells)
-        return f"{marked[1]}\n{lines}\n{_caption_of(figures, caption)}\n\n{marked[3]}"
+        below = "" if is_whole else f"{_caption_of(figures, caption)}\n\n"
+        return f"{marked[1]}\n{lines}\n{below}{marked[3]}"
 
     return _MARKED.sub(replace, page)
 
 
 def _caption_of(figures: Sequence[Figure], caption: str) -> str:
     """Return the caption with only what the command needs to measure these figures."""
-    scenarios = " ".join(dict.fromkeys(figure.scenario.replace("idle", failover.SCENARIO) for figure in figures))
+    scenarios = " ".join(dict.fromkeys(figure.scenario for figure in figures))
     shortened = re.sub(r" --(against|contender|markdown) [^ `]+", "", caption)
-    return re.sub(r"(?<=scripts/bench )[a-z ]+(?= --|`)", scenarios, shortened)
+    return re.sub(r"(?<=scripts/bench )[a-z][a-z -]*?(?= --|`)", scenarios, shortened)
 
 
 def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) -> Iterator[list[str]]:
@@ -191,11 +169,10 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
 
     def beside(figure: Figure) -> Iterator[str]:
         for name, median in medians(figure, figure.peers):
-            ratio = results.ratio(figure.scenario, str(figure.case), figure.metric, OURS, name)
-            yield f"{name}: {median}" + (f" (ratio {ratio.median:.2f})" if figure.has_ratio and ratio else "")
+            yield f"{name}: {median}"
 
     def spread(figure: Figure) -> str:
-        found = results.spread(figure.scenario, str(figure.case), OURS, figure.metric)
+        found = figure.of(results)
         return f"{_rounded(found.low)}–{_rounded(found.high)}" if found and found.low != found.high else ""
 
     varies = any(map(spread, figures))
@@ -204,8 +181,8 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
     yield ["figure", "median", *["range"] * varies, *interpreters, *["beside"] * compares]
     yield ["---", *["---:"] * (1 + varies + len(others)), *["---"] * compares]
     for figure in figures:
-        if ours := results.spread(figure.scenario, str(figure.case), OURS, figure.metric):
-            elsewhere = dict(medians(figure, others))
+        if ours := figure.of(results):
+            elsewhere = {} if figure.quotient else dict(medians(figure, others))
             yield [
                 figure.text,
                 _rounded(ours.median),
@@ -216,11 +193,11 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
 
 
 def _stage_rows(results: Results) -> Iterator[list[str]]:
-    yield ["stage", *COUNTS.values()]
+    yield ["one", *COUNTS.values()]
     yield ["---", *["---:"] * len(COUNTS)]
-    for stage in results.cases(STAGES):
+    for stage, text in _TOTALS.items():
         counts = (results.get(STAGES, stage, OURS, metric)[0] for metric in COUNTS)
-        yield [stage, *(_rounded(round(count, 1)) for count in counts)]
+        yield [text, *(_rounded(round(count, 1)) for count in counts)]
 
 
 def _rounded(value: float) -> str:

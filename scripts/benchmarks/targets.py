@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks.actors import commit, live, rows, shards, workflows
+from benchmarks.actors import commit, durable, live, rows, shards, workflows
 from benchmarks.cluster import failover
 from benchmarks.network import balancing, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
@@ -293,8 +293,10 @@ def durable_targets() -> Iterator[Target]:
     for case in commit.COSTS:
         cpu = times(commit.COST, case, "server_us", theirs=failover.OTHER)
         yield Target(f"a node's CPU for {case}, against the other installation", cpu, 1.05, 0.9, more=False)
-    for case, (_, _, least, goal) in commit.WORKS.items():
-        yield Target(f"{case}, against c440b405", times(commit.RELEASE, case, theirs=failover.OTHER), least, goal)
+    for case, (_, _, _, least, goal) in commit.WORKS.items():
+        yield Target(f"{case}, against 0.2.0", times(commit.RELEASE, case, theirs=failover.OTHER), least, goal)
+    many = times(durable.MANY, durable.SPREAD, theirs=durable.FEW)
+    yield Target("durable calls over 20,000 actors, against 1,000", many, 0.9, 1)
     for text, least, goal in (("different actors", 2.5, 5), ("one actor", 1.5, 4)):
         found = thousands("durable", f"{text}, 64 in flight")
         yield Target(f"durable calls of {text}, 64 in flight", found, least, goal, unit="thousand/s")

@@ -253,7 +253,7 @@ def test_a_quick_run_of_release_measures_all_its_targets() -> None:
     for case in commit.WORKS:
         run.results.add(commit.RELEASE, case, "the other installation", {"calls_per_s": 1})
     measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
-    assert measured == [f"{case}, against c440b405" for case in commit.WORKS]
+    assert measured == [f"{case}, against 0.2.0" for case in commit.WORKS]
 
 
 @pytest.mark.slow
@@ -336,6 +336,16 @@ def test_a_run_renews_the_tables_that_it_has_measured_and_nothing_else() -> None
     assert summary.renewed(page + other, run, "By a command.") == page.replace("old\n", table) + other
 
 
+def test_a_run_of_the_whole_page_has_one_caption():
+    run = Run((Contender(OURS, OURS),))
+    for scenario in summary.SCENARIOS:
+        run.results.add(scenario, "64 in flight", OURS, {"calls_per_s": 7})
+    page = "".join(f"<!-- scripts/bench writes {name} -->\n<!-- to here -->" for name in (summary.CAPTION, "raft"))
+    before, after = summary.renewed(page, run, "By a command.").split("By a command.")
+    assert "puts/s" in after
+    assert "puts/s" not in before
+
+
 def test_a_table_of_single_samples_has_no_ranges():
     run = Run((Contender(OURS, OURS),))
     run.results.add("raft", "64 in flight", OURS, {"calls_per_s": 7})
@@ -344,7 +354,9 @@ def test_a_table_of_single_samples_has_no_ranges():
 
 
 def test_the_page_has_a_place_for_each_table() -> None:
-    assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", PAGE.read_text("utf-8"))) == sorted(summary.TABLES)
+    assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", PAGE.read_text("utf-8"))) == sorted(
+        [summary.CAPTION, *summary.TABLES]
+    )
 
 
 def test_the_figures_of_the_readme_are_those_of_the_page() -> None:

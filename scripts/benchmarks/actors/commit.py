@@ -1,7 +1,7 @@
 """What a commit costs.
 
-`commit`: durable calls on one node and on three, beside one UPDATE of PostgreSQL. `release`: transfers, first calls and
-scheduled calls, beside the installation that `--against` names. `cost`: the CPU of plain and durable calls on one node,
+`commit`: durable calls on one node and on three, beside one UPDATE of PostgreSQL. `release`: each kind of durable
+work, beside the installation that `--against` names. `cost`: the CPU of plain and durable calls on one node,
 beside that installation. `stages`: the work of one call, counted.
 
 Nodes are started by the command line with default settings, and the client is a process of its own.
@@ -39,13 +39,21 @@ CALLS = {
     "three nodes, 1 in flight": (3, 1, 0.22, 0.4),
     "three nodes, 64 in flight": (3, IN_FLIGHT, 0.75, 1.3),
 }
-#: Case: work, how many in flight, and the least and the wanted ratio to release c440b405. New actors come last: they
+#: Case: nodes, work, how many in flight, and the least and the wanted ratio to 0.2.0. New actors come last: they
 #: stay in the nodes' memory.
 WORKS = {
-    "transfers between two actors, 1 in flight": ("transfer", 1, 1.7, 3),
-    "transfers between two actors, 64 in flight": ("transfer", IN_FLIGHT, 1.7, 3),
-    "chains of five scheduled calls, 1 in flight": ("chain", 1, 3, 6),
-    "first calls of new actors, 64 in flight": ("first", IN_FLIGHT, 2, 4),
+    f"{text}, {nodes}, {in_flight} in flight": (size, work, in_flight, least, goal)
+    for size, nodes in ((1, "one node"), (3, "three nodes"))
+    for text, work, in_flight, least, goal in (
+        ("durable calls", "call", 1, 1.35, 2.5),
+        ("durable calls", "call", IN_FLIGHT, 1.5, 2.5),
+        ("transfers", "transfer", 1, 1.3, 2),
+        ("transfers", "transfer", IN_FLIGHT, 1.3, 2),
+        ("chains of five scheduled calls", "chain", 1, 1, 2),
+        ("workflows of five steps", "workflow", 1, 1.6, 3),
+        ("workflows of five steps", "workflow", IN_FLIGHT, 1.6, 3),
+        ("first calls", "first", IN_FLIGHT, 1.7, 3),
+    )
 }
 COSTS = {"plain calls, 64 in flight": "plain", "durable calls, 64 in flight": "call"}
 #: What `stages` counts, with its headings.
@@ -162,8 +170,8 @@ def commit(run: Run) -> Iterator[Step]:
 
 
 def release(run: Run) -> Iterator[Step]:
-    cases = {case: (3, work, in_flight) for case, (work, in_flight, _, _) in WORKS.items()}
-    return _against_other(run, RELEASE, "three nodes", cases)
+    cases = {case: (size, work, in_flight) for case, (size, work, in_flight, _, _) in WORKS.items()}
+    return _against_other(run, RELEASE, "server CPU is that of all nodes", cases)
 
 
 def cost(run: Run) -> Iterator[Step]:

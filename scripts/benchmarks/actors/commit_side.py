@@ -1,4 +1,4 @@
-"""The actors and the client of the scenario `commit`. They use only what every release since c440b405 has.
+"""The actors and the client of the scenario `commit`. They use only what every release since 0.2.0 has.
 
 python -m benchmarks.actors.commit_side     the client, which takes commands as benchmarks.side does
 """
@@ -15,7 +15,7 @@ from random import Random
 
 from benchmarks import load
 from benchmarks.side import Command, serve
-from orbit_lite import ActorContext, OrbitClient, actor, read_only
+from orbit_lite import ActorContext, OrbitClient, actor, read_only, workflow
 
 STEPS, DESKS = 5, 16
 
@@ -79,8 +79,24 @@ class Desk:
             ended.set()
 
 
+async def add_one(value: int) -> int:
+    return value + 1
+
+
+@actor("Job")
+class Job:
+    context: ActorContext
+
+    @workflow
+    async def count(self) -> int:
+        value = 0
+        for number in range(STEPS):
+            value = await self.context.step(f"add {number}", add_one, value)
+        return value
+
+
 class Client:
-    """Does the works `plain`, `call`, `transfer`, `first` and `chain`, and checks that the counters lose nothing."""
+    """Does each kind of work, and checks that the counters lose nothing."""
 
     def commands(self) -> dict[str, Command]:
         return {"connect": self.connect, "run": self.run, "check": self.check}
@@ -107,6 +123,7 @@ class Client:
             "transfer": self.transfer,
             "first": self.first,
             "chain": self.chain,
+            "workflow": self.workflow,
         }
         return await load.closed_loop([works[work]], in_flight, seconds)
 
@@ -127,6 +144,10 @@ class Client:
 
     async def first(self) -> None:
         await self.client.actor(Counter, next(self._new)).add(1)
+
+    async def workflow(self) -> None:
+        if (result := await self.client.actor(Job, next(self._new)).count()) != STEPS:
+            raise AssertionError(f"a run of {STEPS} steps has counted {result}")
 
     async def chain(self) -> None:
         number = next(self._new)
