@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
 
 from orbit_lite.errors import InternalError
 from orbit_lite.model import LogEntry
@@ -19,26 +18,28 @@ from orbit_lite.storage.rows import CHAIN_START, Damaged, EntryRow, Held, State,
 
 __all__ = ["append", "drop_before", "install", "put_snapshot", "receive"]
 
-_INSERT: Final = "INSERT INTO entries VALUES (?, ?, ?, ?, ?)"
-
 
 def append(transaction: Transaction, entries: Sequence[LogEntry]) -> None:
     """Append the entries, replacing everything from the first one's index on."""
     state, first = transaction.state, entries[0].index
     if not state.base < first <= state.last + 1:
         raise InternalError(f"entry {first} does not join the log {state.base + 1}..{state.last}")
-    digest = _checksum_at(transaction, first - 1)
-    rows: list[EntryRow] = []
-    for index, entry in enumerate(entries, first):
-        if entry.index != index:
-            raise InternalError(f"entry {entry.index} where {index} follows")
-        rows.append(row := dump_entry(entry, digest))
-        digest = row[4]
-        transaction.data_bytes += len(row[3])
+    rows = _rows_of(entries, _checksum_at(transaction, first - 1))
     if first <= state.last:
         transaction.connection.execute("DELETE FROM entries WHERE idx >= ?", (first,))
-    transaction.connection.executemany(_INSERT, rows)
-    transaction.state = state._replace(last=rows[-1][0], last_checksum=digest)
+    transaction._insert(rows)
+    transaction.state = state._replace(last=rows[-1][0], last_checksum=rows[-1][4])
+
+
+def _rows_of(entries: Sequence[LogEntry], before: bytes) -> list[EntryRow]:
+    """Return the rows of consecutive entries. before: the checksum of the entry before them."""
+    rows: list[EntryRow] = []
+    for entry in entries:
+        if rows and entry.index != rows[-1][0] + 1:
+            raise InternalError(f"entry {entry.index} where {rows[-1][0] + 1} follows")
+        rows.append(row := dump_entry(entry, before))
+        before = row[4]
+    return rows
 
 
 def receive(transaction: Transaction, chunk: SnapshotChunk) -> None:

@@ -1,22 +1,10 @@
 """The SQLite file of a store: creating, checking and opening it, and durable transactions.
 
-Each node has one directory: `raft.db` with SQLite's -wal file, `mark` (mark.py), `lock` (files.py).
+Each node has one directory: `raft.db` with SQLite's -wal file, `tail` (_tail.py), `mark` (mark.py),
+`lock` (files.py).
 
 **What a write costs.** Two syncs, one after the other: the commit's, which every caller waits for, and the mark's,
-which only the next write waits for. Measured on ext4 on a virtual disk, medians in µs until the second sync, for one
-entry of 256 bytes and for 64 of them in one transaction:
-
-=============================================  =====  =====
-way                                                1     64
-=============================================  =====  =====
-rollback journal, DELETE                        2478   1965
-rollback journal, PERSIST (two syncs and more)  1068   1231
-WAL, shared memory index, no mark                638    733
-WAL, exclusive, no mark                          163    287
-WAL, exclusive, mark never synced                178    287
-**WAL, exclusive, mark with fdatasync**          301    427
-WAL, exclusive, mark with O_DSYNC                304    429
-=============================================  =====  =====
+which only the next write waits for.
 
 One sync is not enough: a file whose end is damaged then looks like a file that never had that end. A mark inside the
 database is lost with the database. A mark that is not synced is lost in the same power failure. A mark that is written
@@ -45,9 +33,10 @@ from __future__ import annotations
 import gc
 import sqlite3
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from threading import RLock
 from typing import Any, Final, NoReturn
@@ -55,11 +44,12 @@ from typing import Any, Final, NoReturn
 from orbit_lite._files import make_directory, put_in_place
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
-from orbit_lite.raft import StoreCorrupt, StoreFailed, StoreLocked
+from orbit_lite.raft import HardState, StoreCorrupt, StoreFailed, StoreLocked
+from orbit_lite.storage._tail import Tail, read_tail
 from orbit_lite.storage._vacuum import vacuum
 from orbit_lite.storage.files import Lock, as_store_failure
 from orbit_lite.storage.mark import Mark, problem_with
-from orbit_lite.storage.rows import Damaged, State, StateText, checksum, dump_state, load_state
+from orbit_lite.storage.rows import Damaged, EntryRow, State, StateText, checksum, dump_state, load_state
 
 __all__ = [
     "Database",
@@ -74,6 +64,7 @@ __all__ = [
 
 DATABASE: Final = "raft.db"
 MARK: Final = "mark"
+_TAIL: Final = "tail"
 LOCK: Final = "lock"
 #: A copy of the backup from which the store was made, until the large machines have their states from it.
 STATES: Final = "restored"
@@ -81,8 +72,8 @@ STATES: Final = "restored"
 #: "ORBT" in SQLite's header, for `file` and for people who open the wrong file.
 _APPLICATION: Final = 0x4F524254
 #: The newest format. 2 has the tables of 1, and only keeps release f0ac31c from a store that it wrote and can no longer
-#: read. New stores have format 1, so that release c440b405 opens them.
-VERSION: Final = 2
+#: read. 3 has a tail. New stores have format 1, so that release c440b405 opens them.
+VERSION: Final = 3
 _NEW_VERSION: Final = 1
 _SCHEMA: Final = (
     "CREATE TABLE state (id INTEGER PRIMARY KEY CHECK (id = 1), body BLOB NOT NULL, checksum BLOB NOT NULL)",
@@ -103,6 +94,7 @@ _PRAGMAS: Final = (
     "temp_store=MEMORY",
 )
 _CHECKPOINT_BYTES: Final = 4 << 20  # size of the -wal file, roughly; SQLite's own default
+_ROWS_AT_ONCE: Final = 128  # beside a busy event loop, each statement may wait 5 ms for the GIL
 _WRITE_BYTES: Final = 16 << 10  # what a write adds to it besides its data, because it writes whole pages
 
 ADVICE: Final = (
@@ -125,6 +117,13 @@ class Transaction:
     connection: sqlite3.Connection
     state: State
     data_bytes: int = 0
+
+    def _insert(self, rows: Sequence[EntryRow]) -> None:
+        for at in range(0, len(rows), _ROWS_AT_ONCE):
+            some = rows[at : at + _ROWS_AT_ONCE]
+            places = ",".join(["(?,?,?,?,?)"] * len(some))
+            self.connection.execute(f"INSERT INTO entries VALUES {places}", [*chain(*some)])  # noqa: S608
+        self.data_bytes += sum(len(row[3]) for row in rows)
 
 
 def exists(folder: Path) -> bool:
@@ -195,12 +194,20 @@ def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
     body, stored = rows[0] if len(rows) == 1 else (None, b"")
     if type(body) is not bytes or checksum(body) != stored:
         raise Damaged("its state row is not what was written")
+    if version == VERSION:
+        body, tail = read_tail(folder / _TAIL, body)
+        # On this connection, `entries` has those of the tail, too.
+        connection.executescript(
+            "PRAGMA temp_store=MEMORY; CREATE TEMP TABLE tail (idx INTEGER PRIMARY KEY, term, time, command, checksum);"
+            "CREATE TEMP VIEW entries AS SELECT * FROM main.entries UNION ALL SELECT * FROM tail"
+        )
+        connection.executemany("INSERT INTO tail VALUES (?, ?, ?, ?, ?)", tail)
     state = load_state(body)
     if not (folder / MARK).exists():
         raise Damaged("its mark is gone, so nobody knows whether it is complete")
     mark = Mark(folder / MARK)
     mark.close()
-    if (problem := problem_with(mark, state.number, state.store_id, stored)) is not None:
+    if (problem := problem_with(mark, state.number, state.store_id, checksum(body))) is not None:
         raise Damaged(problem)
     [(finding, *_), *_] = connection.execute("PRAGMA quick_check(1)").fetchall()
     if finding != b"ok":
@@ -217,6 +224,8 @@ class Database:
         self.connection = connection
         self.state = state
         self._mark = mark
+        self._tail: Tail | None = None
+        self._digest = checksum(dump_state(state))
         self._lock = lock
         self._failure: str | None = None
         self._is_closed = False
@@ -231,12 +240,16 @@ class Database:
 
         Raises StoreCorrupt, StoreFailed, StoreLocked; ConfigurationError for a newer format.
         """
-        with read_only(folder) as (_, state):
-            pass
+        with read_only(folder) as (reader, state):
+            has_tail = reader.execute("PRAGMA user_version").fetchall() == [(VERSION,)]
+            rows = reader.execute("SELECT * FROM tail ORDER BY idx").fetchall() if has_tail else []
         with ExitStack() as opened, reading(folder):
             mark = opened.enter_context(closing(Mark(folder / MARK)))
             connection = opened.enter_context(closing(_connect(folder / DATABASE)))
             database = cls(folder, connection, mark, lock, state)
+            if has_tail:
+                database._tail = opened.enter_context(closing(Tail(folder / _TAIL, rows)))
+                database._tail.sync()  # a killed process may not have done that
             database._prepare()
             opened.pop_all()
         return database
@@ -247,8 +260,58 @@ class Database:
         self._mark.sync()  # the mark of a killed process may not be durable
         self._checkpoint("TRUNCATE")  # make durable what a crash left in the -wal file
         if self._mark.number != self.state.number:
-            self._mark.note(self.state.number, self.state.store_id, checksum(dump_state(self.state)))
+            self._mark.note(self.state.number, self.state.store_id, self._digest)
             self._mark.sync()
+        self._wipe_tail()
+
+    def _add_tail(self) -> None:
+        """Give the store a tail, for good: release 0.2.0 then refuses it. Raises as `transaction` does."""
+        with self.transaction() as transaction:
+            transaction.connection.execute(f"PRAGMA user_version={VERSION}").fetchall()
+            self._tail = Tail(self.folder / _TAIL, [])
+        self._wipe_tail()
+
+    def _move_tail(self) -> None:
+        """Let the database have all writes. Raises as `transaction` does."""
+        if self._tail is not None and self._tail.used:
+            with self.transaction():
+                pass
+
+    def _wipe_tail(self) -> None:
+        if self._tail is not None:
+            with self.transaction():
+                pass
+            self.settle()
+            try:
+                self._tail.wipe()
+            except OSError as error:
+                self._fail(error)
+
+    def _append(self, rows: Sequence[EntryRow], hard_state: HardState) -> None:
+        """Write entries that follow the last one, to the tail if they fit. Otherwise like `transaction`."""
+        with self.lock:
+            self.settle()
+            state = self.state
+            last, digest = (rows[-1][0], rows[-1][4]) if rows else (state.last, state.last_checksum)
+            state = state._replace(number=state.number + 1, hard_state=hard_state, last=last, last_checksum=digest)
+            try:
+                if self._tail is not None and self._tail.add(self._digest, body := self._text.dump(state), rows):
+                    self._note(state, checksum(body))
+                    return
+            except OSError as error:
+                self._fail(error)
+            except BaseException as error:  # an interrupt: the write may be durable
+                self._failure = repr(error)
+                raise
+            with self.transaction() as transaction:
+                transaction._insert(rows)
+                transaction.state = state
+
+    def _note(self, state: State, digest: bytes) -> None:
+        """Take a state that has become durable."""
+        self._is_settled = False
+        self._mark.note(state.number, state.store_id, digest)
+        self.state, self._digest = state, digest
 
     def check(self) -> None:
         """Raise StoreFailed when the store is closed, or when a write failed and `state` may differ from the disk."""
@@ -277,6 +340,8 @@ class Database:
             is_ending = False
             try:
                 self.connection.execute("BEGIN IMMEDIATE")
+                if self._tail is not None:
+                    transaction._insert(self._tail.rows)
                 yield transaction
                 state = transaction.state
                 body = self._text.dump(state)
@@ -284,8 +349,9 @@ class Database:
                 self.connection.execute("UPDATE state SET body = ?, checksum = ?", (body, digest))
                 is_ending = True
                 self.connection.execute("COMMIT")
-                self._is_settled = False
-                self._mark.note(state.number, state.store_id, digest)
+                if self._tail is not None:
+                    self._tail.restart()
+                self._note(state, digest)
             except (sqlite3.Error, OSError) as error:
                 self._fail(error)
             except BaseException as error:
@@ -296,7 +362,6 @@ class Database:
                 if isinstance(error, Damaged):
                     raise _corrupted(self.folder, str(error)) from error
                 raise
-            self.state = state
             self._wal_bytes += transaction.data_bytes + _WRITE_BYTES
 
     def settle(self) -> None:
@@ -332,6 +397,7 @@ class Database:
     def _vacuum(self) -> str:
         """See `vacuum`. Raises as `transaction` does."""
         with self.lock:
+            self._wipe_tail()
             self.settle()
             try:
                 return vacuum(self.connection, self.folder / DATABASE)
@@ -374,9 +440,14 @@ class Database:
             try:
                 if self.is_usable:
                     self.settle()
+                    with suppress(StoreFailed):  # on a full disk the tail keeps them
+                        self._move_tail()
+                        self.settle()
             finally:
                 self._is_closed = True
                 self._mark.close()
+                if self._tail is not None:
+                    self._tail.close()
                 self.connection.close()
                 if "t" in getattr(sys, "abiflags", ""):
                     # Free-threaded Python frees the statements of an idle thread late, and they keep SQLite's lock.

@@ -25,7 +25,6 @@ from orbit_lite.model import LogEntry, NodeId
 from orbit_lite.raft import HardState, SnapshotChunk, SnapshotMeta, Stored
 from orbit_lite.storage import changes, contents, snapshots
 from orbit_lite.storage.database import (
-    VERSION,
     Database,
     Transaction,
     create_files,
@@ -55,6 +54,8 @@ class SqliteLogStore:
         self.directory = database.folder
         self._database = database
         self._life = ""
+        #: Tells whether the way back to release 0.2.0 has ended anyway.
+        self._may_have_tail: Callable[[], bool] = lambda: False
         self._draft: _Draft | None = None
 
     # ------------------------------------------------------------ opening
@@ -112,7 +113,7 @@ class SqliteLogStore:
     def _leave_first_release(self) -> None:
         """Make release f0ac31c refuse the store. Lives begin at the next opening: peers know this one without."""
         with self._database.transaction() as transaction:
-            transaction.connection.execute(f"PRAGMA user_version={VERSION}").fetchall()
+            transaction.connection.execute("PRAGMA user_version=2").fetchall()
             transaction.state = transaction.state._replace(lives=0)
         self._database.settle()
 
@@ -144,6 +145,7 @@ class SqliteLogStore:
     def load(self) -> Stored:
         """Check and return every entry, and check the snapshot's bytes. Raises StoreCorrupt, StoreFailed."""
         self._database.check()
+        self._database._move_tail()
         return contents.load(self.directory, self._database.connection, self._database.state)
 
     def read_snapshot(self, meta: SnapshotMeta, offset: int, size: int) -> bytes:
@@ -168,8 +170,13 @@ class SqliteLogStore:
         chunk: SnapshotChunk | None = None,
         install: SnapshotMeta | None = None,
     ) -> bool:
-        is_intact = True
-        with self._database.transaction(hard_state=hard_state or self._database.state.hard_state) as transaction:
+        database, state, is_intact = self._database, self._database.state, True
+        if database._tail is None and self._may_have_tail() and not self._is_of_first_release:
+            database._add_tail()
+        if chunk is None and install is None and (not entries or entries[0].index == state.last + 1):
+            database._append(changes._rows_of(entries, state.last_checksum), hard_state or state.hard_state)
+            return True
+        with database.transaction(hard_state=hard_state or state.hard_state) as transaction:
             if entries:
                 changes.append(transaction, entries)
             if chunk is not None:

@@ -108,6 +108,7 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
     wanted["snapshot"][1][3, b"actors.v4"] = b""  # packed entries
+    wanted["log"][0], wanted["files"] = [(3,)], sorted([*wanted["files"], "bank/raft/tail"])  # they come with those
     assert found == wanted, ADVICE
 
 

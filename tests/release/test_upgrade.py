@@ -336,7 +336,7 @@ async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit,
         return all(member["voter"] for member in (await cluster.command(old, "raft", "status"))["members"])
 
     async def is_packed():
-        return any(b"actors.v4" in file.read_bytes() for file in cluster.folder.glob("n3.orbit/raft/raft.db*"))
+        return any(b"actors.v4" in file.read_bytes() for file in cluster.folder.glob("n3.orbit/raft/*"))
 
     old = code_of(commit)
     await asyncio.gather(*(start(name, old) for name in cluster.ports))

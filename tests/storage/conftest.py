@@ -12,9 +12,10 @@ from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 
 
 class OnDisk:
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, has_tail: bool) -> None:
         self._directory = directory
         self.store: LogStore = SqliteLogStore.open(directory)
+        self.store._may_have_tail = lambda: has_tail
 
     def reopen(self) -> LogStore:
         self.store.close()
@@ -30,8 +31,8 @@ class InMemory:
         return self.store
 
 
-@pytest.fixture(params=["memory", "sqlite"])
+@pytest.fixture(params=["memory", "sqlite", "tail"])
 def shelf(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OnDisk | InMemory]:
-    found = InMemory() if request.param == "memory" else OnDisk(tmp_path / "store")
+    found = InMemory() if request.param == "memory" else OnDisk(tmp_path / "store", request.param == "tail")
     yield found
     found.store.close()

@@ -136,6 +136,7 @@ from orbit_lite.raft import HardState
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
 store = SqliteLogStore.open(sys.argv[1])
+store._may_have_tail = lambda: number > 20
 number, snapshot = store.load().hard_state.term, bytes(1_500_000)
 while True:
     number += 1

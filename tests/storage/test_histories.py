@@ -9,7 +9,7 @@ from pathlib import Path
 
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
 from orbit_lite.raft import HardState, LogStore, SnapshotChunk
@@ -71,6 +71,10 @@ class StoreMachine(RuleBasedStateMachine):
     def remember(self, name: str, identity: str | None) -> None:
         self.both(lambda store: store.remember_peer(NodeId(name), identity))
 
+    @initialize(has_tail=st.booleans())
+    def choose(self, has_tail: bool) -> None:
+        self.store._may_have_tail = lambda: has_tail
+
     @rule()
     def reopen(self) -> None:
         self.store.close()
@@ -87,13 +91,17 @@ class StoreMachine(RuleBasedStateMachine):
     @invariant()
     def holds_what_was_written(self) -> None:
         stored = self.model.load()
-        assert self.store.load() == stored
+        copy = shutil.copytree(self.store.directory, self.folder / "copy")  # loading would empty the tail
+        with SqliteLogStore.open(copy, create=False) as killed:
+            assert killed.load() == stored
+        shutil.rmtree(copy)
         assert self.store.peers() == self.model.peers()
         if (meta := stored.snapshot) is not None:
             self.both(lambda store: store.read_snapshot(meta, 0, 100))
 
     def teardown(self) -> None:
-        self.store.close()
+        with self.store:
+            assert self.store.load() == self.model.load()
         shutil.rmtree(self.folder)
 
 

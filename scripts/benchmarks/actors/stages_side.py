@@ -35,7 +35,7 @@ STAGES = {
     "log": ("orbit_lite/storage/", "raft/store_thread"),
     "messages of members": ("services/raft/", "converters/raft", "raft/exchange"),
     "Raft": ("orbit_lite/raft/",),
-    "journal and records": tuple(f"durable/_{name}" for name in ("journal", "commit", "machine", "rules", "layers")),
+    "journal and records": ("_store/",),
     "actors and client": tuple(f"orbit_lite/{name}/" for name in ("actors", "durable", "values", "client", "services")),
     "gRPC and HTTP/2": ("orbit_lite/rpc/", "orbit_lite/http2/", "hpack"),
     "event loop and threads": ("asyncio/", "selectors", "threading", "concurrent/", "queue"),
@@ -44,7 +44,7 @@ _OF_FUNCTIONS = {
     "BaseEventLoop.create_task": "tasks",
     "BaseEventLoop.call_soon_threadsafe": "hand_overs",
     "StoreThread._put": "hand_overs",
-    "SqliteLogStore.save": "syncs",  # SQLite's own, which no profile function sees
+    "Tail.restart": "syncs",  # that of SQLite's commit, which no profile function sees
 }
 _OF_BUILTINS = {"send": "messages", "sendmsg": "messages", "fsync": "syncs", "fdatasync": "syncs"}
 

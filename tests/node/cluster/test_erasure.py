@@ -60,7 +60,7 @@ def holders(node: OrbitNode) -> list[str]:
 
 
 def size(node: OrbitNode) -> int:
-    return sum(file.stat().st_size for file in files(node))
+    return sum(file.stat().st_size for file in files(node) if file.name != "tail")  # its size is fixed
 
 
 async def erase(node: OrbitNode) -> str:

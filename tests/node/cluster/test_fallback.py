@@ -98,7 +98,12 @@ def forbid_growth(connection: sqlite3.Connection) -> None:
 
 
 async def fill_log(node: OrbitNode) -> None:
-    await node.consensus.with_store(lambda store: forbid_growth(store._database.connection))
+    def fill(store):
+        forbid_growth(store._database.connection)
+        if tail := store._database._tail:
+            tail._size = tail.used
+
+    await node.consensus.with_store(fill)
 
 
 class Callers:

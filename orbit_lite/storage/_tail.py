@@ -1,0 +1,99 @@
+"""The tail: a preallocated file with the newest writes of a store, which its database does not have yet.
+
+Most writes only append entries. Here that costs one block, where a transaction costs four statements and several pages.
+The next transaction moves the tail's entries into the database, and the tail begins again at its first byte.
+
+A write is one frame: its size, a checksum, the state after it, and its entries.
+
+- Each frame begins a block, so a torn write damages no acknowledged one.
+- The checksum covers that of the state before, which has the write's number. So a stale frame never fits.
+- Reading ends at the first frame that does not fit. The mark tells whether that one was acknowledged.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from orbit_lite._files import sync_directory
+from orbit_lite.storage.files import sync
+from orbit_lite.storage.rows import EntryRow, checksum
+
+_BYTES: Final = 1 << 20
+_BLOCK: Final = 4096
+_HEAD: Final = struct.Struct(">I8s")  # bytes that follow, checksum
+_ROW: Final = struct.Struct(">qqqI8s")  # index, term, timestamp_ms, bytes of the command, checksum
+_FLAGS: Final = os.O_RDWR | os.O_CREAT | getattr(os, "O_BINARY", 0)
+
+
+def read_tail(path: Path, state: bytes) -> tuple[bytes, list[EntryRow]]:
+    """Return the last state and the entries of the writes after the database's state. Raises OSError."""
+    content, rows, at = path.read_bytes() if path.exists() else b"", list[EntryRow](), 0
+    while at + _HEAD.size <= len(content):
+        size, digest = _HEAD.unpack_from(content, at)
+        frame = content[at + _HEAD.size : at + _HEAD.size + size]
+        if checksum(checksum(state), frame) != digest:
+            break
+        state, _, entries = frame.partition(b"\n")
+        end = 0
+        while end < len(entries):
+            index, term, timestamp_ms, length, digest = _ROW.unpack_from(entries, end)
+            end += _ROW.size + length
+            rows.append((index, term, timestamp_ms, entries[end - length : end], digest))
+        at += _in_blocks(_HEAD.size + size)
+    return state, rows
+
+
+def _in_blocks(size: int) -> int:
+    return size + -size % _BLOCK
+
+
+class Tail:
+    """The open file. It takes no write before `wipe`. Every method raises OSError."""
+
+    def __init__(self, path: Path, rows: list[EntryRow]) -> None:
+        self._path = path
+        self._descriptor = os.open(path, _FLAGS, 0o644)
+        self._size = 0
+        #: The entries that the database lacks, and the bytes of their frames.
+        self.rows, self.used = rows, 0
+
+    def add(self, before: bytes, state: bytes, rows: Sequence[EntryRow]) -> bool:
+        """Make a write durable, or return False if it does not fit. before: the checksum of the state before."""
+        parts = [state, b"\n"]  # JSON has no line break
+        for index, term, timestamp_ms, command, digest in rows:
+            parts += _ROW.pack(index, term, timestamp_ms, len(command), digest), command
+        frame = b"".join(parts)
+        if (end := self.used + _in_blocks(_HEAD.size + len(frame))) > self._size:
+            return False
+        self._write(self.used, _HEAD.pack(len(frame), checksum(before, frame)) + frame)
+        self.sync()
+        self.used = end
+        self.rows += rows
+        return True
+
+    def restart(self) -> None:
+        """Begin again at the first byte, since the database now has all writes."""
+        self.rows, self.used = [], 0
+
+    def wipe(self) -> None:
+        """Overwrite all stale frames. That also allocates the blocks, so that no later write changes the size."""
+        for at in range(0, _BYTES, _BLOCK):  # Linux would cache one large write as one piece, and sync all of it
+            self._write(at, bytes(_BLOCK))
+        self.sync()
+        sync_directory(self._path.parent)
+        self._size = _BYTES
+
+    def _write(self, at: int, data: bytes) -> None:
+        os.lseek(self._descriptor, at, os.SEEK_SET)
+        while data:
+            data = data[os.write(self._descriptor, data) :]
+
+    def sync(self) -> None:
+        sync(self._descriptor)
+
+    def close(self) -> None:
+        os.close(self._descriptor)
