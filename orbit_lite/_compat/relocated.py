@@ -253,6 +253,7 @@ RELOCATED = {
     "storage.membership": "storage.refounding",
     "storage.terms": "storage.recovery",
     "testing.simulation.config": "testing.simulation.simulation_config",
+    "testing.simulation.host": "testing.simulation.node",
     "testing.simulation.process": "testing.simulation._kernel.process",
     "testing.simulation.world": "testing.simulation._kernel.world",
     "transactions.conductor": "_two_phase.conductor",
@@ -356,4 +357,6 @@ MOVED_NAMES = {
     "services.transactions.attendance": {"orbit_lite._client.transactions": "Attendance=Coordinators"},
     "storage": {"orbit_lite._compat.storage": "write_backup"},
     "storage.backup": {"orbit_lite.storage": "StoreReport describe write_backup"},
+    "testing.simulation.faults": {"orbit_lite.testing.simulation": "Cluster=Simulation"},
+    "testing.simulation.host": {"orbit_lite.testing.simulation.node": "Host=SimulatedNode"},
 }

@@ -16,7 +16,7 @@ import builtins
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from orbit_lite.errors import ConnectError, ConnectionLost, OrbitError, TimeoutError
 from orbit_lite.model import (
@@ -116,12 +116,10 @@ class MemoryTransport:
         return await self._network.carry(self._node_id, target, lambda node: node.handle(request, transfer=transfer))
 
     async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse:
-        response: VoteResponse = await self._ask(target, request)
-        return response
+        return cast(VoteResponse, await self._ask(target, request))
 
     async def send_append_entries(self, target: NodeId, request: AppendEntriesRequest) -> AppendEntriesResponse:
-        response: AppendEntriesResponse = await self._ask(target, request)
-        return response
+        return cast(AppendEntriesResponse, await self._ask(target, request))
 
     async def broadcast_heartbeat(
         self, nodes: Sequence[NodeId], request: AppendEntriesRequest
@@ -132,24 +130,19 @@ class MemoryTransport:
         return [answer for answer in answers if isinstance(answer, AppendEntriesResponse)]
 
     async def send_pre_vote(self, target: NodeId, request: PreVoteRequest) -> PreVoteResponse:
-        response: PreVoteResponse = await self._ask(target, request)
-        return response
+        return cast(PreVoteResponse, await self._ask(target, request))
 
     async def send_install_snapshot(self, target: NodeId, request: InstallSnapshotRequest) -> InstallSnapshotResponse:
-        response: InstallSnapshotResponse = await self._ask(target, request)
-        return response
+        return cast(InstallSnapshotResponse, await self._ask(target, request))
 
     async def send_transfer_vote(self, target: NodeId, request: VoteRequest) -> VoteResponse:
-        response: VoteResponse = await self._ask(target, request, transfer=True)
-        return response
+        return cast(VoteResponse, await self._ask(target, request, transfer=True))
 
     async def send_timeout_now(self, target: NodeId, request: TimeoutNowRequest) -> TimeoutNowResponse:
-        response: TimeoutNowResponse = await self._ask(target, request)
-        return response
+        return cast(TimeoutNowResponse, await self._ask(target, request))
 
     async def send_read_index(self, target: NodeId, request: ReadIndexRequest) -> ReadIndexResponse:
-        response: ReadIndexResponse = await self._ask(target, request)
-        return response
+        return cast(ReadIndexResponse, await self._ask(target, request))
 
     async def forward_proposal(self, target: NodeId, commands: Sequence[RaftCommand]) -> tuple[int, int]:
         return await self._network.carry(

@@ -19,77 +19,9 @@ from typing import Any, TypeVar
 
 import betterproto
 
+from orbit_lite import model, raft
 from orbit_lite.converters.json_text import dump_json
 from orbit_lite.converters.presence import build
-from orbit_lite.model import (
-    Abort,
-    Acknowledge,
-    AddressableLease,
-    AddressableReference,
-    AppendEntriesRequest,
-    AppendEntriesResponse,
-    Commit,
-    Content,
-    CoordinatorAssignment,
-    ElectLeader,
-    ErrorContent,
-    HeartBeat,
-    InfoRequest,
-    InfoResponse,
-    Int32Key,
-    Int64Key,
-    InvocationError,
-    InvocationReason,
-    InvocationRequest,
-    InvocationResponse,
-    Json,
-    Key,
-    KeyKind,
-    LiteCommand,
-    LiteKind,
-    LogEntry,
-    Message,
-    NamespacedAddressableReference,
-    NodeCapabilities,
-    NodeId,
-    NodeInfo,
-    NodeJoin,
-    NodeLease,
-    NodeLeave,
-    NodeStatus,
-    NoKey,
-    Prepare,
-    QueryStatus,
-    RaftCommand,
-    RoutedUnicast,
-    StateType,
-    StatusResponse,
-    StringKey,
-    Target,
-    TransactionId,
-    TransactionMessage,
-    TransactionOperation,
-    TransactionState,
-    TransactionVote,
-    Unicast,
-    Vote,
-    VoteRequest,
-    VoteResponse,
-    VoteType,
-)
-from orbit_lite.raft import (
-    Configuration,
-    InstallSnapshotRequest,
-    InstallSnapshotResponse,
-    Member,
-    PreVoteRequest,
-    PreVoteResponse,
-    ReadIndexRequest,
-    ReadIndexResponse,
-    SnapshotMeta,
-    TimeoutNowRequest,
-    TimeoutNowResponse,
-)
 
 try:
     from hypothesis import strategies as st
@@ -157,35 +89,37 @@ _phrases = st.text(max_size=40)
 # Identifiers
 
 
-def node_ids() -> SearchStrategy[NodeId]:
+def node_ids() -> SearchStrategy[model.NodeId]:
     """Draw everyday ids, and odd ones that test the text form: colons and parentheses, empty namespaces, any script."""
-    everyday = st.builds(NodeId, st.from_regex(r"node-[0-9]{1,3}", fullmatch=True))
+    everyday = st.builds(model.NodeId, st.from_regex(r"node-[0-9]{1,3}", fullmatch=True))
     # Two strategies: in one alphabet with all of Unicode, the punctuation would hardly ever be drawn.
     odd = st.text("():a", min_size=1, max_size=4) | _words
     odd_key = odd.filter(lambda key: not key.endswith(")"))
     odd_namespace = st.just("") | odd.filter(lambda name: ":" not in name and not name.startswith("("))
-    return everyday | st.builds(NodeId, odd_key, odd_namespace)
+    return everyday | st.builds(model.NodeId, odd_key, odd_namespace)
 
 
-def keys(*, kinds: Collection[KeyKind] = tuple(KeyKind)) -> SearchStrategy[Key]:
+def keys(*, kinds: Collection[model.KeyKind] = tuple(model.KeyKind)) -> SearchStrategy[model.Key]:
     """Draw keys of the given kinds."""
-    of_kind: dict[KeyKind, SearchStrategy[Key]] = {
-        KeyKind.STRING: st.builds(StringKey, st.text(max_size=20)),
-        KeyKind.INT32: st.builds(Int32Key, _int32),
-        KeyKind.INT64: st.builds(Int64Key, _int64),
-        KeyKind.NONE: st.just(NoKey()),
+    of_kind: dict[model.KeyKind, SearchStrategy[model.Key]] = {
+        model.KeyKind.STRING: st.builds(model.StringKey, st.text(max_size=20)),
+        model.KeyKind.INT32: st.builds(model.Int32Key, _int32),
+        model.KeyKind.INT64: st.builds(model.Int64Key, _int64),
+        model.KeyKind.NONE: st.just(model.NoKey()),
     }
     return st.one_of([of_kind[kind] for kind in kinds])
 
 
-def addressable_references(*, kinds: Collection[KeyKind] = tuple(KeyKind)) -> SearchStrategy[AddressableReference]:
+def addressable_references(
+    *, kinds: Collection[model.KeyKind] = tuple(model.KeyKind)
+) -> SearchStrategy[model.AddressableReference]:
     """Draw references to actors with keys of the given kinds."""
-    return st.builds(AddressableReference, _words, keys(kinds=kinds))
+    return st.builds(model.AddressableReference, _words, keys(kinds=kinds))
 
 
-def namespaced_addressable_references() -> SearchStrategy[NamespacedAddressableReference]:
+def namespaced_addressable_references() -> SearchStrategy[model.NamespacedAddressableReference]:
     """Draw references within a namespace, which may be empty."""
-    return st.builds(NamespacedAddressableReference, st.text(max_size=10), addressable_references())
+    return st.builds(model.NamespacedAddressableReference, st.text(max_size=10), addressable_references())
 
 
 def timestamps() -> SearchStrategy[datetime]:
@@ -196,50 +130,50 @@ def timestamps() -> SearchStrategy[datetime]:
 # Nodes
 
 
-def node_statuses() -> SearchStrategy[NodeStatus]:
+def node_statuses() -> SearchStrategy[model.NodeStatus]:
     """Draw every status."""
-    return st.sampled_from(NodeStatus)
+    return st.sampled_from(model.NodeStatus)
 
 
-def node_capabilities() -> SearchStrategy[NodeCapabilities]:
+def node_capabilities() -> SearchStrategy[model.NodeCapabilities]:
     """Draw types, limits and tags, and leave each out sometimes."""
     return st.builds(
-        NodeCapabilities,
+        model.NodeCapabilities,
         st.lists(_words, max_size=4).map(tuple),
         st.none() | _uint32,
         st.dictionaries(st.text(max_size=10), st.text(max_size=10), max_size=3),
     )
 
 
-def node_leases(*, node_id: SearchStrategy[NodeId] | None = None) -> SearchStrategy[NodeLease]:
+def node_leases(*, node_id: SearchStrategy[model.NodeId] | None = None) -> SearchStrategy[model.NodeLease]:
     """Draw leases of any node or of the given one, with any two times."""
     owner = node_ids() if node_id is None else node_id
-    return st.builds(NodeLease, owner, timestamps(), timestamps(), st.none() | _phrases)
+    return st.builds(model.NodeLease, owner, timestamps(), timestamps(), st.none() | _phrases)
 
 
-def addressable_leases() -> SearchStrategy[AddressableLease]:
+def addressable_leases() -> SearchStrategy[model.AddressableLease]:
     """Draw leases with any two times."""
-    return st.builds(AddressableLease, addressable_references(), node_ids(), timestamps(), timestamps())
+    return st.builds(model.AddressableLease, addressable_references(), node_ids(), timestamps(), timestamps())
 
 
-def node_infos() -> SearchStrategy[NodeInfo]:
+def node_infos() -> SearchStrategy[model.NodeInfo]:
     """Draw nodes with and without a lease of their own."""
     return node_ids().flatmap(_node_infos_of)
 
 
-def _node_infos_of(node_id: NodeId) -> SearchStrategy[NodeInfo]:
+def _node_infos_of(node_id: model.NodeId) -> SearchStrategy[model.NodeInfo]:
     own = st.just(node_id)
     url = st.builds("http://node-{}:{}".format, st.integers(1, 99), st.integers(1, 65535))
     lease = st.none() | node_leases(node_id=own)
-    return st.builds(NodeInfo, own, url, st.integers(0, 65535), node_capabilities(), node_statuses(), lease)
+    return st.builds(model.NodeInfo, own, url, st.integers(0, 65535), node_capabilities(), node_statuses(), lease)
 
 
 # Messages of an actor stream
 
 
-def json_values(*, max_leaves: int = 8) -> SearchStrategy[Json]:
+def json_values(*, max_leaves: int = 8) -> SearchStrategy[model.Json]:
     """Draw JSON values whose numbers every implementation can hold: 64-bit integers and finite doubles."""
-    scalars: SearchStrategy[Json] = (
+    scalars: SearchStrategy[model.Json] = (
         st.none() | st.booleans() | _int64 | st.floats(allow_nan=False, allow_infinity=False) | st.text(max_size=20)
     )
     return st.recursive(
@@ -254,74 +188,80 @@ def json_texts() -> SearchStrategy[str]:
     return json_values().map(lambda value: dump_json("", value))
 
 
-def invocation_requests() -> SearchStrategy[InvocationRequest]:
+def invocation_requests() -> SearchStrategy[model.InvocationRequest]:
     """Draw requests with a JSON array of arguments, raw or wrapped as Orbit-RS does it."""
     raw = st.lists(json_values(max_leaves=4), max_size=3)
     arguments = (raw | raw.map(_wrapped)).map(lambda values: dump_json("", values))
     return st.builds(
-        InvocationRequest, addressable_references(), st.text(max_size=20), arguments, st.sampled_from(InvocationReason)
+        model.InvocationRequest,
+        addressable_references(),
+        st.text(max_size=20),
+        arguments,
+        st.sampled_from(model.InvocationReason),
     )
 
 
-def _wrapped(arguments: list[Json]) -> list[Json]:
+def _wrapped(arguments: list[model.Json]) -> list[model.Json]:
     return [{"value": value, "type_name": "dynamic"} for value in arguments]
 
 
-def contents() -> SearchStrategy[Content]:
+def contents() -> SearchStrategy[model.Content]:
     """Draw each of the six contents."""
     return st.one_of(
         invocation_requests(),
-        st.builds(InvocationResponse, json_texts()),
-        st.builds(InvocationError, _phrases, _phrases),
-        st.builds(ErrorContent, _phrases),
-        st.just(InfoRequest()),
-        st.builds(InfoResponse, node_ids()),
+        st.builds(model.InvocationResponse, json_texts()),
+        st.builds(model.InvocationError, _phrases, _phrases),
+        st.builds(model.ErrorContent, _phrases),
+        st.just(model.InfoRequest()),
+        st.builds(model.InfoResponse, node_ids()),
     )
 
 
-def targets() -> SearchStrategy[Target]:
+def targets() -> SearchStrategy[model.Target]:
     """Draw both kinds of target. A single node may be missing; a path has at least one."""
     path = st.lists(node_ids(), min_size=1, max_size=4).map(tuple)
-    return st.builds(Unicast, st.none() | node_ids()) | st.builds(RoutedUnicast, path)
+    return st.builds(model.Unicast, st.none() | node_ids()) | st.builds(model.RoutedUnicast, path)
 
 
-def messages(*, content: SearchStrategy[Content] | None = None) -> SearchStrategy[Message]:
+def messages(*, content: SearchStrategy[model.Content] | None = None) -> SearchStrategy[model.Message]:
     """Draw messages with any or the given content, with and without source and target."""
     content = contents() if content is None else content
-    return st.builds(Message, _int64, content, st.none() | node_ids(), st.none() | targets(), _int64)
+    return st.builds(model.Message, _int64, content, st.none() | node_ids(), st.none() | targets(), _int64)
 
 
 # Transactions
 
 
-def transaction_ids() -> SearchStrategy[TransactionId]:
+def transaction_ids() -> SearchStrategy[model.TransactionId]:
     """Draw UUIDs and other text, created in whole milliseconds."""
     created = timestamps().map(lambda moment: moment.replace(microsecond=moment.microsecond // 1000 * 1000))
-    return st.builds(TransactionId, st.uuids(version=4).map(str) | _words, node_ids(), created)
+    return st.builds(model.TransactionId, st.uuids(version=4).map(str) | _words, node_ids(), created)
 
 
 def transaction_operations(
-    *, actor: SearchStrategy[AddressableReference] | None = None
-) -> SearchStrategy[TransactionOperation]:
+    *, actor: SearchStrategy[model.AddressableReference] | None = None
+) -> SearchStrategy[model.TransactionOperation]:
     """Draw operations on any or the given actors."""
     actor = addressable_references() if actor is None else actor
-    return st.builds(TransactionOperation, _phrases, actor, _phrases, json_values(), json_values())
+    return st.builds(model.TransactionOperation, _phrases, actor, _phrases, json_values(), json_values())
 
 
-def transaction_votes() -> SearchStrategy[TransactionVote]:
+def transaction_votes() -> SearchStrategy[model.TransactionVote]:
     """Draw every vote; a YES never has a reason."""
-    reasoned = st.sampled_from([VoteType.NO, VoteType.UNCERTAIN])
-    return st.just(TransactionVote(VoteType.YES)) | st.builds(TransactionVote, reasoned, st.none() | _phrases)
+    reasoned = st.sampled_from([model.VoteType.NO, model.VoteType.UNCERTAIN])
+    return st.just(model.TransactionVote(model.VoteType.YES)) | st.builds(
+        model.TransactionVote, reasoned, st.none() | _phrases
+    )
 
 
-def transaction_states() -> SearchStrategy[TransactionState]:
+def transaction_states() -> SearchStrategy[model.TransactionState]:
     """Draw every state, with and without details."""
-    return st.builds(TransactionState, st.sampled_from(StateType), st.none() | _phrases)
+    return st.builds(model.TransactionState, st.sampled_from(model.StateType), st.none() | _phrases)
 
 
 def transaction_messages(
-    *, actor: SearchStrategy[AddressableReference] | None = None
-) -> SearchStrategy[TransactionMessage]:
+    *, actor: SearchStrategy[model.AddressableReference] | None = None
+) -> SearchStrategy[model.TransactionMessage]:
     """Draw the seven messages, about any or the given actors.
 
     The wire format loses the kind of a key. To compare messages after a round trip, draw actors with keys of one kind:
@@ -332,116 +272,118 @@ def transaction_messages(
     operations = st.lists(transaction_operations(actor=actor), max_size=3).map(tuple)
     milliseconds = st.integers(0, 1 << 52)
     return st.one_of(
-        st.builds(Prepare, ids, operations, milliseconds.map(lambda number: number / 1000)),
-        st.builds(Vote, ids, actor, transaction_votes()),
-        st.builds(Commit, ids),
-        st.builds(Abort, ids, _phrases),
-        st.builds(Acknowledge, ids, actor, st.just(True)),
-        st.builds(Acknowledge, ids, actor, st.just(False), st.none() | _phrases),
-        st.builds(QueryStatus, ids),
-        st.builds(StatusResponse, ids, transaction_states()),
+        st.builds(model.Prepare, ids, operations, milliseconds.map(lambda number: number / 1000)),
+        st.builds(model.Vote, ids, actor, transaction_votes()),
+        st.builds(model.Commit, ids),
+        st.builds(model.Abort, ids, _phrases),
+        st.builds(model.Acknowledge, ids, actor, st.just(True)),
+        st.builds(model.Acknowledge, ids, actor, st.just(False), st.none() | _phrases),
+        st.builds(model.QueryStatus, ids),
+        st.builds(model.StatusResponse, ids, transaction_states()),
     )
 
 
 # Raft
 
 
-_kinds = st.sampled_from([*LiteKind, "ledger"])
+_kinds = st.sampled_from([*model.LiteKind, "ledger"])
 
 
-def raft_commands() -> SearchStrategy[RaftCommand]:
+def raft_commands() -> SearchStrategy[model.RaftCommand]:
     """Draw Orbit-RS's five commands and our own."""
     return st.one_of(
-        st.just(HeartBeat()),
-        st.builds(ElectLeader, node_ids()),
-        st.builds(CoordinatorAssignment, _phrases, node_ids()),
-        st.builds(NodeJoin, node_ids()),
-        st.builds(NodeLeave, node_ids()),
-        st.builds(LiteCommand, _kinds, _phrases, _uint64, st.binary(max_size=40), _uint64),
+        st.just(model.HeartBeat()),
+        st.builds(model.ElectLeader, node_ids()),
+        st.builds(model.CoordinatorAssignment, _phrases, node_ids()),
+        st.builds(model.NodeJoin, node_ids()),
+        st.builds(model.NodeLeave, node_ids()),
+        st.builds(model.LiteCommand, _kinds, _phrases, _uint64, st.binary(max_size=40), _uint64),
     )
 
 
-def log_entries() -> SearchStrategy[LogEntry]:
+def log_entries() -> SearchStrategy[model.LogEntry]:
     """Draw entries at any index."""
-    return st.builds(LogEntry, _uint64, _uint64, raft_commands(), _int64)
+    return st.builds(model.LogEntry, _uint64, _uint64, raft_commands(), _int64)
 
 
-def vote_requests() -> SearchStrategy[VoteRequest]:
+def vote_requests() -> SearchStrategy[model.VoteRequest]:
     """Draw requests for any term."""
-    return st.builds(VoteRequest, _uint64, node_ids(), _uint64, _uint64)
+    return st.builds(model.VoteRequest, _uint64, node_ids(), _uint64, _uint64)
 
 
-def vote_responses() -> SearchStrategy[VoteResponse]:
+def vote_responses() -> SearchStrategy[model.VoteResponse]:
     """Draw granted and refused votes."""
-    return st.builds(VoteResponse, _uint64, st.booleans(), node_ids())
+    return st.builds(model.VoteResponse, _uint64, st.booleans(), node_ids())
 
 
-def append_entries_requests() -> SearchStrategy[AppendEntriesRequest]:
+def append_entries_requests() -> SearchStrategy[model.AppendEntriesRequest]:
     """Draw heartbeats, and requests whose entries need not be contiguous."""
     entries = st.lists(log_entries(), max_size=3).map(tuple)
-    return st.builds(AppendEntriesRequest, _uint64, node_ids(), _uint64, _uint64, entries, _uint64)
+    return st.builds(model.AppendEntriesRequest, _uint64, node_ids(), _uint64, _uint64, entries, _uint64)
 
 
-def append_entries_responses() -> SearchStrategy[AppendEntriesResponse]:
+def append_entries_responses() -> SearchStrategy[model.AppendEntriesResponse]:
     """Draw accepting and refusing responses."""
-    return st.builds(AppendEntriesResponse, _uint64, st.booleans(), node_ids(), _uint64)
+    return st.builds(model.AppendEntriesResponse, _uint64, st.booleans(), node_ids(), _uint64)
 
 
-def members() -> SearchStrategy[Member]:
+def members() -> SearchStrategy[raft.Member]:
     """Draw voters and learners, with and without an address."""
-    return st.builds(Member, node_ids(), _phrases, st.booleans())
+    return st.builds(raft.Member, node_ids(), _phrases, st.booleans())
 
 
-def configurations() -> SearchStrategy[Configuration]:
+def configurations() -> SearchStrategy[raft.Configuration]:
     """Draw clusters of up to four nodes. They may lack voters, as a node sees them before it joins."""
     nodes = st.lists(members(), max_size=4, unique_by=lambda member: member.node_id).map(tuple)
-    return st.builds(Configuration, _phrases, nodes)
+    return st.builds(raft.Configuration, _phrases, nodes)
 
 
-def snapshot_metas() -> SearchStrategy[SnapshotMeta]:
+def snapshot_metas() -> SearchStrategy[raft.SnapshotMeta]:
     """Draw descriptions of snapshots of any size."""
     checksum = st.from_regex(r"[0-9a-f]{64}", fullmatch=True)
-    return st.builds(SnapshotMeta, _uint64, _uint64, configurations(), _uint64, checksum)
+    return st.builds(raft.SnapshotMeta, _uint64, _uint64, configurations(), _uint64, checksum)
 
 
-def pre_vote_requests() -> SearchStrategy[PreVoteRequest]:
+def pre_vote_requests() -> SearchStrategy[raft.PreVoteRequest]:
     """Draw requests for any term."""
-    return st.builds(PreVoteRequest, _uint64, node_ids(), _uint64, _uint64)
+    return st.builds(raft.PreVoteRequest, _uint64, node_ids(), _uint64, _uint64)
 
 
-def pre_vote_responses() -> SearchStrategy[PreVoteResponse]:
+def pre_vote_responses() -> SearchStrategy[raft.PreVoteResponse]:
     """Draw granted and refused pre-votes."""
-    return st.builds(PreVoteResponse, _uint64, st.booleans(), node_ids())
+    return st.builds(raft.PreVoteResponse, _uint64, st.booleans(), node_ids())
 
 
-def install_snapshot_requests() -> SearchStrategy[InstallSnapshotRequest]:
+def install_snapshot_requests() -> SearchStrategy[raft.InstallSnapshotRequest]:
     """Draw chunks at any offset, including empty ones."""
-    return st.builds(InstallSnapshotRequest, _uint64, node_ids(), snapshot_metas(), _uint64, st.binary(max_size=40))
+    return st.builds(
+        raft.InstallSnapshotRequest, _uint64, node_ids(), snapshot_metas(), _uint64, st.binary(max_size=40)
+    )
 
 
-def install_snapshot_responses() -> SearchStrategy[InstallSnapshotResponse]:
+def install_snapshot_responses() -> SearchStrategy[raft.InstallSnapshotResponse]:
     """Draw responses with any progress."""
-    return st.builds(InstallSnapshotResponse, _uint64, node_ids(), _uint64)
+    return st.builds(raft.InstallSnapshotResponse, _uint64, node_ids(), _uint64)
 
 
-def timeout_now_requests() -> SearchStrategy[TimeoutNowRequest]:
+def timeout_now_requests() -> SearchStrategy[raft.TimeoutNowRequest]:
     """Draw requests of any leader."""
-    return st.builds(TimeoutNowRequest, _uint64, node_ids())
+    return st.builds(raft.TimeoutNowRequest, _uint64, node_ids())
 
 
-def timeout_now_responses() -> SearchStrategy[TimeoutNowResponse]:
+def timeout_now_responses() -> SearchStrategy[raft.TimeoutNowResponse]:
     """Draw responses of any follower."""
-    return st.builds(TimeoutNowResponse, _uint64, node_ids())
+    return st.builds(raft.TimeoutNowResponse, _uint64, node_ids())
 
 
-def read_index_requests() -> SearchStrategy[ReadIndexRequest]:
+def read_index_requests() -> SearchStrategy[raft.ReadIndexRequest]:
     """Draw requests of any follower."""
-    return st.builds(ReadIndexRequest, _uint64, node_ids())
+    return st.builds(raft.ReadIndexRequest, _uint64, node_ids())
 
 
-def read_index_responses() -> SearchStrategy[ReadIndexResponse]:
+def read_index_responses() -> SearchStrategy[raft.ReadIndexResponse]:
     """Draw responses with and without an index and a leader."""
-    return st.builds(ReadIndexResponse, _uint64, st.none() | _uint64, st.none() | node_ids())
+    return st.builds(raft.ReadIndexResponse, _uint64, st.none() | _uint64, st.none() | node_ids())
 
 
 # Messages of any class

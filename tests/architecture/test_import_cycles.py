@@ -38,6 +38,13 @@ BACK_REFERENCES = {
     ("rpc.link.inbox", "rpc.link.connection"),
     ("rpc.link.keepalive", "rpc.link.connection"),
     ("rpc.link.stream", "rpc.link.connection"),
+    ("testing.simulation._leases.node", "testing.simulation._leases.cluster"),
+    ("testing.simulation.adversary", "testing.simulation.run"),
+    ("testing.simulation.client", "testing.simulation.node"),
+    ("testing.simulation.directory.network", "testing.simulation.directory.node"),
+    ("testing.simulation.faults", "testing.simulation.run"),
+    ("testing.simulation.invariants", "testing.simulation.node"),
+    ("testing.simulation.network", "testing.simulation.node"),
 }
 
 

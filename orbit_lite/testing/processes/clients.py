@@ -52,22 +52,16 @@ class RecordingClient:
         if command is None and self._random.random() < FOLLOWER_READS:
             self._target = self._random.randrange(len(self._channels))
         self._seq += command is not None
-        started = time.monotonic()
+        started, result = time.monotonic(), None
         try:
             result = await self._until_answered(operation, command, started + self._patience)
-        except BaseException:
-            self._note(operation, command, started, None)
-            raise
-        self._note(operation, command, started, result)
+        finally:
+            self.given_up += result is None
+            if result is not None:
+                self.calls.append(Call(self.name, operation, started, time.monotonic(), result))
+            elif command is not None:
+                self.calls.append(Call(self.name, operation, started))
         return result
-
-    def _note(self, operation: KeyValueOperation, command: bytes | None, started: float, result: bytes | None) -> None:
-        if result is not None:
-            self.calls.append(Call(self.name, operation, started, time.monotonic(), result))
-            return
-        self.given_up += 1
-        if command is not None:
-            self.calls.append(Call(self.name, operation, started))
 
     async def _until_answered(self, operation: KeyValueOperation, command: bytes | None, end: float) -> bytes | None:
         while time.monotonic() < end:

@@ -10,7 +10,6 @@ import argparse
 import asyncio
 import json
 import logging
-import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -94,11 +93,8 @@ class _Stdin(asyncio.Protocol):
 
 def note(folder: Path, term: int) -> None:
     """Note a term in which this node led. The note survives the process, but not a crash of the machine."""
-    descriptor = os.open(folder / LEADERSHIPS, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-    try:
-        os.write(descriptor, b"%d\n" % term)
-    finally:
-        os.close(descriptor)
+    with (folder / LEADERSHIPS).open("ab") as file:
+        file.write(b"%d\n" % term)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -6,6 +6,7 @@ import hashlib
 import json
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeAlias
 
 from betterproto.lib.google.protobuf import BytesValue
@@ -35,11 +36,8 @@ class StatusService:
     def __mapping__(self) -> dict[str, Handler]:
         return {STATUS: handler(self._status)}
 
-    async def _status(self, call: Call) -> None:
-        async def answer(_: BytesValue) -> BytesValue:
-            return BytesValue(json.dumps(status_of(self._consensus)).encode())
-
-        await call.answer_with(answer)
+    async def _status(self, call: Call, request: bytes) -> bytes:
+        return json.dumps(status_of(self._consensus)).encode()
 
 
 class MachineService:
@@ -56,34 +54,27 @@ class MachineService:
     def __mapping__(self) -> dict[str, Handler]:
         return {PROPOSE: handler(self._propose), READ: handler(self._read), DIGEST: handler(self._digest)}
 
-    async def _propose(self, call: Call) -> None:
+    async def _propose(self, call: Call, command: bytes) -> bytes:
         client, seq = (call.metadata.get(name) for name in (CLIENT, SEQ))
         if not isinstance(client, str) or not isinstance(seq, str) or not seq.isdecimal():
             raise InvalidArgument(f"metadata: {CLIENT} and {SEQ} are needed")
+        return await self._consensus.propose(MACHINE, command, client=client, seq=int(seq), timeout=None)
 
-        async def answer(request: BytesValue) -> BytesValue:
-            return BytesValue(
-                await self._consensus.propose(MACHINE, request.value, client=client, seq=int(seq), timeout=None)
-            )
+    async def _read(self, call: Call, key: bytes) -> bytes:
+        await self._consensus.read(timeout=None)
+        return self._machine.values.get(key.decode(), "").encode()
 
-        await call.answer_with(answer)
-
-    async def _read(self, call: Call) -> None:
-        async def answer(request: BytesValue) -> BytesValue:
-            await self._consensus.read(timeout=None)
-            return BytesValue(self._machine.values.get(request.value.decode(), "").encode())
-
-        await call.answer_with(answer)
-
-    async def _digest(self, call: Call) -> None:
-        async def answer(_: BytesValue) -> BytesValue:
-            return BytesValue(hashlib.blake2b(self._machine.snapshot(), digest_size=16).digest())
-
-        await call.answer_with(answer)
+    async def _digest(self, call: Call, request: bytes) -> bytes:
+        return hashlib.blake2b(self._machine.snapshot(), digest_size=16).digest()
 
 
-def handler(method: Callable[[Call], Awaitable[None]]) -> Handler:
-    return Handler(method, Cardinality.UNARY_UNARY, BytesValue, BytesValue)
+def handler(method: Callable[[Call, bytes], Awaitable[bytes]]) -> Handler:
+    async def answer(call: Call, request: BytesValue) -> BytesValue:
+        return BytesValue(await method(call, request.value))
+
+    return Handler(
+        lambda call: call.answer_with(partial(answer, call)), Cardinality.UNARY_UNARY, BytesValue, BytesValue
+    )
 
 
 def status_of(consensus: RaftConsensus) -> dict[str, Any]:

@@ -10,15 +10,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AppendEntriesResponse, NodeId
 from orbit_lite.raft import RaftConfig, Response, Role
 from orbit_lite.testing.simulation._kernel.network import between, links
 from orbit_lite.testing.simulation.client import SimulatedClient
-from orbit_lite.testing.simulation.faults import Cluster
 from orbit_lite.testing.simulation.node import SimulatedNode
+
+if TYPE_CHECKING:
+    from orbit_lite.testing.simulation.run import Simulation
 
 __all__ = ["ATTACKS", "Adversary", "worst_config"]
 
@@ -48,7 +50,7 @@ def worst_config(config: RaftConfig, luck: Callable[[], float]) -> RaftConfig:
 class Adversary:
     """clients: they read at the oldest leader and write at the newest, and are part of the recorded history."""
 
-    def __init__(self, simulation: Cluster) -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
         self.world = simulation.world
         random = self._random = simulation.world.stream("adversary")

@@ -7,13 +7,16 @@ have taken effect, or still do so: the history has it without an end. A read wit
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from dataclasses import KW_ONLY, dataclass
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite.model import NodeId
 from orbit_lite.testing.simulation._kernel.world import World
-from orbit_lite.testing.simulation.host import Host
 from orbit_lite.testing.simulation.linearizability import Call
 from orbit_lite.testing.simulation.machine import Workload
+
+if TYPE_CHECKING:
+    from orbit_lite.testing.simulation.node import SimulatedNode
 
 __all__ = ["Attempt", "SimulatedClient"]
 
@@ -40,25 +43,19 @@ class Attempt:
         self.floor = client.floor
 
 
+@dataclass(eq=False, repr=False)
 class SimulatedClient:
     """calls: the recorded history. acknowledged: returns the highest index acknowledged to any client."""
 
-    def __init__(
-        self,
-        name: str,
-        world: World,
-        workload: Workload[Any],
-        nodes: Sequence[Host],
-        everyone: Mapping[NodeId, Host],
-        *,
-        acknowledged: Callable[[], int],
-    ) -> None:
-        self.name = name
-        self.world = world
-        self.workload = workload
-        self.nodes = nodes
-        self._everyone = everyone
-        self.acknowledged = acknowledged
+    name: str
+    world: World
+    workload: Workload[Any]
+    nodes: Sequence[SimulatedNode]
+    everyone: Mapping[NodeId, SimulatedNode]
+    _: KW_ONLY
+    acknowledged: Callable[[], int]
+
+    def __post_init__(self) -> None:
         self.calls: list[Call[Any]] = []
         self.operation: Any = None
         self.command: bytes | None = None
@@ -66,13 +63,13 @@ class SimulatedClient:
         self.floor = 0
         #: The client begins nothing new before this time.
         self.quiet_until = 0.0
-        self._random = world.stream(f"client {name}")
+        self._random = self.world.stream(f"client {self.name}")
         self._number = 0
         self._start = 0.0
         self._is_waiting = False
         self._attempts = 0
         self._may_have_run = False
-        self._target = nodes[0]
+        self._target = self.nodes[0]
 
     def begin(self) -> None:
         """Start the next operation."""
@@ -98,8 +95,8 @@ class SimulatedClient:
 
     def _choose(self, leader: NodeId | None) -> None:
         """Choose the leader that a node named, or any node that the client knows from the start."""
-        if leader is not None and leader in self._everyone:
-            self._target = self._everyone[leader]
+        if leader is not None and leader in self.everyone:
+            self._target = self.everyone[leader]
             return
         self._target = self.nodes[int(self._random.random() * len(self.nodes))]
 
@@ -135,10 +132,7 @@ class SimulatedClient:
         """Handle a refusal, or a failure after which the operation may have run."""
         if self._is_waiting and attempt.number == self._number:
             self._may_have_run |= may_have_run
-            if leader is None or leader == self._target.node_id:
-                self._choose(None)
-            else:
-                self._choose(leader)
+            self._choose(None if leader == self._target.node_id else leader)
             self._attempts += 1  # invalidates the running timeout
             self.world.after(0.001 + self._random.random() * BACK_OFF, self._retry, self._number, self._attempts)
 

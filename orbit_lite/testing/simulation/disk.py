@@ -42,14 +42,13 @@ class SimulatedDisk(MemoryLogStore):
     """The disk of one node. All its attributes and queries describe durable data.
 
     fails_next: why the next write fails, or None. failed: a write failed, and the disk refuses others until it is
-    reopened. torn: number of torn writes that were dropped.
+    reopened.
     """
 
     def __init__(self, store_id: str, stored: Stored = Stored()) -> None:  # noqa: B008  (frozen)
         super().__init__(store_id, stored)
         self.fails_next: str | None = None
         self.failed = False
-        self.torn = 0
         self._writing: list[Write] = []
 
     # ---------------------------------------------------------------- what is durable
@@ -131,7 +130,6 @@ class SimulatedDisk(MemoryLogStore):
         if kept == len(writing):
             return "kept"
         if random.random() < 0.5:
-            self.torn += 1
             return "torn"
         return "in part" if kept else "lost"
 

@@ -9,46 +9,25 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import combinations
-from typing import Any, Protocol
+from typing import TYPE_CHECKING
 
-from orbit_lite.model import NodeId
-from orbit_lite.raft import ChangeRefused, Member, NotLeader, RaftConfig, TransferFailed
+from orbit_lite import _lazy
+from orbit_lite.raft import ChangeRefused, Member, NotLeader, TransferFailed
 from orbit_lite.testing.simulation._kernel.driver import Action, draw_weighted, duration
 from orbit_lite.testing.simulation._kernel.network import Link, Weather, between, links
-from orbit_lite.testing.simulation._kernel.world import World
-from orbit_lite.testing.simulation.client import SimulatedClient
 from orbit_lite.testing.simulation.disk import SimulatedDisk
-from orbit_lite.testing.simulation.invariants import Invariants
-from orbit_lite.testing.simulation.machine import Workload
-from orbit_lite.testing.simulation.network import Network
 from orbit_lite.testing.simulation.node import TRAPS, SimulatedNode
-from orbit_lite.testing.simulation.simulation_config import KINDS, SimulationConfig
+from orbit_lite.testing.simulation.simulation_config import KINDS
 
-__all__ = ["KINDS", "Action", "Cluster", "Faults", "draw_actions", "draw_weighted"]
+if TYPE_CHECKING:
+    from orbit_lite.testing.simulation.run import Simulation
+
+__all__ = ["KINDS", "Action", "Faults", "draw_actions", "draw_weighted"]
 
 ACTED = 8  # kind of step
 
 
-class Cluster(Protocol):
-    """The part of a Simulation that faults and the adversary use."""
-
-    config: SimulationConfig
-    raft: RaftConfig
-    world: World
-    network: Network
-    nodes: list[SimulatedNode]
-    by_id: dict[NodeId, SimulatedNode]
-    is_healing: bool
-    faults: Faults
-    invariants: Invariants
-    workload: Workload[Any]
-    clients: list[SimulatedClient]
-
-    def leader(self) -> SimulatedNode | None: ...
-    def restart(self, node: SimulatedNode, incarnation: int) -> None: ...
-
-
-def draw_actions(simulation: Cluster) -> Iterator[Action]:
+def draw_actions(simulation: Simulation) -> Iterator[Action]:
     """Yield the actions of a seed, without end."""
     random = simulation.world.stream("faults")
     kinds = [kind for kind in KINDS if kind in simulation.config.faults]
@@ -68,7 +47,7 @@ class Faults:
     loses its stores is lost.
     """
 
-    def __init__(self, simulation: Cluster) -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
         self.world = simulation.world
         self.network = simulation.network
@@ -84,8 +63,7 @@ class Faults:
         if done:
             self.world.step(ACTED, len(action.kind), *action.draws)
             self.world.coverage[action.kind] += 1
-            if self.world.trace is not None:
-                self.world.note("fault", f"{action.kind}: {done}")
+            self.world.note("fault", f"{action.kind}: {done}")
 
     # ---------------------------------------------------------------- whom
 
@@ -203,11 +181,8 @@ class Faults:
     def _damaged_snapshots(self, who: float, share: float, _: float) -> str:
         node = self._node(who)
         node.damage = share * 0.5
-        self.world.after(2.0, self._sound_snapshots, node)
+        self.world.after(2.0, setattr, node, "damage", 0.0)
         return node.name
-
-    def _sound_snapshots(self, node: SimulatedNode) -> None:
-        node.damage = 0.0
 
     # ---------------------------------------------------------------- clocks
 
@@ -294,8 +269,7 @@ class Faults:
             leader.change(member, node.node_id)
         except (ChangeRefused, NotLeader) as error:
             self.world.coverage["change of membership refused"] += 1
-            if self.world.trace is not None:
-                self.world.note(leader.name, f"refuses {member or node.name}: {error}")
+            self.world.note(leader.name, f"refuses {member or node.name}: {error}")
             return ""
         return f"{node.name}, says {leader.name}"
 
@@ -371,3 +345,6 @@ def weather(bad: float, slow: float, late: float) -> Weather:
         late=max(0.0, late - 0.6) * 0.1,
         maximum_delay=duration(slow, 0.3) - 0.04,
     )
+
+
+_lazy.offer(__name__)

@@ -8,7 +8,9 @@ of terms is enough to describe a node's log.
 
 from __future__ import annotations
 
-from typing import Any
+from dataclasses import dataclass, field
+from functools import cache
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite.model import (
     AppendEntriesRequest,
@@ -36,8 +38,10 @@ from orbit_lite.raft import (
 from orbit_lite.raft.trust import has_forgotten
 from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.client import Attempt
-from orbit_lite.testing.simulation.host import Host
 from orbit_lite.testing.simulation.network import Rpc
+
+if TYPE_CHECKING:
+    from orbit_lite.testing.simulation.node import SimulatedNode
 
 __all__ = ["RULES", "Invariants"]
 
@@ -74,27 +78,25 @@ RULES = {
 _UNKNOWN = -1  # a term that only a snapshot had
 
 
-def _voted(voter: Host, candidate: Host, term: int) -> bool:
+def _voted(voter: SimulatedNode, candidate: SimulatedNode, term: int) -> bool:
     """Return whether the voter's current or former disk confirms the vote. A later term hides it, so it counts."""
     states = [disk.hard_state for disk in (voter.disk, *voter.former_disks)]
     return any(state.term > term or (state.term, state.vote) == (term, candidate.node_id) for state in states)
 
 
+@dataclass(slots=True)
 class _Mirror:
     """What the rules know of one node: the terms of its log, and what it last reported."""
 
-    __slots__ = ("base", "commit", "configurations", "leader_of", "role", "snapshot", "term", "terms", "vote")
-
-    def __init__(self) -> None:
-        self.term = 0
-        self.vote: NodeId | None = None
-        self.commit = 0
-        self.role = Role.FOLLOWER
-        self.leader_of = 0
-        self.base = 0  # index before terms[0]
-        self.terms: list[int] = []
-        self.snapshot: SnapshotMeta | None = None
-        self.configurations: list[tuple[int, Configuration]] = []  # the log's configurations, each with its index
+    term: int = 0
+    vote: NodeId | None = None
+    commit: int = 0
+    role: Role = Role.FOLLOWER
+    leader_of: int = 0
+    base: int = 0  # index before terms[0]
+    terms: list[int] = field(default_factory=list)
+    snapshot: SnapshotMeta | None = None
+    configurations: list[tuple[int, Configuration]] = field(default_factory=list)  # the log's, each with its index
 
     @property
     def last_index(self) -> int:
@@ -125,24 +127,17 @@ class Invariants:
         self._entries: dict[tuple[int, int], tuple[object, int]] = {}  # (index, term) → command, term before
         self._applied: dict[int, tuple[LogEntry, bytes | None]] = {}
         self._effects: dict[tuple[str, int], bytes] = {}  # (client, seq) → result
-        self._latest: dict[str, int] = {}  # client → the last seq that took effect
         self._snapshots: dict[int, SnapshotMeta] = {}
-        self._decoded: dict[bytes, Configuration] = {}
-        self._nodes: dict[NodeId, Host] = {}
+        self.configuration = cache(decode_configuration)
+        self._nodes: dict[NodeId, SimulatedNode] = {}
 
-    def _fail(self, rule: str, node: Host | None, message: str) -> None:
+    def _fail(self, rule: str, node: SimulatedNode | None, message: str) -> None:
         who = f"{node.node_id.key} " if node is not None else ""
         raise Violation(rule, who + message, time=self.world.now)
 
-    def configuration(self, data: bytes) -> Configuration:
-        found = self._decoded.get(data)
-        if found is None:
-            found = self._decoded[data] = decode_configuration(data)
-        return found
-
     # ---------------------------------------------------------------- what a node has and hands out
 
-    def started(self, node: Host, stored: Stored) -> None:
+    def started(self, node: SimulatedNode, stored: Stored) -> None:
         """Check a process that has started from its durable state."""
         before = self._mirrors.get(node.node_id)
         mirror = self._mirrors[node.node_id] = _Mirror()
@@ -167,7 +162,7 @@ class Invariants:
                 if has_forgotten(confirmed, position):
                     self._fail("no false alarm", node, f"is at {position} and has confirmed {confirmed}")
 
-    def handed_out(self, node: Host, ready: Ready) -> None:
+    def handed_out(self, node: SimulatedNode, ready: Ready) -> None:
         """Check a Ready that the core has returned."""
         mirror = self._mirrors[node.node_id]
         if ready.entries:
@@ -187,7 +182,7 @@ class Invariants:
             for entry in ready.entries:
                 self._append(node, mirror, entry)
 
-    def _append(self, node: Host, mirror: _Mirror, entry: LogEntry) -> None:
+    def _append(self, node: SimulatedNode, mirror: _Mirror, entry: LogEntry) -> None:
         index, term, command = entry.index, entry.term, entry.command
         before = mirror.term_at(index - 1)
         known = self._entries.get((index, term))
@@ -208,7 +203,9 @@ class Invariants:
         if isinstance(command, LiteCommand) and command.kind == LiteKind.CONFIG:
             mirror.configurations.append((index, self.configuration(command.data)))
 
-    def _appended_configuration(self, node: Host, mirror: _Mirror, entry: LogEntry, command: LiteCommand) -> None:
+    def _appended_configuration(
+        self, node: SimulatedNode, mirror: _Mirror, entry: LogEntry, command: LiteCommand
+    ) -> None:
         """Check a change of the membership when its leader appends it."""
         core = node.core
         if core.role is not Role.LEADER or core.term != entry.term:
@@ -231,7 +228,7 @@ class Invariants:
             return mirror.configurations[-1][1]
         return mirror.snapshot.configuration if mirror.snapshot is not None else None
 
-    def saved(self, node: Host, ready: Ready, intact: bool) -> None:
+    def saved(self, node: SimulatedNode, ready: Ready, intact: bool) -> None:
         """Take note of a durable Ready. intact: whether its snapshot, if any, was installed."""
         if ready.install is not None and intact:
             mirror = self._mirrors[node.node_id]
@@ -242,7 +239,7 @@ class Invariants:
 
     # ---------------------------------------------------------------- what a node shows
 
-    def observe(self, node: Host) -> None:
+    def observe(self, node: SimulatedNode) -> None:
         """Check a node that may have changed."""
         core, mirror = node.core, self._mirrors[node.node_id]
         term, vote, commit, role = core.term, core.vote, core.commit, core.role
@@ -272,7 +269,7 @@ class Invariants:
             if expected is not None and core.configuration is not expected and core.configuration != expected:
                 self._fail("configuration in force", node, f"goes by {core.configuration}, its log has {expected}")
 
-    def _elected(self, node: Host, mirror: _Mirror, term: int) -> None:
+    def _elected(self, node: SimulatedNode, mirror: _Mirror, term: int) -> None:
         self.world.coverage["election"] += 1
         mirror.leader_of = term
         if self.leaders.setdefault(term, node.node_id) != node.node_id:
@@ -288,7 +285,7 @@ class Invariants:
             self._fail("elected by a majority", node, f"leads term {term}; of {len(voters)} voters {names} chose it")
         self._complete(node, mirror)
 
-    def _complete(self, node: Host, mirror: _Mirror) -> None:
+    def _complete(self, node: SimulatedNode, mirror: _Mirror) -> None:
         index, term = self.committed
         if term > mirror.term:
             return  # a late leader: its votes are older than this commit, and it cannot commit anything itself
@@ -298,7 +295,7 @@ class Invariants:
                 "leader completeness", node, f"leads term {mirror.term} without the committed entry {index}/{term}"
             )
 
-    def _commits(self, node: Host, index: int, term: int) -> None:
+    def _commits(self, node: SimulatedNode, index: int, term: int) -> None:
         """Check that a majority holds what a leader has committed."""
         voters = node.core.configuration.voters
         having = [
@@ -324,7 +321,7 @@ class Invariants:
 
     # ---------------------------------------------------------------- what leaves a node
 
-    def sends(self, node: Host, sent: Outgoing) -> None:
+    def sends(self, node: SimulatedNode, sent: Outgoing) -> None:
         """Check a request before it is sent."""
         request, stored = sent.request, node.disk.hard_state
         if isinstance(request, AppendEntriesRequest | InstallSnapshotRequest):
@@ -333,7 +330,7 @@ class Invariants:
         elif isinstance(request, VoteRequest) and (stored.term, stored.vote) != (request.term, node.node_id):
             self._fail("durable before reply", node, f"asks for votes of term {request.term} before its own is on disk")
 
-    def answers(self, node: Host, rpc: Rpc, response: Response) -> None:
+    def answers(self, node: SimulatedNode, rpc: Rpc, response: Response) -> None:
         """Check a response before it is sent."""
         disk, request = node.disk, rpc.sent.request
         stored = disk.hard_state
@@ -361,7 +358,7 @@ class Invariants:
 
     # ---------------------------------------------------------------- what reaches the state machine
 
-    def applied(self, node: Host, entry: LogEntry, result: bytes | None) -> None:
+    def applied(self, node: SimulatedNode, entry: LogEntry, result: bytes | None) -> None:
         """Check an entry that was applied."""
         index = entry.index
         if index > self.committed[0]:
@@ -380,20 +377,20 @@ class Invariants:
             if result is not None and self._effects.setdefault(key, result) != result:
                 self._fail("exactly once", node, f"applies {command.client}'s command {command.seq} again")
 
-    def snapshot(self, node: Host, meta: SnapshotMeta) -> None:
+    def snapshot(self, node: SimulatedNode, meta: SnapshotMeta) -> None:
         """Check a snapshot that a node took of its state machine."""
         known = self._snapshots.setdefault(meta.index, meta)
         if known != meta:
             self._fail("snapshot", node, f"has another state after entry {meta.index} than others had")
 
-    def restored(self, node: Host, meta: SnapshotMeta) -> None:
+    def restored(self, node: SimulatedNode, meta: SnapshotMeta) -> None:
         """Check a snapshot that a node restored."""
         if self._snapshots.get(meta.index) != meta:
             self._fail("snapshot", node, f"restores a snapshot up to {meta.index} that nobody made")
 
     # ---------------------------------------------------------------- what clients are told
 
-    def read(self, node: Host, attempt: Attempt, index: int) -> None:
+    def read(self, node: SimulatedNode, attempt: Attempt, index: int) -> None:
         """Check a read that will be answered once index is applied."""
         if index < attempt.floor:
             self._fail("fresh read", node, f"reads at {index}; {attempt.floor} was acknowledged before the read began")

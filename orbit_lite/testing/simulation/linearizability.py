@@ -10,6 +10,7 @@ A call without an end may have taken effect at any time after its start, or neve
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, Protocol, TypeVar
@@ -92,14 +93,8 @@ def _shortest_prefix(
     Calls that ended after this beginning count as calls without an end.
     """
     ends = sorted(call.end for call in part if call.end is not None)
-    low, high = 0, len(ends) - 1
-    while low < high:
-        middle = (low + high) // 2
-        if _has_order(_until(part, ends[middle]), model, limit) is False:
-            high = middle
-        else:
-            low = middle + 1
-    return _until(part, ends[low])
+    first = bisect_left(ends[:-1], True, key=lambda end: _has_order(_until(part, end), model, limit) is False)
+    return _until(part, ends[first])
 
 
 def _until(part: Sequence[Call[OperationT]], time: float) -> list[Call[OperationT]]:

@@ -10,14 +10,14 @@ from typing import Any, Protocol, TypeVar
 
 from orbit_lite import _compat
 from orbit_lite.raft import StateMachine
-from orbit_lite.testing.simulation.linearizability import ILLEGAL
+from orbit_lite.testing.simulation.linearizability import ILLEGAL, Model
 
 __all__ = ["KeyValueMachine", "KeyValueOperation", "KeyValueWorkload", "Workload"]
 
 OperationT = TypeVar("OperationT")
 
 
-class Workload(Protocol[OperationT]):
+class Workload(Model[OperationT], Protocol[OperationT]):
     """What clients do to a state machine, and the `Model` of what they expect.
 
     Operations are the user's own values; reports show their `str`.
@@ -34,12 +34,6 @@ class Workload(Protocol[OperationT]):
     def query(self, machine: StateMachine, operation: OperationT, /) -> bytes:
         """Read the machine. This is called when the read is linearizable."""
         ...
-
-    def partition(self, operation: OperationT, /) -> Hashable: ...
-
-    def initial(self) -> Hashable: ...
-
-    def step(self, state: Hashable, operation: OperationT, result: bytes | None, /) -> Hashable: ...
 
 
 # ---------------------------------------------------------------- a small key-value store

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from orbit_lite.model import AppendEntriesRequest
 from orbit_lite.raft import Outgoing, Response
@@ -11,7 +12,9 @@ from orbit_lite.testing.simulation._kernel import network as kernel
 from orbit_lite.testing.simulation._kernel.network import Call, Link, Weather
 from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.client import Attempt
-from orbit_lite.testing.simulation.host import Host
+
+if TYPE_CHECKING:
+    from orbit_lite.testing.simulation.node import SimulatedNode
 
 __all__ = ["Link", "Network", "Rpc", "Weather"]
 
@@ -22,7 +25,9 @@ class Rpc(Call):
     #: The client's read for which a follower asks the leader.
     attempt: Attempt | None = None
 
-    def __init__(self, network: Network, source: Host, target: Host, sent: Outgoing, carried: Outgoing) -> None:
+    def __init__(
+        self, network: Network, source: SimulatedNode, target: SimulatedNode, sent: Outgoing, carried: Outgoing
+    ) -> None:
         self.source = source
         self.target = target
         self.sent = sent
@@ -32,7 +37,7 @@ class Rpc(Call):
         network.keep(self)
 
 
-class Network(kernel.Network[Host]):
+class Network(kernel.Network["SimulatedNode"]):
     """tardy: extra seconds for the responses of a node, by its number. answer_as: changes each response on its way."""
 
     def __init__(self, world: World, *, rpc_timeout: float) -> None:

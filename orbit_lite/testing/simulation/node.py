@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from random import Random
 from typing import Any
 
@@ -40,7 +40,6 @@ from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import Violation, World
 from orbit_lite.testing.simulation.client import LATENCY, Attempt
 from orbit_lite.testing.simulation.disk import SimulatedDisk, Write, checksum
-from orbit_lite.testing.simulation.host import Host
 from orbit_lite.testing.simulation.invariants import Invariants
 from orbit_lite.testing.simulation.machine import Replica, Workload
 from orbit_lite.testing.simulation.network import Network, Rpc, describe
@@ -55,48 +54,35 @@ CLUSTER = "simulation"
 TRAPS = ("before a write", "during a write", "after a write", "between sends", "before applying", "after applying")
 
 
+@dataclass(eq=False, repr=False)
 class SimulatedNode:
     """One process and its disk. number: identifies the node in the digest."""
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        number: int,
-        disk: SimulatedDisk,
-        *,
-        world: World,
-        network: Network,
-        nodes: Mapping[NodeId, SimulatedNode],
-        invariants: Invariants,
-        config: RaftConfig,
-        state_machine: Callable[[], StateMachine],
-        workload: Workload[Any],
-        write_seconds: tuple[float, float],
-        is_founder: bool,
-        died: Callable[[SimulatedNode], None],
-    ) -> None:
-        self.died = died
-        self.node_id = node_id
-        self.name = node_id.key
-        self.number = number
-        self.is_founder = is_founder
-        self.disk = disk
+    node_id: NodeId
+    number: int
+    disk: SimulatedDisk
+    _: KW_ONLY
+    world: World
+    network: Network
+    nodes: Mapping[NodeId, SimulatedNode]
+    invariants: Invariants
+    config: RaftConfig
+    state_machine: Callable[[], StateMachine]
+    workload: Workload[Any]
+    write_seconds: tuple[float, float]
+    is_founder: bool
+    died: Callable[[SimulatedNode], None]
+
+    def __post_init__(self) -> None:
+        self.name = self.node_id.key
         self.former_disks: list[SimulatedDisk] = []
-        self.world = world
-        self.network = network
-        self.nodes = nodes
-        self.invariants = invariants
-        self.config = config
-        self.state_machine = state_machine
-        self.workload = workload
         self.is_up = False
         self.incarnation = 0
         self.trap: tuple[str, int] | None = None
         self.damage = 0.0  # share of the snapshot chunks that it damages while sending
-        self.write_seconds = write_seconds
-        self.maximum_write = write_seconds[1]  # the current maximum
-        self._random: Random = world.stream(f"node {node_id.key}")
-        self.process = Process(world, ahead=self._random.random() * 1000.0)  # each start takes its clock over
+        self.maximum_write = self.write_seconds[1]  # the current maximum
+        self._random: Random = self.world.stream(f"node {self.node_id.key}")
+        self.process = Process(self.world, ahead=self._random.random() * 1000.0)  # each start takes its clock over
         self.core: RaftCore = None  # type: ignore[assignment]  # set by start()
         self._forget()
 
@@ -129,8 +115,7 @@ class SimulatedNode:
         self.core = RaftCore(self.node_id, self.config, stored, now=self.process.time(), random=self._random.random)
         self.core._is_thrifty = True
         self.invariants.started(self, stored)
-        if self.world.trace is not None:
-            self.world.note(self.name, f"starts: {self._shown()} log …{self.core.last_index}")
+        self.world.note(self.name, f"starts: {self._shown()} log …{self.core.last_index}")
         self.pump()
 
     def kill(self, why: str = "killed") -> None:
@@ -142,8 +127,7 @@ class SimulatedNode:
             self.world.coverage[f"write {fate}"] += 1
         if self.core.snapshot is not None and self.disk.incoming is not None:
             self.world.coverage["snapshot installation interrupted"] += 1
-        if self.world.trace is not None:
-            self.world.note(self.name, why + (f"; the write on the way was {fate}" if fate else ""))
+        self.world.note(self.name, why + (f"; the write on the way was {fate}" if fate else ""))
         self.is_up = False
         self.process.kill()
         self.incarnation += 1
@@ -166,7 +150,7 @@ class SimulatedNode:
 
     # ---------------------------------------------------------------- peers
 
-    def admits(self, peer: Host) -> bool:
+    def admits(self, peer: SimulatedNode) -> bool:
         """Return whether the peer may send requests, as real servers do: it is a member, or members vouch for it."""
         if self.core.is_member(peer.node_id) or self._vouching.counts(peer.node_id, peer.disk.store_id):
             return True
@@ -192,7 +176,7 @@ class SimulatedNode:
         members = {str(member.node_id): "" for member in self.core.configuration.members}
         return Introduction(CLUSTER, str(self.node_id), self.disk.store_id, members=members)
 
-    def accepts(self, peer: Host) -> bool:
+    def accepts(self, peer: SimulatedNode) -> bool:
         """Return whether both nodes have the stores that they know each other by; otherwise messages are dropped.
 
         The first contact with a member decides, and is remembered durably, as after a transport's handshake.
@@ -202,7 +186,7 @@ class SimulatedNode:
         self.world.coverage["message of a wiped node refused"] += 1
         return False
 
-    def knows(self, peer: Host) -> bool:
+    def knows(self, peer: SimulatedNode) -> bool:
         """Return whether the peer has the store that this node remembers, if it remembers one."""
         known = self.disk.peers().get(peer.node_id)
         if known is not None:
@@ -500,7 +484,7 @@ class SimulatedNode:
     def _answer_read(self, attempt: object, index: int | None) -> None:
         """Handle the core's answer to a read: apply everything up to index first. None means that the client must
         retry."""
-        if isinstance(attempt, Rpc) or not isinstance(attempt, Attempt):
+        if not isinstance(attempt, Attempt):
             raise Violation("reads", f"{self.name}: an answer to a read that nobody asked for")
         if index is None:
             self._refuse(attempt, self.core.leader, may_have_run=False)

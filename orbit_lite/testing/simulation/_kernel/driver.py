@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -128,7 +129,9 @@ class Driver(ABC):
             except Violation as violation:
                 rule, problem = violation.rule, violation.message
             except Exception as error:  # noqa: BLE001  (code that fails is a finding, and the report needs its seed)
-                rule, problem = "no crash", f"{type(error).__name__}: {error} ({_place(error)})"
+                frame = traceback.extract_tb(error.__traceback__)[-1]
+                place = f"{frame.filename.rpartition('/')[2]}:{frame.lineno}"
+                rule, problem = "no crash", f"{type(error).__name__}: {error} ({place})"
             self.is_healing = True  # nothing strikes while the processes are freed
             return Report(
                 seed=world.seed,
@@ -176,11 +179,3 @@ def full_plan(config: SimulationConfig | None) -> Plan:
     """Return the plan that leaves nothing of a seed out."""
     config = config or SimulationConfig()
     return Plan(config.steps, config.clients)
-
-
-def _place(error: BaseException) -> str:
-    """Return the file and line where an exception was raised."""
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    return f"{trace.tb_frame.f_code.co_filename.rpartition('/')[2]}:{trace.tb_lineno}" if trace is not None else "?"

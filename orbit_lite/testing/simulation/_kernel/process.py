@@ -16,7 +16,7 @@ import selectors
 import time
 import uuid
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import Context
 from functools import partial
 from heapq import heappop, heappush
@@ -276,20 +276,15 @@ class _Defects(logging.Handler):
 @contextmanager
 def quiet(broken: list[Exception], world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
     """Keep the nodes' log to ourselves, and look for defects in it. expected: errors that actors raise on purpose."""
-    log, asyncios = logging.getLogger("orbit_lite"), logging.getLogger("asyncio")
-    before = [(logger, logger.level, logger.propagate) for logger in (log, asyncios)]
     defects = _Defects(broken, world, expected)
-    for logger in (log, asyncios):
-        logger.addHandler(defects)
-        logger.setLevel(logging.ERROR)
-        logger.propagate = False
-    try:
+    with ExitStack() as undo:
+        for logger in map(logging.getLogger, ("orbit_lite", "asyncio")):
+            undo.enter_context(patch.object(logger, "propagate", False))
+            undo.callback(logger.setLevel, logger.level)
+            undo.callback(logger.removeHandler, defects)
+            logger.addHandler(defects)
+            logger.setLevel(logging.ERROR)
         yield
-    finally:
-        for logger, level, propagate in before:
-            logger.removeHandler(defects)
-            logger.setLevel(level)
-            logger.propagate = propagate
 
 
 @contextmanager

@@ -53,7 +53,7 @@ class Cluster:
         self._saved = Counter[AddressableReference]()
         self._epochs = Counter[AddressableReference]()
         self._applied = 0
-        self._promises = Promises(world, self.nodes)
+        self.promises = Promises(world, self.nodes)
 
     def start(self, name: str, *, is_old: bool, replay: float = 0.0) -> None:
         """Start a process on the node's disk, and kill the one before. replay: seconds until it applies its log."""
@@ -63,16 +63,8 @@ class Cluster:
         disk = before.log.disk if before else MemoryLogStore(name, self._founding)
         rate = 1 - CLOCK_DRIFT * luck.choice((0.0, 1.0, luck.random()))
         process = Process(self.world, name, rate=rate, ahead=luck.uniform(0.0, 1000.0))
-        node = self.nodes[name] = Node(
-            Log(NodeId(name), disk, process, self.network, luck.random),
-            incarnation=next(self._lives) << 10,
-            lease_duration=self.lease_duration,
-            is_old=is_old,
-            run=self._run,
-            asks=self._promises.asks,
-            answered=self._promises.answered,
-            tell=self._tell,
-        )
+        log = Log(NodeId(name), disk, process, self.network, luck.random)
+        node = self.nodes[name] = Node(log, self, incarnation=next(self._lives) << 10, is_old=is_old)
         self.world.note(name, f"starts{' as an earlier release' * is_old}, its clock runs at {rate:.3f}")
         node.log.machine.listen(partial(self._follow, node))
         node.log.apply_time = replay
@@ -92,7 +84,7 @@ class Cluster:
             node.process.post(self._call_all, node)
         self.world.wait(lambda: f"{min(silent)} does not answer" if silent else "", seconds)
 
-    def _tell(self, node: Node, event: str) -> None:
+    def tell(self, node: Node, event: str) -> None:
         self.world.coverage[event] += 1
         self.world.note(node.name, event)
         self.watch(node, event)
@@ -110,13 +102,13 @@ class Cluster:
         self._applied = change.index
         self.world.step(1, change.index)
         subject = self.nodes[change.node_id.key]
-        self._promises.committed(subject, change.record.register if change.record else None)
+        self.promises.committed(subject, change.record.register if change.record else None)
         if change.record is None:
-            self._tell(subject, "forgotten by the log's clock")
+            self.tell(subject, "forgotten by the log's clock")
         elif is_expiry(entry := change.record.register):
-            self._tell(subject, "expiry that holds actors" if held_by(entry) else "expiry")
+            self.tell(subject, "expiry that holds actors" if held_by(entry) else "expiry")
         elif is_suspected(entry):
-            self._tell(subject, "suspicion")
+            self.tell(subject, "suspicion")
         else:
             self.world.note(subject.name, f"life {entry.incarnation}.{entry.revision}, lease of {length_of(entry)} s")
             self.world.coverage["longer lease"] += FAILOVER < length_of(entry) <= self.lease_duration
@@ -131,7 +123,7 @@ class Cluster:
         for actor in _ACTORS:
             node.call(actor)
 
-    def _run(self, node: Node, actor: AddressableReference, activation: Activation) -> None:
+    def run(self, node: Node, actor: AddressableReference, activation: Activation) -> None:
         """Run a method that reads the actor's state from memory, and saves the next one."""
         self.calls += 1
         self.unanswered.discard(actor)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from orbit_lite.background import Tasks
 from orbit_lite.directory import ReplicatedDirectory
@@ -13,6 +13,9 @@ from orbit_lite.directory.replicated._leases import Answer, Renew, Testify
 from orbit_lite.errors import ClusterError, OrbitError, Status
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.testing.simulation._leases.log import LEASES, Log
+
+if TYPE_CHECKING:
+    from orbit_lite.testing.simulation._leases.cluster import Cluster
 
 #: Seconds; the default of real nodes, and the part of it in which they end their actors.
 FAILOVER, GRACE = 2.0, 0.2
@@ -30,20 +33,9 @@ class Activation:
 
 
 class Node:
-    """is_old: it behaves as a release without heartbeats. Callbacks get its methods, heartbeats and events."""
+    """is_old: it behaves as a release without heartbeats. The cluster checks its methods, heartbeats and events."""
 
-    def __init__(
-        self,
-        log: Log,
-        *,
-        incarnation: int,
-        lease_duration: float,
-        is_old: bool,
-        run: Callable[[Node, AddressableReference, Activation], None],
-        asks: Callable[[Node], None],
-        answered: Callable[[Node, Renew | Testify, Answer], None],
-        tell: Callable[[Node, str], None],
-    ) -> None:
+    def __init__(self, log: Log, cluster: Cluster, *, incarnation: int, is_old: bool) -> None:
         self.log, self.process, self.name = log, log.process, log.name
         self.is_old = is_old
         self.is_leaving = False
@@ -54,18 +46,15 @@ class Node:
             log.machine,
             self._info,
             incarnation=incarnation,
-            lease_duration=lease_duration,
-            tick_interval=min(1.0, lease_duration / 4),
+            lease_duration=cluster.lease_duration,
+            tick_interval=min(1.0, cluster.lease_duration / 4),
             request_timeout=FAILOVER,
             grace=GRACE,
             on_lease_lost=self._lease_lost,
             witnesses=None if is_old else self._ask_witness,
             failover_timeout=FAILOVER,
         )
-        self._run = run
-        self._asks = asks
-        self._answered = answered
-        self._tell = tell
+        self._cluster = cluster
         self._tasks = Tasks()
         self._promised = -math.inf  # until when a shard, which hears nothing more, would run the actors
         self._seeking: set[AddressableReference] = set()
@@ -89,15 +78,15 @@ class Node:
     # ------------------------------------------------------------ leases
 
     async def _ask_witness(self, witness: NodeId, request: Renew | Testify) -> Answer:
-        self._asks(self)
+        self._cluster.promises.asks(self)
         return await self.log.ask(LEASES, witness, lambda node: node.witness(request))
 
     def witness(self, request: Renew | Testify) -> Answer:
         if self.is_old:
             raise ClusterError("no such service", code=Status.UNIMPLEMENTED)
-        self._answered(self, request, answer := self.directory._witness(request))
+        self._cluster.promises.answered(self, request, answer := self.directory._witness(request))
         if isinstance(request, Testify) and answer.silence is not None:
-            self._tell(self, "testimony")
+            self._cluster.tell(self, "testimony")
         return answer
 
     @property
@@ -124,7 +113,7 @@ class Node:
         if not self.is_leaving:
             self._ending, self._vacant_from = set(self.actors), max(self.process.time() + left, self._promised + GRACE)
         self.actors.clear()
-        self._tell(self, "lease lost")
+        self._cluster.tell(self, "lease lost")
 
     # ------------------------------------------------------------ actors
 
@@ -143,7 +132,7 @@ class Node:
                 activation = self.actors[actor] = Activation(epoch, permit)
             activation.permit = permit
         self._promised = max(self._promised, directory.lease_ends)
-        self._run(self, actor, activation)
+        self._cluster.run(self, actor, activation)
 
     async def _seek(self, actor: AddressableReference) -> None:
         with contextlib.suppress(OrbitError):

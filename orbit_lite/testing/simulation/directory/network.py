@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from functools import partial
 from random import Random
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.keys import Entry, Owner
 from orbit_lite.directory.etcd.ports import Answer, Page, Peer
 from orbit_lite.directory.etcd.session import PATIENCE
@@ -17,6 +16,9 @@ from orbit_lite.errors import ConnectionLost, OrbitError
 from orbit_lite.testing.simulation._kernel import network as kernel
 from orbit_lite.testing.simulation._kernel.network import Call, Weather
 from orbit_lite.testing.simulation.directory.etcd import MemoryEtcd, Schedule
+
+if TYPE_CHECKING:
+    from orbit_lite.testing.simulation.directory.node import Node
 
 __all__ = ["ETCD", "MemoryPeer", "MemoryStore", "Network"]
 
@@ -26,20 +28,7 @@ _T = TypeVar("_T")
 ETCD = "etcd"
 
 
-class Station(Protocol):
-    """A node on the network. watch_lag: seconds for which its watch holds back changes."""
-
-    url: str
-    is_alive: bool
-    watch_lag: float
-    directory: EtcdDirectory
-
-    def post(self, callback: Callable[..., object], *arguments: Any) -> None: ...
-
-    def spawn(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None: ...
-
-
-class Network(kernel.Network[Station]):
+class Network(kernel.Network["Node"]):
     """Carries calls. A dead or cut off peer is silent, so its callers wait for their time limit."""
 
     def __init__(self, after: Schedule, random: Random, lease_duration: float, *, batching: float = 0.0) -> None:
@@ -52,21 +41,21 @@ class Network(kernel.Network[Station]):
         #: Calls by kind.
         self.calls = Counter[str]()
 
-    def is_open(self, station: Station, other: str) -> bool:
-        return station.is_alive and self.connects(station.url, other)
+    def is_open(self, node: Node, other: str) -> bool:
+        return node.is_alive and self.connects(node.url, other)
 
-    def _call(self, kind: str, caller: Station, url: str, serve: Callable[[Call], None]) -> asyncio.Future[Any]:
+    def _call(self, kind: str, caller: Node, url: str, serve: Callable[[Call], None]) -> asyncio.Future[Any]:
         self.calls[kind] += 1
         arrive = serve if caller.is_alive else lambda _: None  # a killed node still ends its tasks
         return self.ask((caller.url, url, ""), arrive, caller.post, self.lease_duration * PATIENCE)
 
-    def call_etcd(self, caller: Station, method: Callable[..., _T], *arguments: Any) -> Awaitable[_T]:
+    def call_etcd(self, caller: Node, method: Callable[..., _T], *arguments: Any) -> Awaitable[_T]:
         return self._call(ETCD, caller, ETCD, lambda call: call.reply(method(*arguments)) if self.etcd.is_up else None)
 
-    def call_node(self, kind: str, caller: Station, url: str, ask: Callable[[Peer], Awaitable[_T]]) -> Awaitable[_T]:
-        async def serve(station: Station, call: Call) -> None:
+    def call_node(self, kind: str, caller: Node, url: str, ask: Callable[[Peer], Awaitable[_T]]) -> Awaitable[_T]:
+        async def serve(node: Node, call: Call) -> None:
             try:
-                answer = await ask(station.directory.partitions)
+                answer = await ask(node.directory.partitions)
                 if kind == "lookup" and self.lookup_lag:
                     await asyncio.sleep(self.lookup_lag)
                 call.reply(answer)
@@ -79,7 +68,7 @@ class Network(kernel.Network[Station]):
 class MemoryPeer:
     """Implements Peer."""
 
-    def __init__(self, network: Network, caller: Station, url: str) -> None:
+    def __init__(self, network: Network, caller: Node, url: str) -> None:
         self._call = network.call_node
         self._way = caller, url
 
@@ -100,30 +89,30 @@ class MemoryPeer:
 class MemoryStore:
     """Implements Store."""
 
-    def __init__(self, network: Network, station: Station) -> None:
+    def __init__(self, network: Network, node: Node) -> None:
         self._network = network
         self._call = network.call_etcd
         self._etcd = network.etcd
-        self._station = station
+        self._node = node
 
     async def follow(self) -> AsyncGenerator[tuple[Sequence[Entry], int], None]:
-        station, news = self._station, asyncio.Event()
+        node, news = self._node, asyncio.Event()
         batches: deque[Sequence[Entry] | None] = deque()
         is_broken = False
 
         def watcher(changes: Sequence[Entry] | None) -> None:
             nonlocal is_broken
-            if is_broken := is_broken or changes is None or not self._network.is_open(station, ETCD):
+            if is_broken := is_broken or changes is None or not self._network.is_open(node, ETCD):
                 self._etcd.watchers.pop(watcher, None)
             batches.append(None if is_broken else changes)
-            station.post(news.set)
+            node.post(news.set)
 
         try:
-            entries, revision = await self._call(station, self._etcd.follow, watcher)
+            entries, revision = await self._call(node, self._etcd.follow, watcher)
             yield entries, revision
             while await news.wait():
-                if station.watch_lag and not is_broken:
-                    await asyncio.sleep(station.watch_lag)
+                if node.watch_lag and not is_broken:
+                    await asyncio.sleep(node.watch_lag)
                 news.clear()
                 while batches:
                     if (changes := batches.popleft()) is None:
@@ -134,19 +123,19 @@ class MemoryStore:
             is_broken = True
 
     async def read(self, key: str) -> tuple[Entry | None, int]:
-        return await self._call(self._station, self._etcd.read, key)
+        return await self._call(self._node, self._etcd.read, key)
 
     async def newest(self, known: int) -> int:
-        return await self._call(self._station, self._etcd.newest, known)
+        return await self._call(self._node, self._etcd.newest, known)
 
     async def swap(self, key: str, revision: int, value: bytes, lease: int = 0) -> int | None:
-        return await self._call(self._station, self._etcd.swap, key, revision, value, lease)
+        return await self._call(self._node, self._etcd.swap, key, revision, value, lease)
 
     async def grant(self, seconds: int) -> int:
-        return await self._call(self._station, self._etcd.grant, seconds)
+        return await self._call(self._node, self._etcd.grant, seconds)
 
     async def renew(self, lease: int) -> bool:
-        return await self._call(self._station, self._etcd.renew, lease)
+        return await self._call(self._node, self._etcd.renew, lease)
 
     async def delete(self, key: str, lease: int) -> None:
-        await self._call(self._station, self._etcd.delete, key, lease)
+        await self._call(self._node, self._etcd.delete, key, lease)

@@ -18,7 +18,7 @@ __all__ = ["Node"]
 
 
 class Node:
-    """Implements Host and Station. post: calls back in the node's event loop."""
+    """Implements Host. post: calls back in the node's event loop."""
 
     def __init__(self, info: NodeInfo, network: Network, post: Callable[..., object], *, incarnation: int = 1) -> None:
         self.info = info
