@@ -333,6 +333,8 @@ class OrbitNode(LocalNode, ActorAccess):
         ConfigurationError if the cluster has no certificates, and so needs no invitation.
         """
         seconds = seconds_of(seconds, "seconds")
+        if role not in INVITED:
+            raise ConfigurationError(f"role={role!r}: must be one of {', '.join(INVITED)}")
         if self._certification is None:
             raise ConfigurationError("this cluster has no certificates: join by the address of a node alone")
         token = await self._certification.registrar.invite(INVITED[role], seconds, once=once)

@@ -354,3 +354,9 @@ async def test_values_reach_clients_and_other_nodes_one_after_the_other(start: S
         for caller in (client, first, second):
             for key in ("a", "b", "c"):  # some live on the one, some on the other
                 assert [value async for value in caller.actor("Tally", key).stream("count_to", 3)] == [1, 2, 3]
+
+
+async def test_an_invitation_for_an_unknown_role_names_the_roles():
+    async with OrbitNode(port=0) as node:
+        with pytest.raises(ConfigurationError, match="role='admin': must be one of voter, "):
+            await node.invite("admin")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -101,7 +100,7 @@ def parse_header(text: str) -> tuple[str, str | bytes]:
         return name, value
     try:
         return name, base64.b64decode(value + "=" * (-len(value) % 4), validate=True)
-    except binascii.Error as error:
+    except ValueError as error:
         raise ParseError(f"header {quote(name)!r}: the value of a -bin header is base64: {error}") from error
 
 

@@ -110,9 +110,8 @@ def sim(
     if as_json:
         print_json(_document(summary, elapsed, shortest))
     else:
-        _print(
-            summary, elapsed, shortest, rules, "--actors " * actors + "--directory " * directory + "--leases " * leases
-        )
+        option = "--actors " * actors + "--directory " * directory + "--leases " * leases
+        _print(summary, elapsed, shortest, rules, option + f"--steps {steps} " * (config != SimulationConfig()))
     return FAILED if failed is not None else 0
 
 

@@ -124,6 +124,8 @@ def test_headers_are_names_and_values() -> None:
     assert parse_header("token-bin: AAE") == ("token-bin", b"\x00\x01")
     with pytest.raises(ParseError, match="base64"):
         parse_header("token-bin: ?")
+    with pytest.raises(ParseError, match="base64"):
+        parse_header("token-bin: é")
 
 
 def test_json_may_begin_with_a_byte_order_mark(tmp_path: Path) -> None:

@@ -49,7 +49,8 @@ def test_a_broken_rule_ends_it_with_the_seed_and_a_short_trace(orbit: Orbit, mon
     assert number >= 4
     assert rule.startswith("the rule: ")
     assert shortest.startswith("shortest run found: ")
-    assert again == f"again: orbit-lite sim --seeds 1 --first-seed {number} --nodes 3"
+    steps = BRIEFLY[BRIEFLY.index("--steps") + 1]
+    assert again == f"again: orbit-lite sim --steps {steps} --seeds 1 --first-seed {number} --nodes 3"
     assert len(trace) > 2
 
     document = orbit("sim", "--json", "--brief", "--seeds", 1, "--first-seed", number, "--nodes", 3, *BRIEFLY).document
