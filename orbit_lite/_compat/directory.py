@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import time
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from orbit_lite._compat import deprecated
-from orbit_lite.background import create_task
 from orbit_lite.directory import MemberTable, Observation, Placement
+from orbit_lite.directory.questions import Questions
 from orbit_lite.errors import AddressableNotFound, ClusterError, ConfigurationError, NodeNotFound
 from orbit_lite.model import AddressableReference, NodeId, NodeInfo, NodeResolver, NodeView
 from orbit_lite.rpc import Endpoint
@@ -157,78 +156,56 @@ class CachingNodeResolver:
             for key, (answer, _) in list(cache.answers.items()):
                 if name in (None, key, answer):
                     del cache.answers[key]
-            cache.running.pop(name, None)
+            cache._open.pop(name, None)
             if name is None or (isinstance(name, NodeId) and cache is self._actors):
-                cache.running.clear()
+                cache._open.clear()
 
     async def close(self) -> None:
         """Cancel the running look-ups, and wait until they have ended."""
         self.invalidate()
-        while tasks := self._nodes.tasks | self._actors.tasks:
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
+        await asyncio.gather(self._nodes.close(), self._actors.close())
 
     def __repr__(self) -> str:
         return f"<CachingNodeResolver {len(self._nodes.answers)} nodes, {len(self._actors.answers)} actors>"
 
 
-class _Cache:
+@dataclass(eq=False, repr=False)
+class _Cache(Questions[Any, tuple[object, float]]):
     """The answers for one kind of name, least recently used first. ttls: for an answer, and for the error `missing`."""
 
-    def __init__(
-        self,
-        look_up: Callable[[Any], Any],
-        missing: type[ClusterError],
-        ttls: tuple[float, float],
-        size: int,
-        clock: Callable[[], float],
-    ) -> None:
+    look_up: Callable[[Any], Any]
+    missing: type[ClusterError]
+    ttls: tuple[float, float]
+    size: int
+    clock: Callable[[], float]
+
+    def __post_init__(self) -> None:
+        super().__init__(self._find_and_keep)
         self.answers: OrderedDict[object, tuple[object, float]] = OrderedDict()
-        self.running: dict[object, asyncio.Task[Any]] = {}
-        self.tasks: set[asyncio.Task[Any]] = set()
-        self._waiting = Counter[asyncio.Task[Any]]()
-        self._look_up, self._missing, self._ttls, self._size, self._clock = look_up, missing, ttls, size, clock
 
     async def get(self, key: object) -> Any:
         answer, expires = self.answers.pop(key, (None, 0.0))
-        if answer is not None and self._clock() < expires:
+        if answer is not None and self.clock() < expires:
             self.answers[key] = answer, expires
         else:
-            answer = await self._share(key)
+            answer, _ = await self.ask(key)
         if isinstance(answer, ClusterError):
-            raise self._missing(answer.message)
+            raise self.missing(answer.message)
         return answer
 
-    async def _share(self, key: object) -> object:
-        if (task := self.running.get(key)) is None:
-            # In an empty context, so that the first caller's deadline does not apply to the others.
-            task = self.running[key] = create_task(self._find(key), context=contextvars.Context())
-            self.tasks.add(task)
-            task.add_done_callback(self.tasks.discard)
-        self._waiting[task] += 1
+    async def _find_and_keep(self, key: object) -> tuple[object, float]:
         try:
-            return await asyncio.shield(task)
-        finally:
-            self._waiting[task] -= 1
-            if not self._waiting[task]:
-                del self._waiting[task]
-                self._end(key, task)
-                task.cancel()
-
-    async def _find(self, key: object) -> object:
-        try:
-            answer, ttl = await self._look_up(key), self._ttls[0]
-        except self._missing as error:
-            answer, ttl = error, self._ttls[1]
-        finally:
-            is_valid = self._end(key, asyncio.current_task())
+            answer, ttl = await self.look_up(key), self.ttls[0]
+        except self.missing as error:
+            answer, ttl = error, self.ttls[1]
+        is_valid = key in self._open and self._open[key].task is asyncio.current_task()
         if is_valid and ttl > 0:
-            self.answers[key] = answer, self._clock() + ttl
-            if len(self.answers) > self._size:
+            self.answers[key] = answer, self.clock() + ttl
+            if len(self.answers) > self.size:
                 self.answers.popitem(last=False)
-        return answer
+        return answer, ttl
 
-    def _end(self, key: object, task: object) -> bool:
-        """Let no more callers join a look-up. Return whether they could until now."""
-        return self.running.get(key) is task and bool(self.running.pop(key))
+    def _ended(self, key: object, question: Any) -> None:
+        for asker in question.askers if question.task.cancelled() else ():
+            asker.cancel()
+        super()._ended(key, question)

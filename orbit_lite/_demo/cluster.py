@@ -14,7 +14,6 @@ import sys
 from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
 from typing import Any, NoReturn, Self, TypeVar
 
 from orbit_lite.background import create_task
@@ -124,12 +123,9 @@ class NodeProcess:
         if self._process is None:
             return
         try:
-            with suppress(ProcessLookupError):
+            with suppress(ProcessLookupError, TimeoutError):
                 self._process.terminate()
-            async with asyncio.timeout(_STOP_GRACE):
-                await self._process.wait()
-        except TimeoutError:
-            pass
+                await asyncio.wait_for(self._process.wait(), _STOP_GRACE)
         finally:
             await self.kill()
 
@@ -171,16 +167,11 @@ class Cluster:
             await asyncio.gather(*(node.start() for node in others))
             await self.guard(self.leader())
         except BaseException:
-            await self._stop()
+            await self.__aexit__()
             raise
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self._stop()
-
-    async def _stop(self) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await asyncio.gather(*(node.stop() for node in self.nodes), return_exceptions=True)
 
     def _add(self, *place: str, settings: Mapping[str, str] | None = None) -> NodeProcess:

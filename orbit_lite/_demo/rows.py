@@ -28,9 +28,10 @@ NAME_LIMIT = 200
 NOTE_LIMIT = 4_000
 
 _REQUIRED = ("from", "to", "amount")
-#: Each separator, with the pattern of a field without quotes.
-_SEPARATORS = {separator: re.compile(f"[^{separator}\n]*") for separator in ",;\t"}
-_BLANKS = re.compile(" *")
+#: A field in quotes with the blanks around it, or else its opening quote alone.
+_QUOTED = ' *"(?:(?P<quoted>[^"]*(?:""[^"]*)*)"(?!") *)?'
+#: Each separator, with the pattern of a field.
+_SEPARATORS = {separator: re.compile(f"{_QUOTED}|(?P<bare>[^{separator}\n]*)") for separator in ",;\t"}
 #: Most rows above the header.
 _TITLES = 20
 _DECIMAL_COMMA = re.compile("[0-9]+,[0-9]{1,2}")
@@ -130,15 +131,11 @@ def _scan_row(text: str, at: int, separator: str) -> tuple[tuple[str, ...], int,
     """Read the row that begins at `at`. Return its fields, its end (before the newline), and any problem."""
     fields: list[str] = []
     while True:
-        if text.startswith('"', start := _end_of(_BLANKS, text, at)):
-            field, end = _scan_quoted(text, start + 1)
-            if field is None:
-                return (), len(text), "a quote is opened but never closed, so the rest of the file was not read"
-            at = _end_of(_BLANKS, text, end)
-        else:
-            end = _end_of(_SEPARATORS[separator], text, at)
-            field, at = text[at:end], end
-        fields.append(field)
+        field = _SEPARATORS[separator].match(text, at)
+        if field is None or field.lastgroup is None:
+            return (), len(text), "a quote is opened but never closed, so the rest of the file was not read"
+        fields.append(field["bare"] if field["quoted"] is None else field["quoted"].replace('""', '"'))
+        at = field.end()
         if at == len(text) or text[at] == "\n":
             return tuple(fields), at, ""
         if text[at] != separator:
@@ -146,21 +143,6 @@ def _scan_row(text: str, at: int, separator: str) -> tuple[tuple[str, ...], int,
             problem = "text behind a closing quote; a quote inside a quoted field is written twice"
             return (), len(text) if end < 0 else end, problem
         at += 1
-
-
-def _end_of(pattern: re.Pattern[str], text: str, at: int) -> int:
-    match = pattern.match(text, at)
-    return at if match is None else match.end()
-
-
-def _scan_quoted(text: str, start: int) -> tuple[str | None, int]:
-    """Read a quoted field from behind its opening quote. Return it, or None if it is never closed, and its end."""
-    at = start
-    while (at := text.find('"', at)) >= 0:
-        if not text.startswith('"', at + 1):
-            return text[start:at].replace('""', '"'), at + 1
-        at += 2
-    return None, len(text)
 
 
 # ---------------------------------------------------------------- rows → transfers

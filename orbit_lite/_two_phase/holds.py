@@ -12,7 +12,6 @@ from typing import Any, cast
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.prepared import PREPARED, PreparedState, aborted, committed, prepared_state
-from orbit_lite._two_phase.conductor import CommitOwn
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite._two_phase.machine import DecisionMachine
 from orbit_lite._two_phase.ports import TransactionLog
@@ -173,11 +172,8 @@ def connect_two_phase(
             if transaction.id not in machine.begun:
                 raise ClusterError(f"{coordinator} has begun no transaction {quote(transaction.id)}")
 
-    async def commit_outside(operations: Sequence[TransactionOperation], own: CommitOwn) -> None:
-        await driver.commit(operations, own=own)
-
     driver = TwoPhaseCommit(
         actors.node_id, log, machine, sender, is_alive=is_alive, actors=resource_of, check=check, records=records
     )
-    actors.transactions.commit_outside = commit_outside
+    actors.transactions.commit_outside = lambda operations, own: driver.commit(operations, own=own)
     return driver

@@ -24,20 +24,7 @@ from orbit_lite.model import (
     Target,
     Unicast,
 )
-from orbit_proto.orbit.shared import (
-    ConnectionInfoRequestProto,
-    ConnectionInfoResponseProto,
-    ErrorProto,
-    InvocationReasonProto,
-    InvocationRequestProto,
-    InvocationResponseErrorProto,
-    InvocationResponseProto,
-    MessageContentProto,
-    MessageProto,
-    MessageTargetProto,
-    MessageTargetProtoRoutedUnicast,
-    MessageTargetProtoUnicast,
-)
+from orbit_proto.orbit import shared
 
 __all__ = [
     "ConnectionInfoResponseConverter",
@@ -57,11 +44,11 @@ class InvocationReasonConverter:
     """
 
     @staticmethod
-    def to_proto(value: InvocationReason) -> InvocationReasonProto:
-        return InvocationReasonProto(value.value)
+    def to_proto(value: InvocationReason) -> shared.InvocationReasonProto:
+        return shared.InvocationReasonProto(value.value)
 
     @staticmethod
-    def from_proto(proto: InvocationReasonProto | int) -> InvocationReason:
+    def from_proto(proto: shared.InvocationReasonProto | int) -> InvocationReason:
         return InvocationReason.REROUTED if proto == InvocationReason.REROUTED.value else InvocationReason.INVOCATION
 
 
@@ -69,29 +56,31 @@ class MessageTargetConverter:
     """Target ⇄ MessageTargetProto. An empty path is an error."""
 
     @staticmethod
-    def to_proto(value: Target) -> MessageTargetProto:
+    def to_proto(value: Target) -> shared.MessageTargetProto:
         match value:
             case Unicast(target):
                 node = None if target is None else NodeIdConverter.to_proto(target)
-                return build(MessageTargetProto, unicast_target=build(MessageTargetProtoUnicast, target=node))
+                return build(
+                    shared.MessageTargetProto, unicast_target=build(shared.MessageTargetProtoUnicast, target=node)
+                )
             case RoutedUnicast(path):
                 _check_path(path)
                 routed = build(
-                    MessageTargetProtoRoutedUnicast, target=[NodeIdConverter.to_proto(node) for node in path]
+                    shared.MessageTargetProtoRoutedUnicast, target=[NodeIdConverter.to_proto(node) for node in path]
                 )
-                return build(MessageTargetProto, routed_unicast_target=routed)
+                return build(shared.MessageTargetProto, routed_unicast_target=routed)
 
     @staticmethod
-    def from_proto(proto: MessageTargetProto) -> Target:
+    def from_proto(proto: shared.MessageTargetProto) -> Target:
         return one_of(fields(proto), "target", _TARGETS)
 
 
-def _unicast(proto: MessageTargetProtoUnicast) -> Unicast:
+def _unicast(proto: shared.MessageTargetProtoUnicast) -> Unicast:
     # Orbit-RS sends no node when it answers a peer that did not identify itself.
     return Unicast(optional(fields(proto), "target", NodeIdConverter.from_proto))
 
 
-def _routed_unicast(proto: MessageTargetProtoRoutedUnicast) -> RoutedUnicast:
+def _routed_unicast(proto: shared.MessageTargetProtoRoutedUnicast) -> RoutedUnicast:
     path = each(fields(proto), "target", NodeIdConverter.from_proto)
     _check_path(path)
     return RoutedUnicast(path)
@@ -109,9 +98,9 @@ class InvocationRequestConverter:
     """InvocationRequest ⇄ InvocationRequestProto. The arguments stay text until the actor is called."""
 
     @staticmethod
-    def to_proto(value: InvocationRequest) -> InvocationRequestProto:
+    def to_proto(value: InvocationRequest) -> shared.InvocationRequestProto:
         return build(
-            InvocationRequestProto,
+            shared.InvocationRequestProto,
             reference=AddressableReferenceConverter.to_proto(value.reference),
             method=value.method,
             arguments=_text("arguments", value.arguments),
@@ -119,7 +108,7 @@ class InvocationRequestConverter:
         )
 
     @staticmethod
-    def from_proto(proto: InvocationRequestProto) -> InvocationRequest:
+    def from_proto(proto: shared.InvocationRequestProto) -> InvocationRequest:
         state = fields(proto)
         return InvocationRequest(
             required(state, "reference", AddressableReferenceConverter.from_proto),
@@ -129,7 +118,7 @@ class InvocationRequestConverter:
         )
 
 
-class ConnectionInfoResponseConverter(Converter[InfoResponse, ConnectionInfoResponseProto]):
+class ConnectionInfoResponseConverter(Converter[InfoResponse, shared.ConnectionInfoResponseProto]):
     """InfoResponse ⇄ ConnectionInfoResponseProto, which GetConnectionInfo returns as well."""
 
 
@@ -137,25 +126,25 @@ class MessageContentConverter:
     """Content ⇄ MessageContentProto. An unset oneof is an error."""
 
     @staticmethod
-    def to_proto(value: Content) -> MessageContentProto:
+    def to_proto(value: Content) -> shared.MessageContentProto:
         match value:
             case InvocationRequest():
-                return build(MessageContentProto, invocation_request=InvocationRequestConverter.to_proto(value))
+                return build(shared.MessageContentProto, invocation_request=InvocationRequestConverter.to_proto(value))
             case InvocationResponse(result):
-                response = build(InvocationResponseProto, value=_text("value", result))
-                return build(MessageContentProto, invocation_response=response)
+                response = build(shared.InvocationResponseProto, value=_text("value", result))
+                return build(shared.MessageContentProto, invocation_response=response)
             case InvocationError(description, platform):
-                error = build(InvocationResponseErrorProto, description=description, platform=platform)
-                return build(MessageContentProto, invocation_response_error=error)
+                error = build(shared.InvocationResponseErrorProto, description=description, platform=platform)
+                return build(shared.MessageContentProto, invocation_response_error=error)
             case ErrorContent(description):
-                return build(MessageContentProto, error=build(ErrorProto, description=description))
+                return build(shared.MessageContentProto, error=build(shared.ErrorProto, description=description))
             case InfoRequest():
-                return build(MessageContentProto, info_request=build(ConnectionInfoRequestProto))
+                return build(shared.MessageContentProto, info_request=build(shared.ConnectionInfoRequestProto))
             case InfoResponse():
-                return build(MessageContentProto, info_response=ConnectionInfoResponseConverter.to_proto(value))
+                return build(shared.MessageContentProto, info_response=ConnectionInfoResponseConverter.to_proto(value))
 
     @staticmethod
-    def from_proto(proto: MessageContentProto) -> Content:
+    def from_proto(proto: shared.MessageContentProto) -> Content:
         return one_of(fields(proto), "content", _CONTENTS)
 
 
@@ -166,30 +155,22 @@ def _text(name: str, value: JsonText) -> str:
         raise ConversionError(name, f"not UTF-8: {error.reason}") from error
 
 
-def _error(proto: ErrorProto) -> ErrorContent:
-    return ErrorContent(text(fields(proto), "description"))
-
-
-def _info_request(proto: ConnectionInfoRequestProto) -> InfoRequest:
+def _info_request(proto: shared.ConnectionInfoRequestProto) -> InfoRequest:
     fields(proto)
     return InfoRequest()
 
 
-def _invocation_response(proto: InvocationResponseProto) -> InvocationResponse:
-    return InvocationResponse(text(fields(proto), "value"))
-
-
-def _invocation_error(proto: InvocationResponseErrorProto) -> InvocationError:
+def _invocation_error(proto: shared.InvocationResponseErrorProto) -> InvocationError:
     state = fields(proto)
     return InvocationError(text(state, "description"), text(state, "platform"))
 
 
 _CONTENTS: dict[str, Callable[..., Content]] = {
-    "error": _error,
+    "error": lambda proto: ErrorContent(text(fields(proto), "description")),
     "info_request": _info_request,
     "info_response": ConnectionInfoResponseConverter.from_proto,
     "invocation_request": InvocationRequestConverter.from_proto,
-    "invocation_response": _invocation_response,
+    "invocation_response": lambda proto: InvocationResponse(text(fields(proto), "value")),
     "invocation_response_error": _invocation_error,
 }
 
@@ -198,9 +179,9 @@ class MessageConverter:
     """Message ⇄ MessageProto. Source and target are optional; the content is required."""
 
     @staticmethod
-    def to_proto(value: Message) -> MessageProto:
+    def to_proto(value: Message) -> shared.MessageProto:
         return build(
-            MessageProto,
+            shared.MessageProto,
             message_id=value.message_id,
             source=None if value.source is None else NodeIdConverter.to_proto(value.source),
             target=None if value.target is None else MessageTargetConverter.to_proto(value.target),
@@ -209,7 +190,7 @@ class MessageConverter:
         )
 
     @staticmethod
-    def from_proto(proto: MessageProto) -> Message:
+    def from_proto(proto: shared.MessageProto) -> Message:
         state = fields(proto)
         return Message(
             int64(state, "message_id"),

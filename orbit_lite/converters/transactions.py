@@ -35,21 +35,7 @@ from orbit_lite.model import (
     Vote,
     VoteType,
 )
-from orbit_proto.orbit.transactions import (
-    AbortMessage,
-    AckMessage,
-    CommitMessage,
-    PrepareMessage,
-    QueryStatusMessage,
-    StatusResponseMessage,
-    Target,
-    TransactionIdProto,
-    TransactionMessageProto,
-    TransactionOperationProto,
-    TransactionStateProto,
-    TransactionVoteProto,
-    VoteMessage,
-)
+from orbit_proto.orbit import transactions as wire
 
 __all__ = [
     "TransactionIdConverter",
@@ -61,7 +47,7 @@ __all__ = [
 ]
 
 
-class TransactionIdConverter(Converter[TransactionId, TransactionIdProto], checked="id"):
+class TransactionIdConverter(Converter[TransactionId, wire.TransactionIdProto], checked="id"):
     """TransactionId ⇄ TransactionIdProto; created_at is in Unix milliseconds; 0 is the epoch, not "unset"."""
 
     coordinator = Field("coordinator_node")
@@ -71,12 +57,12 @@ class TransactionTargetConverter:
     """AddressableReference ⇄ Target, one recipient of a broadcast."""
 
     @staticmethod
-    def to_proto(value: AddressableReference) -> Target:
+    def to_proto(value: AddressableReference) -> wire.Target:
         actor_type, actor_key = ReferenceTextConverter.to_text(value)
-        return build(Target, actor_type=actor_type, actor_key=actor_key)
+        return build(wire.Target, actor_type=actor_type, actor_key=actor_key)
 
     @staticmethod
-    def from_proto(proto: Target, key_kinds: KeyKinds = always_string) -> AddressableReference:
+    def from_proto(proto: wire.Target, key_kinds: KeyKinds = always_string) -> AddressableReference:
         return reference_in(fields(proto), "actor", key_kinds)
 
 
@@ -95,11 +81,11 @@ class TransactionOperationConverter:
     """
 
     @staticmethod
-    def to_proto(value: TransactionOperation) -> TransactionOperationProto:
+    def to_proto(value: TransactionOperation) -> wire.TransactionOperationProto:
         actor_type, actor_key = ReferenceTextConverter.to_text(value.target_actor)
         undo = value.compensation_data
         return build(
-            TransactionOperationProto,
+            wire.TransactionOperationProto,
             operation_id=value.operation_id,
             target_actor_type=actor_type,
             target_actor_key=actor_key,
@@ -109,7 +95,7 @@ class TransactionOperationConverter:
         )
 
     @staticmethod
-    def from_proto(proto: TransactionOperationProto, key_kinds: KeyKinds = always_string) -> TransactionOperation:
+    def from_proto(proto: wire.TransactionOperationProto, key_kinds: KeyKinds = always_string) -> TransactionOperation:
         state = fields(proto)
         undo = optional_text(state, "compensation_data")
         return TransactionOperation(
@@ -121,18 +107,18 @@ class TransactionOperationConverter:
         )
 
 
-class TransactionVoteConverter(Converter[TransactionVote, TransactionVoteProto]):
+class TransactionVoteConverter(Converter[TransactionVote, wire.TransactionVoteProto]):
     """TransactionVote ⇄ TransactionVoteProto."""
 
     type = Field("vote_type")
 
     @classmethod
-    def to_proto(cls, value: TransactionVote) -> TransactionVoteProto:
+    def to_proto(cls, value: TransactionVote) -> wire.TransactionVoteProto:
         _check_vote(value)
         return super().to_proto(value)
 
     @classmethod
-    def from_proto(cls, proto: TransactionVoteProto) -> TransactionVote:
+    def from_proto(cls, proto: wire.TransactionVoteProto) -> TransactionVote:
         vote = super().from_proto(proto)
         _check_vote(vote)
         return vote
@@ -143,7 +129,7 @@ def _check_vote(vote: TransactionVote) -> None:
         raise ConversionError("vote_type", "contradictory: YES with a reason, or NO without its type")
 
 
-class TransactionStateConverter(Converter[TransactionState, TransactionStateProto]):
+class TransactionStateConverter(Converter[TransactionState, wire.TransactionStateProto]):
     """TransactionState ⇄ TransactionStateProto."""
 
     type = Field("state_type")
@@ -153,11 +139,11 @@ class TransactionMessageConverter:
     """TransactionMessage ⇄ TransactionMessageProto. An unset oneof is an error."""
 
     @staticmethod
-    def to_proto(value: TransactionMessage) -> TransactionMessageProto:
-        return build(TransactionMessageProto, **{value.kind: inside(value.kind, _write, value)})
+    def to_proto(value: TransactionMessage) -> wire.TransactionMessageProto:
+        return build(wire.TransactionMessageProto, **{value.kind: inside(value.kind, _write, value)})
 
     @staticmethod
-    def from_proto(proto: TransactionMessageProto, key_kinds: KeyKinds = always_string) -> TransactionMessage:
+    def from_proto(proto: wire.TransactionMessageProto, key_kinds: KeyKinds = always_string) -> TransactionMessage:
         return one_of(fields(proto), "message_type", {kind.kind: partial(_read, kind, key_kinds) for kind in _MESSAGES})
 
 
@@ -185,13 +171,13 @@ def _milliseconds(timeout: float) -> int:
 
 
 _MESSAGES: Final[dict[Any, type]] = {
-    Prepare: PrepareMessage,
-    Vote: VoteMessage,
-    Commit: CommitMessage,
-    Abort: AbortMessage,
-    Acknowledge: AckMessage,
-    QueryStatus: QueryStatusMessage,
-    StatusResponse: StatusResponseMessage,
+    Prepare: wire.PrepareMessage,
+    Vote: wire.VoteMessage,
+    Commit: wire.CommitMessage,
+    Abort: wire.AbortMessage,
+    Acknowledge: wire.AckMessage,
+    QueryStatus: wire.QueryStatusMessage,
+    StatusResponse: wire.StatusResponseMessage,
 }
 #: How fields differ from their partners, in each of the seven messages that has them.
 _RULES: Final[dict[str, Field | Custom]] = {

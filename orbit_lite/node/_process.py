@@ -13,10 +13,9 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
-from types import TracebackType
 from typing import Self
 
 from orbit_lite.background import create_task
@@ -79,28 +78,24 @@ def end_with_stdin() -> None:
     os._exit(1)
 
 
+@dataclass(eq=False, repr=False)
 class Signals:
     """Handles signals for a node within the block. No effect outside the main thread."""
 
-    def __init__(
-        self,
-        node_id: NodeId,
-        *,
-        drain: Callable[[], Awaitable[object]],
-        stop: Callable[[], None],
-        reload: Callable[[], object] | None,
-    ) -> None:
-        self._node_id = node_id
-        self._drain = drain
-        self._stop = stop
-        self._reload = reload
+    node_id: NodeId
+    _: KW_ONLY
+    drain: Callable[[], Awaitable[object]]
+    stop: Callable[[], None]
+    reload: Callable[[], object] | None
+
+    def __post_init__(self) -> None:
         self._installed = ExitStack()
         self._ending: asyncio.Task[None] | None = None
 
     def __enter__(self) -> Self:
         handlers = {signal.SIGTERM: self._end, signal.SIGINT: self._end}
-        if self._reload is not None and hasattr(signal, "SIGHUP"):  # Windows has none
-            handlers[signal.SIGHUP] = partial(self._hang_up, self._reload)
+        if self.reload is not None and hasattr(signal, "SIGHUP"):  # Windows has none
+            handlers[signal.SIGHUP] = partial(self._hang_up, self.reload)
         for number, handle in handlers.items():
             try:
                 self._install(number, handle)
@@ -118,25 +113,23 @@ class Signals:
         else:
             self._installed.callback(loop.remove_signal_handler, number)
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._installed.close()
         if self._ending is not None:
             self._ending.cancel()
 
     def _end(self) -> None:
         if self._ending is not None:
-            _log.warning("second signal: node %s stops at once", self._node_id)
-            self._stop()
+            _log.warning("second signal: node %s stops at once", self.node_id)
+            self.stop()
             return
         self._ending = create_task(self._drain_and_stop(), name="drain on signal")
 
     async def _drain_and_stop(self) -> None:
         try:
-            await self._drain()
+            await self.drain()
         finally:
-            self._stop()
+            self.stop()
 
     def _hang_up(self, reload: Callable[[], object]) -> None:
         try:

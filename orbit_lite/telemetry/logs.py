@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import PurePath
 from types import TracebackType
-from typing import TextIO
+from typing import Any, TextIO
 
 from orbit_lite._compat import old_calls
 from orbit_lite.errors import ConfigurationError, quote
@@ -281,10 +281,8 @@ def _origin(record: logging.LogRecord) -> tuple[object, ...]:
     error = record.exc_info[1] if record.exc_info else None
     if error is None:
         return ()
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    return type(error), None if trace is None else (trace.tb_frame.f_code.co_filename, trace.tb_lineno)
+    places = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    return type(error), *places[-1:]
 
 
 def _bare_event(like: logging.LogRecord, text: str) -> logging.LogRecord:
@@ -293,6 +291,8 @@ def _bare_event(like: logging.LogRecord, text: str) -> logging.LogRecord:
 
 class _Handler(logging.StreamHandler[TextIO]):
     """Writes the events that the filter passes, and its summaries on the next event or on closing."""
+
+    lock: Any  # never None here
 
     def __init__(self, stream: TextIO, formatter: logging.Formatter, repeats: RepeatFilter) -> None:
         super().__init__(stream)
@@ -303,23 +303,17 @@ class _Handler(logging.StreamHandler[TextIO]):
         """Write the record unless a filter suppresses it, and return whether it was written."""
         if not self.filter(record):
             return False
-        self.acquire()
-        try:
+        with self.lock:
             passes = self._repeats.filter(record)
             self._sum_up(everything=False)
             if passes:
                 self.emit(record)
-        finally:
-            self.release()
         return passes
 
     def close(self) -> None:
         """Write the last summaries; the stream stays open."""
-        self.acquire()
-        try:
+        with self.lock:
             self._sum_up(everything=True)
-        finally:
-            self.release()
         super().close()
 
     def _sum_up(self, *, everything: bool) -> None:

@@ -7,7 +7,6 @@ here.
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
@@ -19,7 +18,6 @@ if TYPE_CHECKING:
 
 __all__ = ["AdminPort"]
 
-_log = logging.getLogger("orbit_lite.web.port")
 
 _MOST_CONNECTIONS = 200
 _MOST_HEADER_BYTES = 16 << 10

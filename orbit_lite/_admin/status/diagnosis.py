@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Protocol
 
 from orbit_lite.config import suggestion
@@ -130,43 +130,37 @@ class Diagnosable(Protocol):
         ...
 
 
+@dataclass(eq=False, repr=False)
 class DiagnosisService(lite.DiagnosisBase):
     """The service over one node. note: takes the reports of stalls. judge: see `Probation.verdict`."""
 
-    def __init__(
-        self,
-        node_id: str,
-        node: Diagnosable,
-        *,
-        note: Callable[[Stall], None] = lambda _: None,
-        judge: Callable[[str, str], Awaitable[bool | None]] | None = None,
-    ) -> None:
-        self._node_id = node_id
-        self._node = node
-        self._note = note
-        self._judge = judge
+    node_id: str
+    node: Diagnosable
+    _: KW_ONLY
+    note: Callable[[Stall], None] = lambda _: None
+    judge: Callable[[str, str], Awaitable[bool | None]] | None = None
 
     async def examine(self, examine_request: lite.ExamineRequest) -> lite.ExamineResponse:
         """Return the node's description and measurements."""
-        return _ExaminationConverter.to_proto(await self._node.examine(thoroughly=examine_request.thoroughly))
+        return _ExaminationConverter.to_proto(await self.node.examine(thoroughly=examine_request.thoroughly))
 
     async def note_stall(self, stall: lite.Stall) -> lite.NoteStallResponse:
         """Take another event loop's report."""
         check_node(current_call())
         check_name(node_of(NodeId.parse(stall.node_id)))
-        self._note(_StallConverter.from_proto(stall))
+        self.note(_StallConverter.from_proto(stall))
         return lite.NoteStallResponse()
 
     async def judge_attempt(self, judge_attempt_request: lite.JudgeAttemptRequest) -> lite.JudgeAttemptResponse:
         """Say whether an attempt has cost this node its lease or its life."""
         check_node(current_call())
         asked = judge_attempt_request
-        return lite.JudgeAttemptResponse(None if self._judge is None else await self._judge(asked.life, asked.mark))
+        return lite.JudgeAttemptResponse(None if self.judge is None else await self.judge(asked.life, asked.mark))
 
     async def list_events(self, list_events_request: lite.ListEventsRequest) -> lite.ListEventsResponse:
         """Return the last events."""
-        events = [_EventConverter.to_proto(event) for event in self._node.events]
-        return lite.ListEventsResponse(self._node_id, events)
+        events = [_EventConverter.to_proto(event) for event in self.node.events]
+        return lite.ListEventsResponse(self.node_id, events)
 
 
 class DiagnosisClient:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite import _compat
 from orbit_lite._text import duration
 from orbit_lite.cli._asking import ask, asks_node, remote
 from orbit_lite.cli.options import DEFAULT_TIMEOUT, Duration, endpoint_option, json_option, run
@@ -37,8 +38,7 @@ def status(*, node: Remote, as_json: bool) -> None:
 
 
 def _status_document(report: NodeReport) -> Json:
-    endpoints = _endpoints(report)
-    latencies = [float(row["average_latency_ms"]) for row in endpoints if row["average_latency_ms"]]
+    transport = _compat.load("reports").transport_of(report.samples)
     return {
         "node_id": str(report.node.id),
         "url": report.node.url,
@@ -57,9 +57,11 @@ def _status_document(report: NodeReport) -> Json:
         "shed_calls": _shed(report),
         "breakers": dict(_breakers(report)),
         "transport": {
-            **{name: sum(int(row[name]) for row in endpoints) for name in ("connections", "requests", "errors")},
-            "average_latency_ms": round(sum(latencies) / len(latencies), 3) if latencies else 0.0,
-            "endpoints": [dict(row) for row in endpoints],
+            "connections": transport.total_connections,
+            "requests": transport.total_requests,
+            "errors": transport.total_errors,
+            "average_latency_ms": round(transport.average_latency * 1000, 3),
+            "endpoints": [dict(row) for row in _endpoints(report)],
         },
         "calls": [
             {"method": method, "calls": calls, "errors": errors, "latency_ms": dict(latencies)}
@@ -70,36 +72,20 @@ def _status_document(report: NodeReport) -> Json:
 
 
 def _rows(samples: Iterable[Sample], family: str, label: str) -> dict[str, dict[str, float]]:
-    """Return the samples whose names begin with `family`, by the value of a label and the rest of their names.
-
-    Only successful calls count for latencies, unless all calls of a method failed.
-    """
+    """Return the samples whose names begin with `family`, by the value of a label and the rest of their names."""
     rows: dict[str, dict[str, float]] = {}
     for sample in samples:
         if sample.name.startswith(family) and isinstance(sample.value, float):
-            row = rows.setdefault(sample.labels[label], {})
-            column = sample.name.removeprefix(family) + sample.labels.get("quantile", "")
-            if "error_type" not in sample.labels:
-                row[column] = sample.value
-            elif column.endswith("_count"):
-                row["errors"] = row.get("errors", 0.0) + sample.value
-            else:
-                row.setdefault(column, sample.value)
+            rows.setdefault(sample.labels[label], {})[sample.name.removeprefix(family)] = sample.value
     return rows
 
 
 def _endpoints(report: NodeReport) -> list[dict[str, str | float]]:
     """Return the node's statistics of its connections, by endpoint."""
+    names = "endpoint", "connections", "open_streams", "requests", "errors"
     return [
-        {
-            "endpoint": endpoint,
-            "connections": int(row["connections"]),
-            "open_streams": int(row["open_streams"]),
-            "requests": int(row["requests_total"]),
-            "errors": int(row["errors_total"]),
-            "average_latency_ms": round(row["latency_ms"], 3),
-        }
-        for endpoint, row in _rows(report.samples, "orbit_transport_", "endpoint").items()
+        {name: getattr(one, name) for name in names} | {"average_latency_ms": round(one.average_latency * 1000, 3)}
+        for one in _compat.load("reports").transport_of(report.samples).endpoints
     ]
 
 
@@ -132,17 +118,10 @@ def _shards(report: NodeReport) -> list[dict[str, int | float]]:
 
 def _calls(report: NodeReport) -> list[tuple[str, int, int, dict[str, float]]]:
     """Return method, calls, errors and latencies in milliseconds: first gRPC's methods, then those of actors."""
-    rows = _rows(report.samples, "rpc_server_call_duration_seconds", "rpc_method")
-    rows |= _rows(report.samples, "orbit_actor_call_duration_seconds", "method")
-    quantiles = {"p50": "0.5", "p90": "0.9", "p99": "0.99", "max": "1"}
+    quantiles = "p50", "p90", "p99", "max"
     return [
-        (
-            method,
-            int(row.get("_count", 0) + row.get("errors", 0)),
-            int(row.get("errors", 0)),
-            {name: round(row[quantile] * 1000, 3) for name, quantile in quantiles.items()},
-        )
-        for method, row in rows.items()
+        (one.method, one.calls, one.errors, {name: round(getattr(one, name) * 1000, 3) for name in quantiles})
+        for one in _compat.load("reports").calls_of(report.samples)
     ]
 
 

@@ -18,7 +18,7 @@ import logging
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 
 from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._admin.status.service import AdminClient
@@ -50,6 +50,7 @@ _ANNOUNCEMENT = 5.0
 _QUESTION = 1.5
 
 
+@dataclass(eq=False, repr=False)
 class Announcer:
     """One announcing task per peer endpoint.
 
@@ -58,22 +59,15 @@ class Announcer:
     we drop. Call `start`, then `announce_now` whenever the status changes, then `close`.
     """
 
-    def __init__(
-        self,
-        describe: Callable[[], Announcement],
-        table: MemberTable,
-        pool: ConnectionPool,
-        *,
-        interval: float,
-        changed: Callable[[NodeInfo], object] = lambda _: None,
-        gone: Callable[[NodeId], None] = lambda _: None,
-    ) -> None:
-        self._describe = describe
-        self._table = table
-        self._pool = pool
-        self._interval = interval
-        self._changed = changed
-        self._gone = gone
+    describe: Callable[[], Announcement]
+    table: MemberTable
+    pool: ConnectionPool
+    _: KW_ONLY
+    interval: float
+    changed: Callable[[NodeInfo], object] = lambda _: None
+    gone: Callable[[NodeId], None] = lambda _: None
+
+    def __post_init__(self) -> None:
         self._peers: dict[str, _Peer] = {}
         self._checks: dict[str, _Checks] = {}  # by the caller's host
         self._tasks = Tasks()
@@ -96,7 +90,7 @@ class Announcer:
 
     def add(self, endpoint: str, *, is_seed: bool = False) -> None:
         """Announce to this endpoint from now on, unless it is our own or known already."""
-        if self._is_closed or endpoint == self._describe().node.url:
+        if self._is_closed or endpoint == self.describe().node.url:
             return
         if (known := self._peers.get(endpoint)) is not None:
             known.is_seed = known.is_seed or is_seed
@@ -153,7 +147,7 @@ class Announcer:
                 if self._is_hopeless(peer):
                     break
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(self._interval * random.uniform(0.9, 1.1)):
+                    async with asyncio.timeout(self.interval * random.uniform(0.9, 1.1)):
                         await peer.has_news.wait()
                 peer.has_news.clear()
         finally:
@@ -165,21 +159,21 @@ class Announcer:
             return False
         if peer.node_id is None:
             return peer.failures >= _ATTEMPTS
-        self._table.advance(time.monotonic())
-        return not self._table.is_address(peer.endpoint)
+        self.table.advance(time.monotonic())
+        return not self.table.is_address(peer.endpoint)
 
     async def _give_up(self, peer: _Peer) -> None:
         _log.info("%s is given up: it does not answer", quote(peer.endpoint))
         if peer.node_id is not None:
-            self._gone(peer.node_id)
-        await self._pool.forget(peer.endpoint)
+            self.gone(peer.node_id)
+        await self.pool.forget(peer.endpoint)
         self._peers.pop(peer.endpoint, None)
 
     async def _announce(self, peer: _Peer) -> bool:
         """Announce once. Return whether the peer answered."""
-        client = AdminClient(self._pool.channel(peer.endpoint, retry=False))
+        client = AdminClient(self.pool.channel(peer.endpoint, retry=False))
         try:
-            answer = await client.announce(self._describe(), timeout=_ANNOUNCEMENT)
+            answer = await client.announce(self.describe(), timeout=_ANNOUNCEMENT)
             if answer.node.url != peer.endpoint and not peer.is_seed:
                 raise ClusterError(f"{quote(answer.node.url)!r} answers there")
             await self._believe(peer.endpoint, answer)
@@ -199,11 +193,11 @@ class Announcer:
         if isinstance(error, ClusterError) and not error.retryable:
             peer.refusal = str(error)
         if peer.node_id is not None:
-            self._table.failed(peer.node_id, str(error), now=time.monotonic())
+            self.table.failed(peer.node_id, str(error), now=time.monotonic())
 
     async def _ask_for_others(self, peer: _Peer) -> None:
         try:
-            views = await AdminClient(self._pool.channel(peer.endpoint, retry=False)).nodes(timeout=_ANNOUNCEMENT)
+            views = await AdminClient(self.pool.channel(peer.endpoint, retry=False)).nodes(timeout=_ANNOUNCEMENT)
         except OrbitError as error:
             _log.debug("cannot ask %s for its nodes: %s", quote(peer.endpoint), error)
             return
@@ -217,12 +211,12 @@ class Announcer:
         Raises ClusterError when the node is not who it claims to be, OverloadedError when too many nodes come at once.
         """
         node, incarnation = announcement.node, announcement.incarnation
-        own = self._describe()
+        own = self.describe()
         if node.id == own.node.id:
             if incarnation != own.incarnation:
                 raise _twin(node.id)
             return
-        if self._table.is_current(node, incarnation, now=time.monotonic()):
+        if self.table.is_current(node, incarnation, now=time.monotonic()):
             return
         if not _is_canonical(node.url):
             raise ClusterError(f"node {node.id} announces {quote(node.url)!r}, which is not the address of a node")
@@ -257,23 +251,23 @@ class Announcer:
 
     async def _identify(self, url: str) -> Announcement | None:
         """Return who answers there; None if it is not a node of this cluster."""
-        client = AdminClient(self._pool.channel(url, retry=False))
+        client = AdminClient(self.pool.channel(url, retry=False))
         answer: Announcement | None
         try:
             try:
                 answer = await client.identify(timeout=_QUESTION)
             except Unimplemented:  # a node of an earlier version only answers announcements
-                answer = await client.announce(self._describe(), timeout=_QUESTION)
+                answer = await client.announce(self.describe(), timeout=_QUESTION)
         except OrbitError as error:
             _log.debug("%s does not say who it is: %s", quote(url), error)
             answer = None
-        if answer is None and url not in self._peers and not self._table.is_address(url):
-            await self._pool.forget(url)
+        if answer is None and url not in self._peers and not self.table.is_address(url):
+            await self.pool.forget(url)
         return answer
 
     async def _believe(self, endpoint: str, answer: Announcement) -> None:
         """Admit the node that answered at the endpoint. Raises ClusterError if another node has its name."""
-        node, own = answer.node, self._describe()
+        node, own = answer.node, self.describe()
         if answer.cluster_id != own.cluster_id:
             raise ClusterError(f"{quote(endpoint)} belongs to cluster {quote(answer.cluster_id)!r}")
         if node.id == own.node.id:
@@ -284,17 +278,17 @@ class Announcer:
         if node.url != endpoint:  # another name, or a forwarded port: the node's own address must answer, too
             self._learn([node])
             return
-        other = self._table.other_address(node)
+        other = self.table.other_address(node)
         rival = None if other is None else await self._identify(other)
         # One node with two addresses names the same URL at both.
         if rival is not None and rival.node.id == node.id and rival.node.url != node.url:
             raise _twin(node.id)
-        before = self._table.version
-        meant = self._table.observe(node, incarnation=answer.incarnation, now=time.monotonic())
+        before = self.table.version
+        meant = self.table.observe(node, incarnation=answer.incarnation, now=time.monotonic())
         if meant is Observation.JOINED:
             _log.info("node %s joined at %s", node.id, quote(node.url), extra={"node": str(node.id)})
-        if self._table.version != before:
-            self._changed(node)
+        if self.table.version != before:
+            self.changed(node)
 
 
 @dataclass(slots=True, eq=False)

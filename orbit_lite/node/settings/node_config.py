@@ -274,20 +274,13 @@ class NodeConfig(Config):
 
     actors = _compat.Moved("actor_system")
 
-    @property
-    @_compat.deprecated("use .consensus.election_timeout_min")
-    def raft_election_timeout_min(self) -> Any:
-        return _compat.load("settings").own_timing(self, "election_timeout_min")
+    def _old_timing(self, name: str) -> Any:
+        _compat.warn(f"NodeConfig.raft_{name}", f"use .consensus.{name}")
+        return _compat.load("settings").own_timing(self, name)
 
-    @property
-    @_compat.deprecated("use .consensus.election_timeout_max")
-    def raft_election_timeout_max(self) -> Any:
-        return _compat.load("settings").own_timing(self, "election_timeout_max")
-
-    @property
-    @_compat.deprecated("use .consensus.heartbeat_interval")
-    def raft_heartbeat_interval(self) -> Any:
-        return _compat.load("settings").own_timing(self, "heartbeat_interval")
+    raft_election_timeout_min = property(lambda self: self._old_timing("election_timeout_min"))
+    raft_election_timeout_max = property(lambda self: self._old_timing("election_timeout_max"))
+    raft_heartbeat_interval = property(lambda self: self._old_timing("heartbeat_interval"))
 
     @property
     @_compat.deprecated("use .join")

@@ -19,6 +19,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from time import monotonic
 from typing import Any, Final, Protocol
@@ -136,6 +137,7 @@ def carrier_of(kind: str) -> Callable[[str, Sequence[int]], Carrier]:
     return partial(_Thread, shard.run)
 
 
+@dataclass(eq=False, repr=False)
 class Slot:
     """Shard number `index`. Call `start`, then `keep_running` and `tick`, and `stop` in the end.
 
@@ -143,26 +145,19 @@ class Slot:
     report after which the shard is replaced.
     """
 
-    def __init__(
-        self,
-        index: int,
-        listeners: Sequence[socket.socket],
-        proxy: Proxy,
-        *,
-        carry: Callable[[str, Sequence[int]], Carrier],
-        set_up: Callable[[Slot, Link], Awaitable[None]],
-        patience: float,
-    ) -> None:
-        self.index = index
-        self.proxy = proxy
+    index: int
+    listeners: Sequence[socket.socket]
+    proxy: Proxy
+    _: KW_ONLY
+    carry: Callable[[str, Sequence[int]], Carrier]
+    set_up: Callable[[Slot, Link], Awaitable[None]]
+    patience: float
+
+    def __post_init__(self) -> None:
         #: None while the shard takes no commands.
         self.link: Link | None = None
         self.carrier: Carrier | None = None
         self.report = Report()
-        self._listeners = listeners
-        self._carry = carry
-        self._set_up = set_up
-        self._patience = max(patience, _UNREADY)
         self._opened: Link | None = None
         self._is_serving = False
         self._silence = 0.0
@@ -178,10 +173,10 @@ class Slot:
             ours, theirs = socket.socketpair()
             with theirs:
                 await link.open(ours)
-                descriptors = [sock.fileno() for sock in (theirs, *self._listeners)]
-                self.carrier = self._carry(f"orbit-lite shard {self.index}", descriptors)
+                descriptors = [sock.fileno() for sock in (theirs, *self.listeners)]
+                self.carrier = self.carry(f"orbit-lite shard {self.index}", descriptors)
             async with asyncio.timeout(_START_TIMEOUT):
-                await self._set_up(self, link)
+                await self.set_up(self, link)
                 await link.ask("serve")
         except ConnectionLost as error:
             raise IoError(f"shard {self.index} has ended while it started: see its output on stderr") from error
@@ -217,7 +212,7 @@ class Slot:
 
     async def stop(self) -> None:
         """End the shard, by force if it takes too long. From now on its addresses refuse connections."""
-        for listener in self._listeners:
+        for listener in self.listeners:
             listener.close()
         try:
             async with asyncio.timeout(2 * _STOP_TIMEOUT):
@@ -247,7 +242,7 @@ class Slot:
         if self.link is None or self.carrier is None:
             return
         self.proxy.tick()
-        if self._is_serving and self._silence > self._patience:
+        if self._is_serving and self._silence > max(self.patience, _UNREADY):
             _log.error("shard %d has not answered for %.0f s: a method blocks it", self.index, self._silence)
             self.link.abort()
         elif self.carrier.ending():  # a process that it has forked keeps the link open
