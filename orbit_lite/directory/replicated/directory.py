@@ -177,6 +177,7 @@ class ReplicatedDirectory:
         self._registration.on_lease_lost = on_lease_lost
         #: See `Homes.permit`. This is the method itself, because every call of an actor needs it.
         self.permit = self._registration.lease.permit
+        self._registration.lease._assured = self._assured
         self._lease_duration = lease_duration
         self._tick_interval = tick_interval
         self._placement = placement or Placement()
@@ -309,6 +310,20 @@ class ReplicatedDirectory:
             ends = min(ends, now + self._pace.certain(now))
         self._registration.promised = max(self._registration.promised, ends)
         return ends
+
+    def _assured(self) -> float:
+        """Return seconds for which the lease of a cluster's only member lasts, however late it renews; else 0.
+
+        Only its own ticks use up that lease, so its replica says how much is left. Half is for ticks under way.
+        """
+        log, registration = self._log, self._registration
+        if self._heartbeats is None or registration.info is None or not registration.is_current:
+            return 0.0
+        record = self.machine.nodes[registration.info.id]
+        is_alone = log.is_leader() and list(log.get_cluster_nodes()) == [record.info.id]
+        if not is_alone or is_suspected(record.register) or registration.length < math.inf:
+            return 0.0
+        return max(0, record.register.lease_ms - self.machine.age_of(record)) / 2000
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
         """Return the epoch under which this node may act in the actor's name now, or None if it may not."""
@@ -566,6 +581,8 @@ class ReplicatedDirectory:
                 continue
             if self._heartbeats is not None and not any(map(_needs_clock, self.machine.nodes.values())):
                 measured = None
+                continue
+            if 0 < self._assured() < self._lease_duration / 4:  # its own renewal is late
                 continue
             term, now = self._log.get_current_term(), loop.time()
             began = measured[1] if measured is not None and measured[0] == term else now

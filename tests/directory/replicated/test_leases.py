@@ -136,10 +136,10 @@ class Town:
             raise OrbitError("no such service", code=Status.UNIMPLEMENTED)
         return self.directories[witness]._witness(request)
 
-    async def start(self, name: NodeId) -> None:
+    async def start(self, name: NodeId, voters=NAMES) -> None:
         machine = DirectoryMachine()
         node = self.consensus[name] = RaftConsensus(
-            name, NAMES, store=self.stores[name], machines={"directory": machine}
+            name, voters, store=self.stores[name], machines={"directory": machine}
         )
         self.network.cut = {pair for pair in self.network.cut if name not in pair}
         await self.network.start(node)
@@ -369,3 +369,27 @@ async def test_witnesses_count_from_a_registration_since_shards_may_not_hear_of_
         await town.directories[victim].set_self(replace(info(victim), port=2))
         await town.kill(victim)
         assert await town.moved(town.actors_of(victim)[0]) > FAILOVER - 0.1
+
+
+@pytest.mark.parametrize("voters", [(A,), (A, B)])
+@pytest.mark.parametrize("is_paused", [False, True])
+@virtual_time
+async def test_only_a_lone_node_keeps_its_lease_however_late_it_renews(voters, is_paused):
+    town = Town()
+    for name in voters:
+        await town.start(name, voters)
+    await asyncio.sleep(6.0)
+    directory = town.directories[home := await town.directories[A].resolve_addressable(ACTORS[0])]
+    await asyncio.sleep(0.5)
+    assert (epoch := directory.epoch_of(ACTORS[0]))
+    if is_paused:
+        asyncio.get_running_loop()._now += 3 * LEASE
+    else:
+        async with directory._registration._registering:
+            await asyncio.sleep(3 * LEASE)
+    for seconds in 0, 2 * LEASE:
+        await asyncio.sleep(seconds)
+        assert directory.epoch_of(ACTORS[0]) == (epoch if len(voters) == 1 else None)
+    assert (home in town.lost) == (len(voters) > 1)
+    for name in voters:
+        await town.kill(name)
