@@ -115,6 +115,8 @@ class Feed:
     ) -> None:
         self.is_closed = False
         self.on_change: dict[Callable[[], object], None] = {}
+        #: Limits the runs of watched methods that are in the mailbox.
+        self.watching: asyncio.Semaphore | None = None
         self._activation = activation
         self._records = records
         self._lose = lose

@@ -32,6 +32,9 @@ from orbit_lite.model.messages import EVENTS_METHOD
 if TYPE_CHECKING:
     from orbit_lite._actors.calls.dispatch import Dispatcher
 
+#: Runs of watched methods take at most one in so many places of a mailbox. The others wait outside.
+_SHARE = 16
+
 
 class Subscribers:
     """The subscribers that have reached one actor system."""
@@ -160,11 +163,16 @@ class _Watch:
             variable.set(None)
         feed, ending = self._feed, self._feed.refusal()
         feed.on_change[self._is_due.set] = None
+        if feed.watching is None:
+            feed.watching = asyncio.Semaphore(max(1, self._cell.actor_type.mailbox_size(self._system.config) // _SHARE))
         try:
-            while not feed.is_closed:
-                self._is_due.clear()
-                self._runs += 1
-                update = await self._evaluate()
+            while True:
+                async with feed.watching:
+                    if feed.is_closed:
+                        break
+                    self._is_due.clear()
+                    self._runs += 1
+                    update = await self._evaluate()
                 for inbox, (last, first) in self.inboxes.items():
                     if last != update.text and first <= self._runs:
                         self.inboxes[inbox] = update.text, first

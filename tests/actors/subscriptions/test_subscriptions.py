@@ -447,3 +447,30 @@ def test_subscribers_follow_their_actor_when_its_nodes_die():
                 cluster.restart(name)
 
     cluster.play(scene())
+
+
+@virtual_time
+async def test_watchers_leave_the_mailbox_to_callers():
+    @actor("Game", mailbox_size=8)
+    class Game:
+        state: Board
+
+        async def award(self) -> None:
+            await asyncio.sleep(1)
+            self.state.count += 1
+
+        @read_only
+        async def score(self, player: int) -> int:
+            return self.state.count * player
+
+    async def play():
+        for _ in range(3):
+            await game.award()
+
+    async with MemoryNode(actors=[Game]) as node:
+        game = node.actor(Game, "final")
+        watches = [node.watch(game.score, player) for player in range(1, 30)]
+        assert {await anext(watch) for watch in watches} == {0}
+        await asyncio.gather(*(play() for _ in range(4)))
+        await asyncio.sleep(1)
+        assert [await anext(watch) for watch in watches] == [12 * player for player in range(1, 30)]
