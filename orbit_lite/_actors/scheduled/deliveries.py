@@ -3,6 +3,7 @@
 Only the next calls are in memory. A call is made at least once. A durable receiver applies it once, because it
 disappears in the entry that commits the receiver's answer. A failed call is retried as `scheduled_pause` says, and
 then parked: kept, but no longer retried. An operator can start another round of attempts; see `RecordsAdministration`.
+A call that repeats is tried at each of its times, and is parked only if it ends nodes.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
-from orbit_lite.model._retries import scheduled_pause
+from orbit_lite.model._retries import GIVEN_UP, scheduled_pause
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_id
 from orbit_proto.orbit import lite
@@ -184,10 +185,10 @@ class Deliveries:
                 update.attempts, update.problem = 1, "the run is paused"  # an operator's retry is then delivered
                 await self._journal.update(update)
                 return
-            if call.every and not call.next_ms:
+            if call.every and call.next_ms <= self._now():
                 # All replicas must agree on the next time, so it is in the log before the receiver's answer is.
                 update.next_ms = next_time(call.every, call.due_ms, self._now())
-                update.at_ms, update.attempts = call.at_ms, call.attempts
+                update.at_ms, update.attempts, update.problem = call.at_ms, call.attempts, call.problem
                 await self._journal.update(update)
             request = InvocationRequest(
                 actor_from_text(call.target),
@@ -221,3 +222,5 @@ class Deliveries:
             _log.error(
                 "the call %r that %s scheduled has failed %d times: %s", call.name, actor, update.attempts, error
             )
+        if update.next_ms and GIVEN_UP not in error.message:
+            update.at_ms = min(update.at_ms or update.next_ms, update.next_ms)

@@ -278,3 +278,14 @@ async def test_receivers_that_hang_do_not_keep_the_others_waiting(
     await world.commit(*(later(f"c-{number}", world.now + DAY) for number in range(150)))
     made = await world.at(world.now + DAY)
     assert (len(made + await world.at(world.now)), len(world.made)) == (100, 0)
+
+
+async def test_a_repeating_call_that_fails_is_tried_at_each_of_its_times(world):
+    world.answer = Mock(side_effect=InvocationFailed.because("no"))
+    await world.commit(later("sweep", world.now, "1m"))
+    for _ in range(2 * ATTEMPTS + 3):
+        assert await world.at(world.now + 60_000) == ["sweep"]
+    assert [call.problem for call in await world.journal.recorded(ALICE)] == ["no"]
+    world.answer = Mock()
+    assert await world.at(world.now + 60_000) == ["sweep"]
+    assert world.left() == [("sweep", world.now + 60_000, 0)]
