@@ -52,7 +52,8 @@ class ActorConfig(Config):
 
     blocking_threads: int = whole(16, 1, 1024)
     """Maximum `@blocking` methods that work at a time in each shard; further ones wait. Those that wait for other
-    actors do not count, up to eight times as many."""
+    actors do not count, up to eight times as many. Those for steps and scheduled calls have as many threads again, and
+    so have steps that are plain functions."""
 
     wrap_arguments: bool = flag(True)
     """Send arguments to Orbit-RS nodes as `{"value", "type_name"}` objects, as their actors expect them; false sends

@@ -2,13 +2,16 @@
 
 Only the event loop changes the pool. A thread that waits for an actor lends its place to the next job, because that
 actor may need a thread itself. The threads are daemons: nothing can cancel one, and it must not keep its process alive.
+Each `Lane` has its own places, so that no backlog keeps a caller waiting.
 """
 
 from __future__ import annotations
 
 import _thread
 import asyncio
+import enum
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from contextvars import Context, ContextVar, copy_context
@@ -30,6 +33,8 @@ _GROWTH = 8
 
 #: The job to which the running code belongs, also in the calls that its thread makes.
 current_job: ContextVar[Job | None] = ContextVar("orbit_lite.job", default=None)
+#: The time limit of the running step. It stands still while the step waits for a thread.
+step_limit: ContextVar[asyncio.Timeout | None] = ContextVar("orbit_lite.step_limit", default=None)
 #: The event loops for which a thread works now, with one entry for each pool.
 busy_loops: WeakKeyDictionary[Threads, asyncio.AbstractEventLoop] = WeakKeyDictionary()
 
@@ -39,14 +44,23 @@ def has_working_threads(loop: asyncio.AbstractEventLoop) -> bool:
     return loop in busy_loops.values()
 
 
+class Lane(enum.Enum):
+    """Whom a job is for."""
+
+    CALLER = enum.auto()
+    BACKGROUND = enum.auto()  # a `@blocking` method for a step or a scheduled call: it keeps its actor busy
+    STEP = enum.auto()  # a plain function
+
+
 class Job:
     """One run of a function, in a copy of the current context. call: the actor call that it is for.
 
     done: is set when the thread has left the function, or will never enter it. tasks: what the thread waits for.
     """
 
-    def __init__(self, threads: Threads, call: object, function: Callable[[], Any]) -> None:
+    def __init__(self, threads: Threads, call: object, function: Callable[[], Any], lane: Lane) -> None:
         self.call = call
+        self.lane = lane
         self.loop = asyncio.get_running_loop()
         self.done: asyncio.Future[None] = self.loop.create_future()
         self.is_abandoned = False
@@ -57,6 +71,19 @@ class Job:
         self._work: Callable[[], Any] | None = partial(context.run, function)
         self._result: Any = None
         self._error: BaseException | None = None
+        self._stopped: tuple[asyncio.Timeout, float] | None = None  # with the seconds that are left
+
+    def stop_limit(self) -> None:
+        """Stop the time limit of the running step, if there is one, until `resume_limit`."""
+        if (limit := step_limit.get()) is not None and (end := limit.when()) is not None:
+            self._stopped = limit, end - self.loop.time()
+            _reschedule(limit, None)
+
+    def resume_limit(self) -> None:
+        """Note that the job no longer waits for a thread."""
+        if self._stopped is not None:
+            (limit, left), self._stopped = self._stopped, None
+            _reschedule(limit, self.loop.time() + left)
 
     def run(self) -> None:
         """Run the function in this thread."""
@@ -87,6 +114,9 @@ class Job:
         if self._threads.withdraw(self):
             self.fail(self._refusal(Executed.NO))
             self.done.set_result(None)
+        elif self.lane is Lane.STEP:
+            _log.warning("a step of %s has ended, but its thread runs on", self.call)
+            self._threads.update(self)
         else:
             _log.warning("%s has ended, but its thread runs on: the actor waits for it, and saves nothing", self.call)
 
@@ -116,14 +146,27 @@ class Job:
             self._threads.update(self)
 
 
+def _reschedule(limit: asyncio.Timeout, end: float | None) -> None:
+    with suppress(RuntimeError, AssertionError):  # the step is over
+        limit.reschedule(end)
+
+
+class _Places:
+    """The jobs of one lane. Nested jobs go first, and the pool always grows for them: a thread waits for each."""
+
+    def __init__(self) -> None:
+        self.queued: OrderedDict[Job, None] = OrderedDict()
+        self.nested: OrderedDict[Job, None] = OrderedDict()
+        self.holders: set[Job] = set()
+        self.threads = 0
+
+
 class Threads:
-    """A pool for one event loop. size: how many jobs work at a time."""
+    """A pool for one event loop. size: how many jobs of each lane work at a time."""
 
     def __init__(self, size: int) -> None:
         self._size = size
-        # Dicts as ordered sets. Nested jobs go first, and the pool always grows for them: a thread waits for each.
-        self._queued: dict[Job, None] = {}
-        self._nested: dict[Job, None] = {}
+        self._lanes = {lane: _Places() for lane in Lane}
         self._started: dict[Job, None] = {}
         self._working: set[Job] = set()
         self._inbox: SimpleQueue[Job | None] = SimpleQueue()
@@ -135,33 +178,41 @@ class Threads:
         """The calls whose jobs have a thread. Any thread may ask."""
         return [job.call for job in tuple(self._started)]
 
-    def submit(self, call: object, function: Callable[[], Any]) -> Job:
+    def submit(self, call: object, function: Callable[[], Any], lane: Lane) -> Job:
         """Run a function as soon as a thread is free."""
-        outer, job = current_job.get(), Job(self, call, function)
-        (self._nested if outer is not None and outer.tasks else self._queued)[job] = None
-        self._dispatch()
+        outer, job, places = current_job.get(), Job(self, call, function, lane), self._lanes[lane]
+        queue = places.nested if outer is not None and outer.tasks else places.queued
+        queue[job] = None
+        self._dispatch(places)
+        if job in queue:
+            job.stop_limit()
         return job
 
     def withdraw(self, job: Job) -> bool:
         """Take a job back. Return False if it has started."""
-        self._queued.pop(job, None)
-        self._nested.pop(job, None)
+        self._lanes[job.lane].queued.pop(job, None)
+        self._lanes[job.lane].nested.pop(job, None)
+        job.resume_limit()
         return job not in self._started
 
     def update(self, job: Job) -> None:
-        """Note that a job has begun or ceased to wait for actors, or has ended."""
+        """Note that a job has begun or ceased to wait for actors, was abandoned, or has ended."""
+        places = self._lanes[job.lane]
+        self._working.discard(job)
+        places.holders.discard(job)
         if job in self._started and not job.tasks:
             self._working.add(job)
-        else:
-            self._working.discard(job)
-        self._dispatch()
+            if not (job.is_abandoned and job.lane is Lane.STEP):  # it may hang, and no limit ends the wait of others
+                places.holders.add(job)
+        self._dispatch(places)
 
-    def _dispatch(self) -> None:
-        while len(self._working) < self._size:
-            queue = self._nested or self._queued
-            if not queue or (queue is self._queued and len(self._started) >= self._size * _GROWTH):
+    def _dispatch(self, places: _Places) -> None:
+        while len(places.holders) < self._size:
+            queue = places.nested or places.queued
+            if not queue or (queue is places.queued and places.threads >= self._size * _GROWTH):
                 break
-            del queue[job := next(iter(queue))]
+            job, _ = queue.popitem(last=False)
+            job.resume_limit()
             self._start(job)
         if self._working:
             busy_loops[self] = next(iter(self._working)).loop
@@ -181,6 +232,8 @@ class Threads:
                 return
         self._started[job] = None
         self._working.add(job)
+        self._lanes[job.lane].holders.add(job)
+        self._lanes[job.lane].threads += 1
         self._inbox.put(job)
 
     def _add_thread(self) -> None:
@@ -199,6 +252,7 @@ class Threads:
 
     def _ended(self, job: Job) -> None:
         del self._started[job]
+        self._lanes[job.lane].threads -= 1
         job.done.set_result(None)
         self._idle += 1
         self.update(job)
@@ -226,4 +280,5 @@ class Threads:
     def samples(self) -> Iterator[Sample]:
         """Yield how many jobs have a thread, and how many wait for one."""
         yield Sample("orbit_actor_threads", len(self._started))
-        yield Sample("orbit_actor_threads_awaited", len(self._queued) + len(self._nested))
+        waiting = sum(len(places.queued) + len(places.nested) for places in self._lanes.values())
+        yield Sample("orbit_actor_threads_awaited", waiting)

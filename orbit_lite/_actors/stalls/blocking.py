@@ -14,10 +14,12 @@ from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.idempotency import step_of
 from orbit_lite._actors.system import ActorSystem
-from orbit_lite._actors.threads import Threads
+from orbit_lite._actors.threads import Lane, Threads
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite.errors import ConfigurationError
+from orbit_lite.model.records import is_scheduled
 
 _P = ParamSpec("_P")
 _Result = TypeVar("_Result")
@@ -53,7 +55,8 @@ async def _run(threads: Threads, call: ActorCall, work: Callable[[], Any]) -> An
         turn = None
     if turn is not None:
         turn.turns.catch_up()
-    job = threads.submit(call, work)
+    id = call.identify()
+    job = threads.submit(call, work, Lane.BACKGROUND if is_scheduled(id) or step_of(id) else Lane.CALLER)
     is_in_turn = not call.is_over and (turn is None or turn.instance is not None)  # else a task has outlived it
     if is_in_turn:
         call.add_job(job)

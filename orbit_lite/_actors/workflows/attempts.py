@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.idempotency import is_from_key, step_of
-from orbit_lite._actors.threads import Job
+from orbit_lite._actors.threads import Job, Lane, step_limit
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
@@ -163,6 +163,7 @@ class StepAttempt:
 
     def _start(self, limit: asyncio.Timeout) -> None:
         self._entries += 1
+        step_limit.set(limit)
         if limit.when() is None:
             limit.reschedule(self._activation.cell.loop.time() + (self._step.timeout or LONGEST_SHARED_STEP))
 
@@ -198,7 +199,7 @@ class StepAttempt:
             return self._text_of(await work())
 
     async def _on_thread(self, call: ActorCall) -> object:
-        job = self._activation.system._threads.submit(call, self._step.call)
+        job = self._activation.system._threads.submit(call, self._step.call, Lane.STEP)
         try:
             await asyncio.shield(job.done)
         finally:
