@@ -95,6 +95,7 @@ SHELLS = {
     "orbit_lite._actors.workflows.replay",
     "orbit_lite._actors.workflows.requests",
     "orbit_lite._actors.workflows.runs",
+    "orbit_lite._actors.workflows.control.agenda",
     "orbit_lite._actors.workflows.control.children",
     "orbit_lite._actors.workflows.control.reading",
     "orbit_lite._actors.workflows.control.retrying",

@@ -116,10 +116,12 @@ class StepAttempt:
         self._receipt: LocalRun | None = None  # the transaction that commits one
         self._has_receipts = self._step.place is Place.CALL and self._activation.workflows.has_receipts()
 
-    async def run(self) -> StepRow | None:
-        """Make the attempt, and return its row. Raises OrbitError or Moved if the actor cannot save that."""
+    async def run(self) -> StepRow | str | None:
+        """Make the attempt. Return its row, or the unsaved result of an outside step. Raises OrbitError or Moved."""
         owner, activation, step = self._owner, self._activation, self._step
         await activation.saved()
+        if self._request.row is None:  # what it does in the cluster follows this commit
+            await activation.save(owner.save_lone)
         kind = _ActorStepCall if self._has_receipts else _StepCall
         call = kind(activation.system, activation.cell.reference, owner.run.method)
         self._identify(call)
@@ -130,8 +132,8 @@ class StepAttempt:
         try:
             with owner.observer.attempt(activation.cell.reference, owner.run, self._request.name):
                 if step.place is Place.OUTSIDE:
-                    result = await self._outside(call, limit)
-                elif step.place is Place.CALL:
+                    return await self._outside(call, limit)
+                if step.place is Place.CALL:
                     async with limit:
                         await self._beside_turn(limit)
                 else:
@@ -147,9 +149,7 @@ class StepAttempt:
             failure = self._late() if limit.expired() and isinstance(error, builtins.TimeoutError) else error
             await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired()))
         else:
-            if step.place is Place.OUTSIDE:
-                await activation.save(partial(self._save_result, result))
-            elif self._receipt is not None:
+            if self._receipt is not None:
                 await activation.save(self._redeem)
         finally:
             call.end()
@@ -206,11 +206,6 @@ class StepAttempt:
             job.abandon()
         result = job.result()
         return await result if inspect.isawaitable(result) else result
-
-    def _save_result(self, result: str) -> None:
-        if self._owner.is_pending(self._request):
-            self._owner.poke()  # the code then goes on before the commit leaves, and the run's end can join that
-            self._write(result)
 
     async def _in_turn(self, call: ActorCall, limit: asyncio.Timeout) -> None:
         try:

@@ -5,22 +5,27 @@ leaves memory when the run only waits. If anything of its own fails, it just end
 another execution from the rows.
 
 The workflow must see outcomes in the order of their numbers. So an outcome takes a slot when it gets its number, and
-waits there for the earlier ones, whose transactions may not be decided yet.
+waits there for the earlier ones, whose transactions may not be decided yet. The code sees the result of an outside
+step before that is saved, so that one commit has the result and what the code asks for next.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
 from functools import partial
 from hashlib import sha256
+from heapq import heappop, heappush
+from itertools import islice
 from typing import TYPE_CHECKING, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
 from orbit_lite._actors.workflows.attempts import StepAttempt
+from orbit_lite._actors.workflows.control.agenda import Agenda
 from orbit_lite._actors.workflows.control.children import (
     LOOK,
     RESUME,
@@ -41,7 +46,7 @@ from orbit_lite._actors.workflows.loop import step_context, workflow_context
 from orbit_lite._actors.workflows.proof import prove, replayed
 from orbit_lite._actors.workflows.receipts import receipt_name
 from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.requests import check_size
+from orbit_lite._actors.workflows.requests import Place, check_size
 from orbit_lite._actors.workflows.runs import CANCEL, CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
 from orbit_lite._values.arguments import parse_arguments, render_json
 from orbit_lite.background import create_task
@@ -57,7 +62,9 @@ _log = logging.getLogger("orbit_lite.actors")
 _SHORT_WAIT = 1_000
 #: A waiting run with at least so many steps stays in memory for so many seconds per step: a replay costs as they grow.
 _LONG_RUN, _STAY_PER_STEP = 50, 0.05
-#: Bytes of new requests that surely fit into one turn, and those of one without a child's arguments.
+#: And for so many per request that it waits for, from the third on, since each may cost a replay.
+_STAY_PER_REQUEST = 60
+#: Bytes of new requests that surely fit into one turn, and those of one without its result or a child's arguments.
 _AT_ONCE, _PER_REQUEST = 4_000_000, 2_000
 #: Milliseconds until a parent looks at its children: at least, at most while one has a problem, and at most.
 _FIRST_LOOK, _WORRIED_LOOK, _LAST_LOOK = 5_000, 600_000, 86_400_000
@@ -89,6 +96,7 @@ class Execution:
 
     run: RunRow
     _replay: Replay
+    _agenda: Agenda
 
     def __init__(self, activation: Runs, id: str, *, is_new: bool, was_lost: bool) -> None:
         self.activation = activation
@@ -102,13 +110,17 @@ class Execution:
         self._was_paused = self._is_stopped = False
         self._history: Sequence[StepRow] | None = None
         self._next = 0  # the number of the next row
-        self._slots: dict[Request | None, StepRow | None] = {}
+        self._slots: dict[Request | None, StepRow | None] = OrderedDict()
+        self._results: list[tuple[Request, str]] = []  # of outside steps, until they get their numbers
         self._attempts: dict[Request, asyncio.Task[None]] = {}
         self._unread = {} if is_new else {CANCEL: None}  # the names under which the run may have a signal
-        self._unsaved: list[Request] = []  # those to save as started or cancelled
+        self._come: list[tuple[int, bytes, str]] = []  # a heap of the times, positions and names in `_read`
+        self._read: dict[str, tuple[bytes, Signal]] = {}  # the first signal of a name
+        self._unsaved: list[Request] = []  # those to save as started or cancelled, or with their `outcome`
         self._lone: Request | None = None  # it needs no row as long as it is the only one
         self._look = ""  # LOOK or RESUME, if either has come
         self._trouble = ""  # what the last look has found
+        self._troubled: list[Request] | None = None  # the child that it names
         self._news: asyncio.Future[None] | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._name = f"run {id} of {activation.cell.reference}"
@@ -140,8 +152,8 @@ class Execution:
 
     @property
     def has_attempts(self) -> bool:
-        """Whether a step runs now."""
-        return bool(self._attempts)
+        """Whether a step runs now, or is not saved yet."""
+        return bool(self._attempts or self._results or self._unsaved)
 
     @property
     def has_seen_cancel(self) -> bool:
@@ -264,37 +276,36 @@ class Execution:
     async def _drive(self) -> bool:
         """Do what the code asks for. Return True once it asks for no more, and False to leave memory."""
         replay, activation = self._replay, self.activation
+        agenda = self._agenda = Agenda()
+        self._come, self._read = [], {}
         while not self._is_stopped:
-            self._deliver()
-            if replay.advance():
-                continue
+            if self._results or self._slots:
+                self._deliver()
+            while replay.advance():
+                pass
             if replay.has_stopped:
                 return True
-            if replay.needs_proof:
+            if replay.is_behind and replay.needs_proof:
                 await prove(replay)
                 continue
             self._note_requests()
-            now, due = activation.now(), 0
-            ready: list[Request] = []
-            for one in replay.pending:
-                if one not in self._attempts and one not in self._slots:
-                    due = min(due or one.due, one.due or due)
-                    if one.kind == "step" and one.due <= now:
-                        ready.append(one)
             if self._unsaved and not (self._unread or self._slots or self.is_parked):
-                await activation.save(self._save_some_requests)
-            elif self.activation.workflows.is_draining:
+                await activation.save(self._save_requests)
+                if self._unsaved or self._results or self._slots or self._is_stopped:
+                    continue
+            due = agenda.next_time()
+            now = activation.now() if due > 1 or agenda.timers else 1
+            if activation.workflows.is_draining and not self._unsaved:
                 if not self._attempts:
                     break
                 await self._wait(None)
-            elif self._unread or self._unsaved or (0 < due <= now and (self.is_parked or self._expired(now))):
+            elif self._unread or self._unsaved or (0 < due <= now and (self.is_parked or agenda.expired(now))):
                 await (self._wait(None) if self._slots else activation.turn(self._poll))
-            elif ready and self.is_parked:
-                self._unread[CANCEL] = None  # the turn that looks for it also notes that the run runs
-            elif ready:
-                for one in ready:
-                    self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
-                if not due:  # else the earliest time may have been one of theirs
+            elif 0 < due <= now:
+                while agenda.steps and agenda.steps[0][0] <= now:
+                    if (one := heappop(agenda.steps)[2]) in replay.pending:
+                        self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
+                if not (agenda.steps or agenda.timers):
                     await self._wait(None)
             elif self._attempts or self._slots or (0 < due <= now + _SHORT_WAIT and not self.is_parked):
                 await self._wait((due - now) / 1000 if due else None)
@@ -303,6 +314,14 @@ class Execution:
         return False
 
     def _deliver(self) -> None:
+        for step, result in self._results:
+            if (earlier := step.row) is not None and step in self._replay.pending:
+                self._next -= earlier.number == self._next - 1  # to overwrite a row costs less than to delete it
+                outcome = self._slots[step] = step.outcome = self.row_for(step)
+                outcome.attempts, outcome.result = earlier.attempts + 1, result
+                outcome.stamp = "" if step.form is None else step.form.stamp()
+                self._unsaved.append(step)
+        self._results.clear()
         while self._slots:
             request, row = next(iter(self._slots.items()))
             if row is None:
@@ -311,23 +330,35 @@ class Execution:
             self._replay.offer(request, row)
 
     def _note_requests(self) -> None:
-        """Decide which requests get a row now: all but a lone one, which mostly ends before anything else happens."""
-        replay = self._replay
-        for request in replay.fresh:
-            if request.kind in ("wait", "child") and request in replay.pending:
-                self._unread[self._signal_of(request)] = None
-                if request.row is not None and request.row.retry:
-                    self._unsaved.append(request)
-        for request in replay.dropped:
-            self._cancel_attempt(request)
-        new = [one for one in (self._lone, *replay.fresh) if one and one.row is None and not one.has_outcome]
-        self._lone = None
-        is_lone = len(new) == len(replay.pending) == 1 and new[0].kind not in ("child", "patch")
-        if is_lone and new[0] not in self._attempts:  # a drain, or the run's scheduled call, finds it there
-            self._lone = new.pop()
-        self._unsaved += new + [one for one in replay.dropped if one.row is None or one.row.status != "cancelled"]
+        """Decide which requests get a row now: all but a lone one whose row can join a later commit."""
+        replay, unsaved = self._replay, self._unsaved
+        if self._lone in replay.pending and replay.fresh:
+            unsaved.append(self._lone)
+            self._lone = None
+        for one in replay.fresh:
+            if one in replay.pending:
+                if one.kind in ("wait", "child"):
+                    one.signal = self._signal_of(one)
+                    self._unread[one.signal] = None
+                self._agenda.add(one)
+            if one.row is None or one.row.retry:
+                unsaved.append(one)
+        for one in replay.dropped:
+            self._cancel_attempt(one)
+            self._agenda.remove(one)
+            if one.row is None or one.row.status != "cancelled":
+                unsaved.append(one)
+        is_lone = len(unsaved) == len(replay.pending) == 1 and (one := unsaved[0]) in replay.pending
+        if is_lone and (one.work is None or (one.kind == "step" and one.work.place is not Place.OUTSIDE)):
+            self._lone = unsaved.pop()
         replay.fresh.clear()
         replay.dropped.clear()
+
+    def save_lone(self) -> None:
+        """Give the lone request its row, in a turn."""
+        if self._lone is not None and self._lone.row is None and self._lone in self._replay.pending:
+            self._save_progress(self._lone, "started")
+        self._lone = None
 
     async def _wait(self, seconds: float | None) -> bool:
         """Wait for a `poke`. Return False if none has come in so many seconds."""
@@ -341,7 +372,13 @@ class Execution:
     # ------------------------------------------------------------ steps
 
     async def _attempt(self, request: Request) -> None:
-        self.settle(request, await StepAttempt(self, request).run())
+        if isinstance(end := await StepAttempt(self, request).run(), str):
+            self._results.append((request, end))
+            self.poke()
+        else:
+            self.settle(request, end)
+            if request not in self._slots:
+                self._agenda.add(request)
         self._attempts.pop(request, None)
 
     def _cancel_attempt(self, request: Request) -> None:
@@ -363,8 +400,10 @@ class Execution:
         while None in self._slots.values():
             await self._wait(None)
         self._deliver()
-        while self._fitting() < len(self._unsaved) and not replay.misfit:
-            await self.activation.save(self._save_some_requests)
+        if replay.misfit:
+            self._unsaved = [one for one in self._unsaved if one.outcome is not None]
+        while len(self._unsaved) > (0 if replay.misfit else self._fitting()):
+            await self.activation.save(self._save_requests)
 
     def key_of(self, request: Request) -> str:
         """Return the `step_key` of a request."""
@@ -413,7 +452,9 @@ class Execution:
     def _child_of(self, request: Request) -> ChildRun:
         target, id = request.work.target, f"{request.name[:64]}-{self.key_of(request)}"
         key = target.keyed_id(None, request.work.arguments)
-        return ChildRun(actor_to_text(target.reference), target.method.name, id, self._signal_of(request), key)
+        return ChildRun(
+            actor_to_text(target.reference), target.method.name, id, request.signal or self._signal_of(request), key
+        )
 
     async def _look_at_children(self, requests: list[Request]) -> None:
         """Take the ends that no signal has brought, repeat the starts that have failed, and note what else is wrong."""
@@ -424,19 +465,14 @@ class Execution:
                 how = "retry" if request.row and request.row.spent else "start"
                 self._child_of(request).send(activation, run, how, request.work.arguments)
             else:
-                activation.send(end_signal(self._signal_of(request), run.id, found.end.view()))
+                activation.send(end_signal(request.signal, run.id, found.end.view()))
 
-        run.look, self._trouble = 0, ""
+        run.look, self._trouble, self._troubled = 0, "", None
         for request, found in zip(requests, await look_at(activation, [*map(self._child_of, requests)]), strict=True):
             is_restarted = found.is_gone and may_restart
             if found.end or found.is_stale or is_restarted:
                 await activation.turn(partial(mend, request, found))
             self._trouble = self._trouble or ("" if is_restarted else found.problem)
-
-    def _expired(self, now: int) -> Request | None:
-        """Return the sleep or wait whose time was up first."""
-        timed = (one for one in self._replay.pending if one.kind != "step" and 0 < one.due <= now)
-        return min(timed, key=lambda request: request.due, default=None)
 
     async def _poll(self, _: object) -> None:
         """Save the one thing that has happened first, if any: a cancellation, a signal, or the end of a time."""
@@ -448,12 +484,12 @@ class Execution:
             self.is_parked, self.since = False, activation.now()
             rows.save(run)
             activation.guard(run.id, self.since)
-        self._save_some_requests()
+        self._save_requests()
         if self._unsaved:
             return
         if rows.inbox:
             await self.activation.distribute()
-        expired = None if rows.inbox else self._expired(activation.now())
+        expired = None if rows.inbox else self._agenda.expired(activation.now())
         found = await self._first_signal()
         if found is not None and (expired is None or found[0] is None or found[2].at <= expired.due):
             request, key, signal = found
@@ -463,20 +499,22 @@ class Execution:
             self._save_outcome(expired, "")
 
     async def _first_signal(self) -> tuple[Request | None, bytes, Signal] | None:
-        waiting: dict[str, Request | None] = {} if self._replay.is_cancelled else {CANCEL: None}
-        for one in self._replay.pending:
-            if one.kind in ("wait", "child"):
-                waiting.setdefault(self._signal_of(one), one)
-        first: tuple[Request | None, bytes, Signal] | None = None
-        for name in sorted(self._unread, key=lambda name: (name != CANCEL, name.startswith(CHILD))):
-            if name not in waiting or (found := await self.activation.rows.first_signal(self.run, name)) is None:
-                del self._unread[name]
-                continue
-            if first is None or found[1].at < first[2].at:
-                first = waiting[name], *found
-            if name.startswith("\0"):  # thousands of children may have ended, so they come last
-                break
-        return first
+        """Return the cancellation, or else the oldest signal that a request waits for. Its name stays unread."""
+        rows, taker_of = self.activation.rows, self._agenda.taker_of
+        for name in list(self._unread):
+            is_wanted = not self._replay.is_cancelled if name == CANCEL else name not in self._read and taker_of(name)
+            if is_wanted and (found := await rows.first_signal(self.run, name)) is not None:
+                if name == CANCEL:
+                    return None, *found
+                self._read[name] = found
+                heappush(self._come, (found[1].at, found[0][-8:], name))
+            del self._unread[name]
+        while self._come:
+            found = self._read.pop(name := heappop(self._come)[2])
+            if (request := taker_of(name)) is not None:
+                self._unread = {name: None, **self._unread}
+                return request, *found
+        return None
 
     def _save_outcome(self, request: Request | None, value: str, signal: Signal | None = None) -> None:
         if request is None:
@@ -485,6 +523,7 @@ class Execution:
         else:
             row = self.row_for(request)
             row.result = value
+            self._agenda.remove(request)
             if request.kind == "wait" and signal is not None:
                 row.stamp = signal.stamp_for(request.form)
             if request.kind == "child":
@@ -500,21 +539,21 @@ class Execution:
         """Return how many of the unsaved requests one turn takes."""
         size = 0
         for count, one in enumerate(self._unsaved):
-            size += _PER_REQUEST + (4 * len(one.work.arguments) if one.kind == "child" else 0)
-            if size > _AT_ONCE:
+            text = one.work.arguments if one.kind == "child" else one.outcome.result if one.outcome else ""
+            if (size := size + _PER_REQUEST + 4 * len(text)) > _AT_ONCE and count:
                 return count
         return len(self._unsaved)
 
-    def _save_some_requests(self) -> None:
-        if not self._slots:  # else one of them may have an outcome by now
-            self._unsaved, rest = self._unsaved[: (count := self._fitting())], self._unsaved[count:]
-            self._save_requests()
-            self._unsaved = rest
-
     def _save_requests(self) -> None:
-        """Save the new requests and those that the code has cancelled, and tell the children among them."""
-        unsaved, self._unsaved = self._unsaved, []
+        """Save as many results, new requests and cancelled ones as fit, and tell the children among them."""
+        if self._slots:  # one of them may have an outcome by now
+            return
+        unsaved, self._unsaved = self._unsaved[: (count := self._fitting())], self._unsaved[count:]
         for request in dict.fromkeys(unsaved):
+            if request.outcome is not None:
+                self.activation.rows.save_step(self.run, request.outcome, request.row)
+                request.outcome = request.row = None
+                continue
             is_cancelled, is_new = request not in self._replay.pending, request.row is None
             how = "cancel" if is_cancelled else "start" if request.row is None else request.row.retry
             if request.has_outcome or not how:
@@ -542,38 +581,32 @@ class Execution:
     async def _park(self, due: int) -> bool:
         """Save that the run waits. Return whether the execution goes on."""
         run, steps = self.run, self._next - self.run.first
-        children, now, told = (
-            [one for one in self._replay.pending if one.kind == "child"],
-            self.activation.now(),
-            self._trouble,
-        )
-        if not children:
-            run.look, self._trouble, self._look = 0, "", ""
+        agenda, now, told = self._agenda, self.activation.now(), self._trouble
+        if not (children := agenda.children.values()):
+            run.look, self._trouble, self._troubled, self._look = 0, "", [], ""
         else:
             if self._look or 0 < run.look <= now:
-                await self._look_at_children(children)
-            troubled = [one for one in children if self._trouble and self.key_of(one) in self._trouble]
-            self._trouble = self._trouble if troubled else ""
-            pause = min(
-                (now - max(children[-1].began, run.retried)) // 2, _WORRIED_LOOK if self._trouble else _LAST_LOOK
-            )
-            run.look = min(run.look or now + _LAST_LOOK, now + max(pause, _FIRST_LOOK))
+                await self._look_at_children([*children])
+            if self._troubled is None:
+                self._troubled = [one for one in children if self._trouble and self.key_of(one) in self._trouble]
+            if self._replay.pending.keys().isdisjoint(self._troubled):
+                self._trouble, self._troubled = "", []
+            pause = max((now - max(next(reversed(children)).began, run.retried)) // 2, _FIRST_LOOK)
+            run.look = min(run.look or now + pause, now + min(pause, _WORRIED_LOOK if self._trouble else _LAST_LOOK))
             due = min(due or run.look, run.look)
-            children[:0] = troubled
+        shown = [*self._troubled, *islice(children, _SHOWN)]
 
         def park() -> None:
             if self._unread:
                 return
-            for request in self._replay.pending:
-                if request.row is None:
-                    self._save_progress(request, "started")
-            failed = (one for one in self._replay.pending if one.row is not None and one.row.status == "retrying")
-            problems = (f"the {one} is tried again: {cast(StepRow, one.row).problem}" for one in failed)
-            run.status, run.due, run.problem = "waiting", due, next(problems, self._trouble)
-            run.children = [[*self._child_of(one)] for one in children[:_SHOWN]]
+            self.save_lone()
+            run.status, run.due, run.problem = "waiting", due, self._trouble
+            if agenda.steps and (step := agenda.steps[0][2]).row is not None:
+                run.problem = f"the {step} is tried again: {step.row.problem}"
+            run.children = [[*self._child_of(one)] for one in shown]
             if bool(told) != bool(self._trouble):
                 tell_parents(self.activation, run, [run.parent, *run.followers])
-            run.waits = sorted({one.name for one in self._replay.pending if one.kind == "wait"})[:MOST_WAITS]
+            run.waits = sorted(islice(agenda.waits, MOST_WAITS))
             self.activation.rows.save(run)
             self.activation.schedule_run("wake", run.id, due)
             self.is_parked = True
@@ -583,7 +616,8 @@ class Execution:
         await self.activation.save(park)
         if not self.is_parked or self.activation.executions.get(run.id) is not self:
             return not self.is_parked
-        return bool(self._unread) or self.activation.workflows.is_draining or await self._wait(steps * _STAY_PER_STEP)
+        stay = steps * _STAY_PER_STEP + max(0, len(self._replay.pending) - 2) * _STAY_PER_REQUEST
+        return bool(self._unread) or self.activation.workflows.is_draining or await self._wait(stay)
 
     async def _pause(self, problem: str) -> None:
         run, activation = self.run, self.activation

@@ -2,8 +2,8 @@
 
 A row says what was asked, and where: in which branch, after which outcome of that branch (`anchor`), and after which
 outcome of the run (`after`). None of it depends on the order in which asyncio runs tasks, since the requests that one
-outcome causes are matched together. Requests that overlap get their rows before they begin. So unchanged code finds all
-rows exactly, and only changed code needs the looser keys.
+outcome causes are matched together. Steps, and requests that overlap, get their rows before they begin. So unchanged
+code finds all rows exactly, and only changed code needs the looser keys.
 
 A position is the number of an outcome's row plus one, and 0 before the first.
 """
@@ -64,7 +64,8 @@ class Request:
         depth: how many calls of `asyncio.wait_for` surround it, if the run has rows of release 0.2.0.
         form, returns: the form of its result, and the annotation.
         work: what a step or a child does.
-        row: its saved row, while that is no outcome.
+        row: its saved row, while that is no outcome. outcome: the row that the execution has yet to put in its place.
+        signal: the name of the one that ends a wait or a child.
         cause: the exception of its last attempt, if that ran in this execution.
         on_end: the callback of its future, until it has an outcome.
     """
@@ -93,6 +94,8 @@ class Request:
     returns: Any = Any
     work: Any = None
     row: StepRow | None = None
+    outcome: StepRow | None = None
+    signal: str = ""
     cause: BaseException | None = None
     on_end: Callable[[object], None] | None = None
 

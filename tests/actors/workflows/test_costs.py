@@ -62,6 +62,50 @@ async def test_a_run_takes_one_turn_and_an_entry_for_its_start_and_each_step(nod
     assert counts == {"turns": 1, "entries": 1 + steps}
 
 
+@pytest.mark.skipif(not FAST, reason="each step takes a turn")
+@virtual_time
+async def test_a_method_as_a_step_begins_and_ends_in_one_entry(node, counts):
+    async def flow(me):
+        return [await me.context.step("note", me.note, "a") for _ in range(5)]
+
+    await node.run(count, 1)
+    counts.clear()
+    assert (await node.run(flow), counts["entries"]) == ([1, 2, 3, 4, 5], 2 + 5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gap", [0, 2])
+@pytest.mark.parametrize("kind", ["step", "sleep", "wait", "child"])
+@virtual_time
+async def test_a_fan_out_costs_in_proportion(node, kind, gap):
+    def part(me, number):
+        seconds = 0.5 + gap * number
+        if kind == "child":
+            return me.context.step("part", me.context.actor(node.Job, number).flow, "nap", seconds)
+        if kind == "step":
+            return me.context.step("part", asyncio.sleep, seconds)
+        return me.context.sleep(seconds) if kind == "sleep" else me.context.wait(str(number), timeout=seconds)
+
+    def count_line(frame, *_):
+        if "workflows" not in frame.f_code.co_filename:
+            return None
+        lines[size] += 1
+        return count_line
+
+    async def flow(me):
+        await asyncio.gather(*(part(me, number) for number in range(size)))
+
+    node.scripts["nap"] = lambda me, seconds: me.context.sleep(seconds)
+    lines, tracer = Counter(), sys.gettrace()
+    sys.settrace(count_line)
+    try:
+        for size in (50, 500):  # noqa: B007
+            await (await node.start(flow)).result()
+    finally:
+        sys.settrace(tracer)
+    assert lines[500] < 12 * lines[50]
+
+
 @virtual_time
 async def test_the_digest_of_arguments_stays_the_one_that_saved_steps_have(node):
     async def flow(me):

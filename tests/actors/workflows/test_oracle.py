@@ -251,14 +251,24 @@ def lose(execution):
     execution.activation._begin(execution.run.id)
 
 
-def lose_after_outcome(execution):
-    if any(execution._slots.values()):
-        lose(execution)
-        raise ClusterError("lost")
-
-
 def replaying(is_wanted):
-    return patch.object(Execution, "_deliver", lose_after_outcome) if is_wanted else nullcontext()
+    """Lose each execution as soon as it has saved an outcome."""
+    deliver, save = Execution._deliver, Execution._save_requests
+
+    def lose_or_deliver(execution):
+        if any(execution._slots.values()) and not (execution._results or execution._unsaved):
+            lose(execution)
+            raise ClusterError("lost")
+        deliver(execution)
+
+    def save_and_lose(execution):
+        has_result = any(one.outcome for one in execution._unsaved)
+        save(execution)
+        if has_result and not (execution._unsaved or execution._results or execution._replay.has_stopped):
+            lose(execution)
+
+    patches = patch.multiple(Execution, _deliver=lose_or_deliver, _save_requests=save_and_lose)
+    return patches if is_wanted else nullcontext()
 
 
 async def on_engine(node, code, cancel_at):
@@ -309,9 +319,6 @@ def test_an_edit_does_no_harm_or_pauses_the_run_until_it_is_rolled_back(code, pl
         started, world = await start(node, code)
         await asyncio.sleep(max(plain.ended.values(), default=5) * tenths / 10 + 0.0005)
         running = [runs.executions.get(started.id) for runs in node.system._workflows._active()]
-        for execution in filter(None, running):
-            execution.poke()  # as a drain does
-        await asyncio.sleep(1e-6)
         deploy(node, world, new)
         world.deployed, effects = world.time(), set(world.begun)
         is_reported = bool(await findings_for(node))
