@@ -18,8 +18,9 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast, get_origin
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.collections.discovery import check_collections, construct, declare_collections, empty_state
 from orbit_lite._actors.queries.indexes import Indexes, check_marks
+from orbit_lite._actors.scheduled.declared import Schedule
 from orbit_lite._actors.state import StateType, Upgrade, state_type
-from orbit_lite._actors.workflows.declaring import adopt_workflows, is_workflow, workflow_calls
+from orbit_lite._actors.workflows.declaring import SCHEDULE, adopt_workflows, is_workflow, workflow_calls
 from orbit_lite._compat import old_calls
 from orbit_lite._values.changes.upgrades import owners_of
 from orbit_lite._values.fields import hint_of, is_record
@@ -291,6 +292,7 @@ class ActorRegistry:
         self._types: dict[str, ActorType] = {}
         #: By type; None for one without a state.
         self._indexes: dict[str, Indexes | None] = {}
+        self._schedules: list[Schedule] = []
         #: Called after each new type.
         self._watchers: dict[Callable[[], None], None] = {}
 
@@ -317,10 +319,16 @@ class ActorRegistry:
             known = actor_type.registered(given)
             check_marks(cls, [collection.name for collection in declare_collections(cls)])
             indexes = None if known.state is None else Indexes(cls, known.state)
+            schedules = [
+                Schedule.of(method, known.key, *declared)
+                for method in known.methods.values()
+                if (declared := getattr(method.function, SCHEDULE, None))
+            ]
             if tell is not None:
                 tell(cls, given)
             self._types[actor_type.name] = known
             self._indexes[actor_type.name] = indexes
+            self._schedules += schedules
             for watcher in list(self._watchers):
                 watcher()
         elif known.cls is not cls:

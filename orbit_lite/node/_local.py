@@ -10,6 +10,7 @@ from typing import Protocol
 
 from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.scheduled.clock import Clock
+from orbit_lite._actors.scheduled.declared import schedule_tags
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
 from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
@@ -95,6 +96,7 @@ class LocalNode:
             tags[RECEIPTS_TAG] = "1"
         if self._url.startswith("https:") and allowed_version("ids", 2, self.config.compatible_with) > 1:
             tags[IDS_TAG] = "2"
+        tags |= schedule_tags(self.registry._schedules)
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 

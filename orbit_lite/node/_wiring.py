@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from typing import Generic, TypeVar
 
 from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite._actors.scheduled.scheduler import Scheduler
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
 from orbit_lite._store.machine import ACTORS
@@ -89,7 +90,18 @@ class Wiring(Generic[_Hosting]):
                 Part("two-phase commit", start=driver.start, close=driver.close, samples=driver.samples)
             )
         #: The parts that run actors, and after them those that give them work: these drain first.
-        self.work = [*self.hosting.parts, self._deliver(node), membership.presence]
+        self.work = [*self.hosting.parts, self._deliver(node), membership.presence, self._schedule(node)]
+
+    def _schedule(self, node: LocalNode) -> Part:
+        scheduler = Scheduler(
+            node.registry,
+            node.actors,
+            now=self.records.now,
+            check_clock=node._check_clock,
+            members=self.homes.members,
+            is_held=lambda: self.raft is not None and self.raft.holds_calls,
+        )
+        return Part("schedules", start=scheduler.start, drain=lambda _: scheduler.close(), close=scheduler.close)
 
     def _deliver(self, node: LocalNode) -> Part:
         storage, raft = self.storage, self.raft

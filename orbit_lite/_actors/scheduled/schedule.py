@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any, cast
 
 from cronsim import CronSim, CronSimError
@@ -127,17 +127,22 @@ def check_time(due: int) -> int:
     return max(0, due)
 
 
-def next_time(every: str, due: int, now: int) -> int:
+def moment_of(time: int, zone: tzinfo) -> datetime:
+    """Return a time as a datetime in a zone."""
+    return (datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time)).astimezone(zone)
+
+
+def next_time(every: str, due: int, now: int, zone: tzinfo = UTC) -> int:
     """Return the first time after `due` and `now`, skipping missed times.
 
-    every: a duration such as "90s", counted from `due`, or a cron rule such as "0 9 * * MON-FRI", in UTC. Raises
+    every: a duration such as "90s", counted from `due`, or a cron rule such as "0 9 * * MON-FRI", in `zone`. Raises
     ParseError.
     """
     after = max(due, now)
     if " " in every.strip():
         try:
-            start = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=after)
-            return int(next(CronSim(every, start)).timestamp() * 1000)
+            times = (int(moment.timestamp() * 1000) for moment in CronSim(every, moment_of(after, zone)))
+            return next(time for time in times if time > after)  # in an hour that repeats, cronsim may go back
         except (CronSimError, StopIteration, OverflowError) as error:
             raise ParseError(f"every={quote(every)!r}: not a cron rule: {error}") from error
     try:

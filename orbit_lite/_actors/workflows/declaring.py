@@ -26,6 +26,8 @@ __all__ = ["OWNER", "adopt_workflows", "is_workflow", "is_workflow_code", "keep_
 _Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 _MARK = "__orbit_workflow__"
+#: The attribute of a workflow that has its `every` and its `zone`, if it has either.
+SCHEDULE = "__orbit_schedule__"
 #: The attribute of a workflow that has its class.
 OWNER = "__orbit_owner__"
 #: Seconds for which an ended run is kept by default.
@@ -40,21 +42,27 @@ def workflow(function: _Function, /) -> _Function: ...
 
 
 @overload
-def workflow(*, keep: Duration = ...) -> Callable[[_Function], _Function]: ...
+def workflow(
+    *, keep: Duration = ..., every: Duration | None = ..., zone: str | None = ...
+) -> Callable[[_Function], _Function]: ...
 
 
-def workflow(function: Any = None, /, *, keep: Duration = _KEEP) -> Any:
+def workflow(
+    function: Any = None, /, *, keep: Duration = _KEEP, every: Duration | None = None, zone: str | None = None
+) -> Any:
     """Make an actor's `async def` method a workflow: each run of it survives crashes, and may wait for any time.
 
     Its code runs again from the top after each wait and crash, and gets the saved results of its steps. So it does all
     its work through `self.context.step`, `sleep` and `wait`.
 
+    every: the cluster starts a run at each time of this cron rule, or at this interval, and gives it the due time.
+    zone: that of the rule, such as "Europe/Berlin"; by default UTC. Both are checked when the class is registered.
     keep: how long an ended run keeps its result and its id. Raises ConfigurationError.
     """
     if not 0 < (seconds := seconds_of(keep, "keep")) < math.inf:
         raise ConfigurationError(f"keep={keep!r}: must be more than 0, and finite")
     if function is None:
-        return partial(workflow, keep=seconds)
+        return partial(workflow, keep=seconds, every=every, zone=zone)
     if not inspect.iscoroutinefunction(function) or not inspect.iscoroutinefunction(inspect.unwrap(function)):
         name = getattr(function, "__qualname__", repr(function))
         raise ConfigurationError(f"@workflow takes an `async def` without `yield` or @blocking, and {name} is none")
@@ -69,6 +77,8 @@ def workflow(function: Any = None, /, *, keep: Duration = _KEEP) -> Any:
         return await function(*args, **named)
 
     setattr(in_workflow, _MARK, seconds)
+    if every is not None or zone is not None:
+        setattr(in_workflow, SCHEDULE, (every, zone))
     return in_workflow
 
 

@@ -7,6 +7,7 @@
     INBOX       position                    a `Signal`                  the first position and the next one
     SIGNALS     uid, name, position         a `Signal`
     KEYS        an idempotency key's mark   the id of its last run
+    SCHEDULES   a workflow's name           see `scheduled.scheduler`
 
 A method sends a signal without `await`, so it cannot read which runs are open. It appends the signal to the inbox, and
 a later turn gives a copy to each run that began before it.
@@ -60,6 +61,7 @@ STEPS: Final = "workflow steps"
 INBOX: Final = "workflow inbox"
 SIGNALS: Final = "workflow signals"
 KEYS: Final = "workflow keys"
+SCHEDULES: Final = "workflow schedules"
 
 #: The statuses of a run that is not open.
 ENDED: Final = ("completed", "failed", "cancelled")
@@ -380,6 +382,14 @@ class RunRows:
         if {*self._buffer.names()} - {RUNS, OPEN, STEPS, INBOX, SIGNALS, KEYS}:
             return False
         return not [key async for key, _ in self._access(RUNS).scan(b"", None, limit=1)]
+
+    async def schedule(self, method: str) -> Any:
+        """Return what `save_schedule` has saved for a workflow, or None."""
+        return json.loads(await self._access(SCHEDULES).get(method.encode()) or "null")
+
+    def save_schedule(self, method: str, row: list[Any]) -> None:
+        """Save how far a workflow's schedule has come."""
+        self._write(SCHEDULES, {method.encode(): _encode(row).encode()})
 
     # ------------------------------------------------------------ steps
 

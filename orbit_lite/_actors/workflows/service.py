@@ -26,6 +26,7 @@ from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
+from orbit_lite._actors.scheduled.scheduler import take_proposal
 from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.control.children import (
     ChildRun,
@@ -405,6 +406,9 @@ class Runs:
             case "children", str(id), str(how), int(first):
                 if (found := await self.rows.run(id)) is not None:
                     await stop_children(self, found, how, first)
+            case "schedule", *proposal:
+                with _for_caller(operation, self.cell.actor_type.name):
+                    return await take_proposal(self.rows, self.start, proposal)
             case "once", str(key), str(method), list(values):
                 return await self._call_once(key, method, values)
             case "receipt", str(id), _ if not await self.rows.is_open(id):

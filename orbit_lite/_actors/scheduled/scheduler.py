@@ -1,0 +1,121 @@
+"""Starts the runs of schedules.
+
+A schedule's actor has one row for it: the version of the rule in force, its next time, and its last run. Each node
+whose code has that version waits for that time, and then asks for a compare-and-set of the row. The one that succeeds
+starts the run in the same commit. So a schedule stops with the last node that has it, wherever its actor lives. A node
+with another version replaces the saved one only once no member has that any more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context
+from dataclasses import dataclass
+from typing import Any, Final
+
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.registry import ActorRegistry
+from orbit_lite._actors.scheduled.declared import TAG, Schedule
+from orbit_lite._actors.scheduled.schedule import moment_of
+from orbit_lite._actors.workflows.runs import ENDED, RunRow, RunRows
+from orbit_lite.background import Tasks
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import NodeView
+from orbit_lite.model.messages import WORKFLOW
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds between two looks at the clock, which may be set, and at what else holds a schedule back.
+_LONGEST_SLEEP, _LOOK_AGAIN = 60.0, 1.0
+_PAUSES: Final = Backoff(0.2, 10.0, growth=2.0)
+#: Failures in a row before the first warning, and between two warnings.
+_QUIET, _BETWEEN = 6, 60
+
+
+@dataclass(eq=False, repr=False)
+class Scheduler:
+    """Follows the schedules of one node. is_held: whether a restore has paused the cluster."""
+
+    registry: ActorRegistry
+    actors: ActorCaller
+    now: Callable[[], int]
+    check_clock: Callable[[], Awaitable[None]]
+    members: Callable[[], Sequence[NodeView]]
+    is_held: Callable[[], bool]
+
+    def __post_init__(self) -> None:
+        self._tasks = Tasks()
+        self._followed = 0
+
+    def start(self) -> None:
+        """Follow the schedules of the registered types, and of those to come."""
+        self.registry._watchers[self.start] = None
+        for schedule in self.registry._schedules[self._followed :]:
+            Context().run(self._tasks.spawn, self._follow(schedule), f"schedule of {schedule.method.label}")
+            self._followed += 1
+
+    async def close(self) -> None:
+        """Start no more runs."""
+        self.registry._watchers.pop(self.start, None)
+        await self._tasks.cancel()
+
+    async def _follow(self, schedule: Schedule) -> None:
+        await self.check_clock()
+        began, failures = self.now(), 0
+        saved: Any = None
+        while True:
+            try:
+                if saved is None:
+                    saved = await self._propose(schedule, None, schedule.next(began, began))
+                    _log.info("%s is next due at %s", schedule.method.label, moment_of(saved[1], schedule.zone))
+                saved, failures = await self._advance(schedule, *saved), 0
+            except OrbitError as error:
+                failures += 1
+                if failures % _BETWEEN == _QUIET:
+                    _log.warning("the schedule of %s is held up, and tries again: %s", schedule.method.label, error)
+                await asyncio.sleep(_PAUSES.after(min(failures, _BETWEEN), random.random()))
+
+    async def _advance(self, schedule: Schedule, version: str, due: int) -> Any:
+        """Wait until this node should change the row, and propose that."""
+        is_ours, seen = version == schedule.version, [version, due]
+        while True:
+            if self.is_held() or (not is_ours and self._is_declared(version)):
+                await asyncio.sleep(_LOOK_AGAIN)
+            elif is_ours and (left := due - self.now()) > 0:
+                await asyncio.sleep(min(left / 1000, _LONGEST_SLEEP))
+            else:
+                await self.check_clock()
+                if due <= (now := self.now()):
+                    last = schedule.latest(due, now)
+                    return await self._propose(schedule, seen, schedule.next(due, now), last, *schedule.run_at(last))
+                if not is_ours:
+                    return await self._propose(schedule, seen, schedule.next(now, now))
+
+    def _is_declared(self, version: str) -> bool:
+        tags = (tag for one in self.members() if one.reachable for tag in one.node.capabilities.tags.items())
+        return any(name.startswith(TAG) and version in value for name, value in tags)
+
+    async def _propose(self, schedule: Schedule, seen: Any, following: int, *run: Any) -> Any:
+        proposal = ["schedule", schedule.method.name, seen, [schedule.version, following], *run]
+        return await self.actors.invoke(schedule.actor, WORKFLOW, proposal)
+
+
+async def take_proposal(rows: RunRows, start: Callable[[str, str, str], Awaitable[RunRow]], proposal: Any) -> Any:
+    """In a turn: set a schedule's version and next time, unless they differ from those seen. Return those in force."""
+    method, seen, proposed, *run = proposal
+    *saved, last_id = await rows.schedule(method) or [""]
+    if saved and saved != seen:
+        return saved
+    if run:
+        due, id, arguments = run
+        last = await rows.run(last_id) if last_id else None
+        if last is not None and (last.status not in ENDED or last.ended > due):
+            _log.warning("the run %s is skipped, since %s was still open", id, last_id)
+        else:
+            last_id = (await start(method, id, arguments)).id
+    rows.save_schedule(method, [*proposed, last_id])
+    return proposed
