@@ -1,8 +1,7 @@
 """An agent on Flask: a history of any length, streamed tokens, and a person's approval before it acts."""
 
 import asyncio
-import json
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from dataclasses import asdict, dataclass
 
 from flask import Flask, Response, request
@@ -93,11 +92,5 @@ def history(chat: str) -> list[dict[str, str]]:
 
 @app.get("/<chat>/live")
 def live(chat: str) -> Response:
-    def lines(after: str | None) -> Iterator[str]:
-        with orbit.events(orbit.actor(Agent, chat), after=after, drafts=True) as events:
-            yield ": connected\n\n"
-            for cursor, item in events:
-                kind = "event: token" if cursor is None else f"id: {cursor}"
-                yield f"{kind}\ndata: {json.dumps(item, default=asdict)}\n\n"
-
-    return Response(lines(request.headers.get("Last-Event-ID")), mimetype="text/event-stream")
+    events = orbit.events(orbit.actor(Agent, chat), after=request.headers.get("Last-Event-ID"), drafts=True)
+    return Response(events.sse(), mimetype="text/event-stream")

@@ -1,8 +1,6 @@
 """A live auction on FastAPI: every browser sees each bid at once, and a scheduled call ends the sale."""
 
-import json
-from collections.abc import AsyncIterator
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 
 from fastapi import FastAPI, HTTPException
 from fastapi.responses import HTMLResponse, StreamingResponse
@@ -61,11 +59,7 @@ async def place_bid(name: str, bid: Bid) -> None:
 
 @app.get("/lots/{name}/live")
 async def live(name: str) -> StreamingResponse:
-    async def updates() -> AsyncIterator[str]:
-        async for lot in orbit.watch(orbit.actor(Auction, name).lot):
-            yield f"data: {json.dumps(asdict(lot))}\n\n"
-
-    return StreamingResponse(updates(), media_type="text/event-stream")
+    return StreamingResponse(orbit.watch(orbit.actor(Auction, name).lot).sse(), media_type="text/event-stream")
 
 
 @app.get("/", response_class=HTMLResponse)

@@ -17,14 +17,16 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
 
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import raise_original
-from orbit_lite._actors.subscriptions.events import stamp_in
+from orbit_lite._actors.subscriptions.events import NOW, stamp_in
 from orbit_lite._actors.subscriptions.feed import Batch, Outlet
-from orbit_lite._values.arguments import parse_result
+from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.forms import Form
 from orbit_lite.background import create_task
 from orbit_lite.backoff import Backoff
+from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import (
     AddressableNotFound,
+    ConfigurationError,
     CursorExpired,
     InvocationFailed,
     NodeNotFound,
@@ -221,6 +223,46 @@ class Subscription(Generic[_Item]):
         except InvocationFailed as failed:
             raise_original(failed, self._errors)
             raise
+
+    def sse(self, *, keep_alive: Duration = 15.0) -> AsyncGenerator[bytes, None]:
+        """Return the items as server-sent events: the body of a response of the type `text/event-stream`.
+
+        Each has its JSON as data, and its cursor as id. Drafts have the type `draft`. If events would be missing, the
+        last one has the type `expired`, and resets the id. Closing the body ends the subscription.
+
+        keep_alive: a comment is sent after so long a silence, by which a server notices that its reader has left.
+        """
+        if not (seconds := seconds_of(keep_alive, "keep_alive")) > 0:
+            raise ConfigurationError(f"keep_alive={keep_alive!r}: must be more than 0")
+        return self._sse(seconds)
+
+    async def _sse(self, keep_alive: float) -> AsyncGenerator[bytes, None]:
+        try:
+            await self.__aenter__()
+            start = f"id: {self.cursor}\n" if self._topic.after == NOW else ""  # or a reconnect would miss events
+            yield f": connected\n{start}\n".encode()
+            while True:
+                try:
+                    async with asyncio.timeout(keep_alive) as silence:
+                        text = self._event_of(await anext(self))
+                except TimeoutError:
+                    if not silence.expired():
+                        raise
+                    text = ": keep-alive\n\n"
+                yield text.encode()
+        except (CursorExpired, SubscriberTooSlow) as error:  # a browser would ask for the same cursor for ever
+            yield f"event: expired\nid:\ndata: {render_json(error.message, 'the error')}\n\n".encode()
+        except StopAsyncIteration:
+            pass
+        finally:
+            await self.aclose()
+
+    def _event_of(self, item: Any) -> str:
+        cursor, value = (self.cursor, item) if self._topic.method else item
+        if cursor is not None and self._form is not None:
+            value = self._form.dump(value, "the event")
+        head = "event: draft" if cursor is None else f"id: {cursor}"
+        return f"{head}\ndata: {render_json(value, 'the event')}\n\n"
 
     async def aclose(self) -> None:
         """End the subscription."""

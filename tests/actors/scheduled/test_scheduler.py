@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import pytest
 
-from orbit_lite import ConfigurationError, actor, workflow
+from orbit_lite import ConfigurationError, OrbitNode, actor, workflow
 from orbit_lite._actors.scheduled import declared
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import KeyKind
@@ -148,3 +148,27 @@ def test_a_rule_holds_from_the_first_node_that_has_it_to_the_last(order):
         assert fired == []
 
     cluster.play(scene())
+
+
+@actor("Ticker", events=datetime)
+class Ticker:
+    @workflow(every="1s", zone="Europe/Berlin")
+    async def tick(self, due: datetime) -> None:
+        await self.context.step("tell", self._tell, due)
+
+    async def _tell(self, due: datetime) -> None:
+        self.context.publish(due)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["shards", "postgres"])
+async def test_a_real_node_keeps_its_times_through_a_restart(request, tmp_path, kind):
+    options = {"shards": 2} if kind == "shards" else {"state": request.getfixturevalue("database_url")}
+    fired = []
+    for _ in range(2):
+        async with OrbitNode(port=0, data_dir=tmp_path, actors=[Ticker], **options) as node:
+            events = node.events(node.actor(Ticker), after="now")
+            fired += [(await anext(events))[1] for _ in range(2)]
+            await events.aclose()
+    assert min(gaps(fired)) >= 1
+    assert len({due.microsecond for due in fired}) == 1

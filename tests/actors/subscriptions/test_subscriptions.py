@@ -474,3 +474,41 @@ async def test_watchers_leave_the_mailbox_to_callers():
         await asyncio.gather(*(play() for _ in range(4)))
         await asyncio.sleep(1)
         assert [await anext(watch) for watch in watches] == [12 * player for player in range(1, 30)]
+
+
+@virtual_time
+async def test_server_sent_events_have_ids_drafts_and_keep_alives():
+    async with MemoryNode(actors=[Room]) as node:
+        room = node.actor(Room, "lobby")
+        body = node.events(room, after="now", drafts=True).sse()
+        assert [await anext(body), await anext(body)] == [b": connected\nid: 0\n\n", b": keep-alive\n\n"]
+        await room.think(0)
+        for word in b"hm", b"ah":
+            assert await anext(body) == b'event: draft\ndata: "%s"\n\n' % word
+        id, data = (await anext(body)).decode().removeprefix("id: ").split("\n", 1)
+        assert data == 'data: "done"\n\n'
+        await body.aclose()
+        assert node.system._subscribers.attached == 0
+
+        await room.say("two\n\nlines")
+        body = node.events(room, after=id).sse()
+        assert await anext(body) == b": connected\n\n"
+        assert (await anext(body)).splitlines()[1:] == [rb'data: "two\n\nlines"', b""]
+        await body.aclose()
+
+        [last] = [piece async for piece in node.events(room, after="7-gone").sse()]
+        assert last.startswith(b"event: expired\nid:\ndata: ")
+        with pytest.raises(ConfigurationError, match="keep_alive"):
+            node.events(room).sse(keep_alive=0)
+
+
+async def test_a_wsgi_server_ends_a_subscription_by_closing_its_body():
+    def serve(orbit):
+        body = orbit.events(orbit.actor(Room, "lobby")).sse(keep_alive=0.001)
+        assert [next(body), next(body)] == [b": connected\n\n", b": keep-alive\n\n"]
+        assert node.system._subscribers.attached == 1
+        body.close()
+        assert node.system._subscribers.attached == 0
+
+    async with MemoryNode(actors=[Room]) as node:
+        await asyncio.to_thread(serve, node.blocking())
