@@ -40,6 +40,7 @@ class Commit:
 
     __slots__ = (
         "_answers",
+        "_calls",
         "_repeated",
         "_rows",
         "_size",
@@ -98,14 +99,15 @@ class Commit:
             return False
         if size + len(change.state or b"") > room:
             return False
-        calls, cancelled = change.later, change.cancelled
-        if earlier.later or earlier.cancelled:
-            replaced = {*cancelled, *(call.name for call in calls)}
-            calls = [*(call for call in earlier.later if call.name not in replaced), *calls]
-            cancelled = [*earlier.cancelled, *cancelled]
         if not self._size:  # this is the second change
             self._answers.update(earlier.answers)
             self._repeated.update(earlier.repeated)
+            self._calls = {call.name: call for call in earlier.later}
+        for name in change.cancelled:
+            self._calls.pop(name, None)
+        for call in change.later:
+            self._calls.pop(call.name, None)  # its replacement goes last
+            self._calls[call.name] = call
         self._size = size
         self._answers.update(change.answers)
         self._repeated.update(change.repeated)
@@ -117,8 +119,8 @@ class Commit:
             change.state,
             self._answers,
             self._repeated,
-            calls,
-            cancelled,
+            tuple(self._calls.values()),
+            (*earlier.cancelled, *change.cancelled),
             self._merged(earlier.spaces, change.spaces) if change.spaces else earlier.spaces,
             change.index_keys,
         )
