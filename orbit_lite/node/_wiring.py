@@ -95,7 +95,7 @@ class Wiring(Generic[_Hosting]):
     def _schedule(self, node: LocalNode) -> Part:
         scheduler = Scheduler(
             node.registry,
-            node.actors,
+            node.actors.invoke,
             now=self.records.now,
             check_clock=node._check_clock,
             members=self.homes.members,

@@ -19,8 +19,8 @@ from orbit_lite.model import AddressableReference, Int32Key, KeyKind
 #: Begins the names of the tags in which a node lists the `version` of each of its schedules.
 TAG: Final = "orbit-lite.schedules."
 _PER_TAG: Final = 64
-#: The key of the actor that has the runs, if its class demands one.
-_KEYS: dict[object, Int32Key | str | int] = {KeyKind.STRING: "schedule", KeyKind.INT32: Int32Key(0), KeyKind.INT64: 0}
+#: The key of the actor that has the runs, if its class takes no texts as keys.
+_KEYS: Final[dict[object, Int32Key | int | None]] = {KeyKind.INT32: Int32Key(0), KeyKind.INT64: 0, KeyKind.NONE: None}
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Schedule:
     @classmethod
     def of(cls, method: Method, key: KeyKind | None, every: Duration | None, zone: str | None) -> Schedule:
         """Check what a workflow declares. Raises ConfigurationError."""
-        actor = AddressableReference.of(method.owner, _KEYS.get(key))
+        actor = AddressableReference.of(method.owner, _KEYS.get(key, "schedule"))
         try:
             schedule = cls(actor, method, rule_of(every or ""), _zone_of(zone))
             due = schedule.next(0, 0)

@@ -16,7 +16,6 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final
 
-from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.scheduled.declared import TAG, Schedule
 from orbit_lite._actors.scheduled.schedule import moment_of
@@ -24,7 +23,7 @@ from orbit_lite._actors.workflows.runs import ENDED, RunRow, RunRows
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import NodeView
+from orbit_lite.model import AddressableReference, NodeView
 from orbit_lite.model.messages import WORKFLOW
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -41,7 +40,7 @@ class Scheduler:
     """Follows the schedules of one node. is_held: whether a restore has paused the cluster."""
 
     registry: ActorRegistry
-    actors: ActorCaller
+    invoke: Callable[[AddressableReference, str, list[Any]], Awaitable[Any]]
     now: Callable[[], int]
     check_clock: Callable[[], Awaitable[None]]
     members: Callable[[], Sequence[NodeView]]
@@ -101,7 +100,7 @@ class Scheduler:
 
     async def _propose(self, schedule: Schedule, seen: Any, following: int, *run: Any) -> Any:
         proposal = ["schedule", schedule.method.name, seen, [schedule.version, following], *run]
-        return await self.actors.invoke(schedule.actor, WORKFLOW, proposal)
+        return await self.invoke(schedule.actor, WORKFLOW, proposal)
 
 
 async def take_proposal(rows: RunRows, start: Callable[[str, str, str], Awaitable[RunRow]], proposal: Any) -> Any:

@@ -4,6 +4,7 @@ import asyncio
 import time
 from datetime import datetime
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 
@@ -124,6 +125,17 @@ async def test_it_keeps_its_time_through_restarts_and_fires_once_after_downtime(
     assert gaps(fired) == [60, 600, 60]
 
 
+@virtual_time
+async def test_it_waits_while_a_restore_has_paused_the_cluster():
+    async with MemoryNode(actors=[reports(fired := [], every="1m")]) as node:
+        raft = node._wiring.raft = SimpleNamespace(holds_calls=True)
+        await asyncio.sleep(200)
+        assert fired == []
+        raft.holds_calls = False
+        await asyncio.sleep(5)
+        assert len(fired) == 1
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("order", [("n1", "n2", "n3"), ("n3", "n2", "n1")])
 def test_a_rule_holds_from_the_first_node_that_has_it_to_the_last(order):
@@ -167,7 +179,7 @@ async def test_a_real_node_keeps_its_times_through_a_restart(request, tmp_path, 
     fired = []
     for _ in range(2):
         async with OrbitNode(port=0, data_dir=tmp_path, actors=[Ticker], **options) as node:
-            events = node.events(node.actor(Ticker), after="now")
+            events = node.events(node.actor(Ticker, "schedule"), after="now")
             fired += [(await anext(events))[1] for _ in range(2)]
             await events.aclose()
     assert min(gaps(fired)) >= 1
