@@ -58,6 +58,7 @@ SHELLS = {
     "orbit_lite._actors.reference",
     "orbit_lite._actors.scheduled.clock",
     "orbit_lite._actors.scheduled.deliveries",
+    "orbit_lite._actors.scheduled.scheduler",
     "orbit_lite._actors.stalls.blocking",
     "orbit_lite._actors.stalls.culprit",
     "orbit_lite._actors.calls.probation",
