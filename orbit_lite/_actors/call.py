@@ -20,6 +20,7 @@ from hashlib import sha256
 from typing import Any, Final
 
 from orbit_lite._actors.threads import Job, current_job
+from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.methods import refusal
 from orbit_lite.errors import (
@@ -211,7 +212,7 @@ class ActorCall:
         """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
         self.enter(stage)
         done = Wakeup(commit.get_loop())  # cheaper than `shield`, and the call goes on in the commit's own callback
-        commit.add_done_callback(lambda _: done.fire())
+        when_done(commit, lambda _: done.fire())
         try:
             with step("commit"):
                 await done

@@ -190,7 +190,7 @@ class ActorSystem(Dispatcher):
         return await self._population.retire(cell for cell in list(self._cells.values()) if self._is_due(cell, moment))
 
     def _is_due(self, cell: Cell, now: float) -> bool:
-        is_used = cell.has_subscribers or self._workflows.is_working(cell) or self._workflows.is_awaited(cell)
+        is_used = cell.life.has_subscribers or self._workflows.is_working(cell) or self._workflows.is_awaited(cell)
         limit = None if is_used else cell.actor_type.idle_timeout(self.config)
         return cell.mailbox.is_idle and ((limit is not None and now - cell.last_used >= limit) or _is_elsewhere(cell))
 
@@ -210,7 +210,7 @@ class ActorSystem(Dispatcher):
                 if self._workflows.is_working(cell):  # its step would run again
                     continue
                 moves[cell] = self._population.moving.setdefault(cell, cell.loop.create_future())
-                cell.move()
+                cell.life.move()
         try:
             if moves:
                 await asyncio.wait(moves.values(), timeout=_MOVE_PATIENCE)
@@ -227,7 +227,7 @@ class ActorSystem(Dispatcher):
         while batch := list(islice(cells, HOOKS_AT_ONCE)):
             for cell in batch:
                 if not (cell.mailbox.is_idle and cell.may_run()):  # without a lease, `on_deactivate` must wait
-                    cell.reactivate()
+                    cell.life.reactivate()
             await self._population.retire(cell for cell in batch if cell.may_run())
 
     async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
@@ -235,7 +235,7 @@ class ActorSystem(Dispatcher):
         cells = [cell for reference in references if (cell := self._cells.get(reference)) is not None]
         active = [(cell, cell.durable) for cell in cells if cell.durable is not None]
         for cell in cells:
-            cell.step_aside()
+            cell.life.step_aside()
         now = asyncio.get_running_loop().time
         began = now()
         while active := [(cell, durable) for cell, durable in active if cell.durable is durable]:
@@ -248,7 +248,7 @@ class ActorSystem(Dispatcher):
         """End activations at once that an operator's claims have outdated; see `Cell.supersede`."""
         for reference, epoch in claims:
             if (cell := self._cells.get(reference)) is not None:
-                cell.supersede(epoch)
+                cell.life.supersede(epoch)
             if (early := self._population.around.claims) is not None:
                 early.drop(reference)
 
@@ -282,11 +282,11 @@ class ActorSystem(Dispatcher):
                 call.cut(f"node {self.node_id} may not run the actor any more", LeaseExpired)
         if not limit:
             for cell in lost.values():
-                cell.drop()
-        leaving = [create_task(cell.leave()) for cell in lost.values()]
+                cell.life.drop()
+        leaving = [create_task(cell.life.leave()) for cell in lost.values()]
         _, late = await asyncio.wait(leaving, timeout=max(limit, _CUT_GRACE))
         for cell in lost.values():
-            cell.drop()  # no effect on those that have ended
+            cell.life.drop()  # no effect on those that have ended
         for task in late:
             task.cancel()
         await asyncio.gather(*leaving, return_exceptions=True)

@@ -1,7 +1,7 @@
-"""End futures whose callers may have left."""
+"""End futures whose callers may have left, and wake the callers of many futures together."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 
@@ -15,3 +15,36 @@ def settle(waiting: Iterable[asyncio.Future[Any]], outcome: object) -> None:
             future.exception()  # marks it as retrieved: nobody need wait for it
         else:
             future.set_result(outcome)
+
+
+class Batched(asyncio.Future[None]):
+    """A future that ends together with others. One callback of the event loop, `tell`, serves all their listeners.
+
+    listeners: set by whoever makes it; None once they are being told.
+    """
+
+    __slots__ = ("listeners",)
+
+    listeners: list[Callable[[asyncio.Future[None]], object]] | None
+
+
+def when_done(future: asyncio.Future[None], listener: Callable[[asyncio.Future[None]], object]) -> None:
+    """Like `add_done_callback`, but the listener may run in any context."""
+    if type(future) is Batched and future.listeners is not None:
+        future.listeners.append(listener)
+    else:
+        future.add_done_callback(listener)
+
+
+def tell(futures: Iterator[Batched]) -> None:
+    """Call the listeners of futures that are done, in order. Call this only where no task runs."""
+    for future in futures:
+        listeners, future.listeners = iter(future.listeners or ()), None
+        try:
+            for listener in listeners:
+                listener(future)
+        except BaseException:  # such as a task's SystemExit: the others have to clean up
+            for listener in listeners:
+                future.add_done_callback(listener)
+            future.get_loop().call_soon(tell, futures)
+            raise

@@ -14,6 +14,7 @@ FRONT = "orbit_lite"
 
 #: Classes that refer to each other: the first module names a class of the second, under `if TYPE_CHECKING:` only.
 BACK_REFERENCES = {
+    ("_actors.calls.lifecycle", "_actors.calls.cell"),
     ("_actors.transactions.deadlocks", "_actors.calls.cell"),
     ("_actors.transactions.driver", "_actors.transactions.enlistment"),
     ("_actors.transactions.locks", "_actors.calls.cell"),
@@ -21,7 +22,6 @@ BACK_REFERENCES = {
     ("_actors.turns.working_rows", "_actors.calls.cell"),
     ("_actors.turns.working_state", "_actors.calls.cell"),
     ("_actors.turns.working_state", "_actors.turns.state_attribute"),
-    ("_actors.turns.writers", "_actors.calls.cell"),
     ("_actors.turns.writers", "_actors.transactions.enlistment"),
     ("_actors.workflows.attempts", "_actors.workflows.execution"),
     ("_actors.workflows.control.children", "_actors.workflows.service"),

@@ -44,7 +44,7 @@ class AtOnce:
         self._call.end()
 
     def run(self, cell: Cell, name: str, text: JsonText) -> str | None:
-        """Run the method `name` of an actor without a state, with the arguments in `text`. Raises as `Cell.run`.
+        """Run the method `name` of an actor without a state, with the arguments in `text`. Raises as `serving.run`.
 
         Return its result; None, with no side effects, if the fast path does not apply.
         """

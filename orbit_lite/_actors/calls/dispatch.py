@@ -19,6 +19,7 @@ from time import monotonic
 from typing import Any, TypeVar
 
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
+from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind
@@ -34,6 +35,7 @@ from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.queries.query import Asked
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.enlistment import transact_in
+from orbit_lite._actors.transactions.participant import take_part
 from orbit_lite._actors.transactions.running import run_nested
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream, scope_of
 from orbit_lite._actors.turns.writers import current_turn
@@ -346,8 +348,8 @@ class Dispatcher:
                 if call.attempt and self._probation is not None and self._probation.is_due(call, cell):
                     return await self._run_on_probation(self._probation, call, cell, give, sink)
                 if call.transaction is not None:
-                    return await self.transactions.take_part(call, call.transaction, cell.take_part)
-                return await cell.run(call, give, sink)
+                    return await self.transactions.take_part(call, call.transaction, partial(take_part, cell))
+                return await serving.run(cell, call, give, sink)
             except Moved:
                 forwards = min(forwards, 1)  # it reached its actor, so this is no routing loop
             except OrbitError as error:
@@ -367,13 +369,13 @@ class Dispatcher:
                 raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
             work: Coroutine[Any, Any, Any]
             if call.transaction is None:
-                work = cell.run(call, give, sink)
+                work = serving.run(cell, call, give, sink)
             else:
-                work = self.transactions.take_part(call, call.transaction, cell.take_part)
+                work = self.transactions.take_part(call, call.transaction, partial(take_part, cell))
             return await probation.watch(call, cell, work)
         finally:
             probation.end(call)
-            cell.close_unused()
+            cell.life.close_unused()
 
     # ------------------------------------------------------------ other nodes
 

@@ -140,7 +140,7 @@ class Locator:
             if epoch is not None and (cell is None or cell.epoch == epoch):
                 return None
             if cell is not None and epoch is not None:
-                cell.drop()  # other nodes may have run the actor since the cell's epoch
+                cell.life.drop()  # other nodes may have run the actor since the cell's epoch
                 await self._end_here(cell, call)
                 continue
             try:
@@ -161,5 +161,5 @@ class Locator:
         call.refuse_circle()
         _log.debug("= %s is to end here", quote(str(cell.reference)))
         call.stage = Stage.MOVING
-        await cell.leave()
+        await cell.life.leave()
         call.stage = Stage.SEEKING

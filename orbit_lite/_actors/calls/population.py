@@ -86,7 +86,7 @@ class Population:
             if len(self.cells) < self._places.limit:
                 return
             oldest = self._places.oldest()
-            if oldest is not None and (hook := oldest.retire()) is not None:
+            if oldest is not None and (hook := oldest.life.retire()) is not None:
                 self._leaving.add(hook)
                 hook.add_done_callback(self._leaving.discard)
             elif oldest is None and not self._leaving:
@@ -136,7 +136,7 @@ class Population:
             await self.retire(leaving)
             found += leaving
             await asyncio.sleep(0)  # let others run: this takes a second with 100,000 actors
-        await asyncio.gather(*(cell.leave() for cell in found if self.cells.get(cell.reference) is cell))
+        await asyncio.gather(*(cell.life.leave() for cell in found if self.cells.get(cell.reference) is cell))
         return len(found)
 
     async def retire(self, cells: Iterable[Cell]) -> int:
@@ -145,7 +145,7 @@ class Population:
         remaining = iter(cells)
         while batch := list(islice(remaining, HOOKS_AT_ONCE)):
             retired += sum(cell.mailbox.is_idle for cell in batch)
-            hooks = [task for cell in batch if (task := cell.retire()) is not None]
+            hooks = [task for cell in batch if (task := cell.life.retire()) is not None]
             if hooks:
                 await asyncio.wait(hooks)
         return retired
@@ -155,7 +155,7 @@ class Population:
         deactivated = 0
         for _ in range(_LAST_ROUNDS):
             for cell in list(self.cells.values()):
-                cell.give_up_activation()
+                cell.life.give_up_activation()
             deactivated += await self.retire(list(self.cells.values()))
             if self._tasks.running:
                 await asyncio.wait(list(self._tasks.running))  # each is bounded by its hook's time limit

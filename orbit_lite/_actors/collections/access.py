@@ -71,7 +71,7 @@ class Access:
         """Return the lock that a change holds. Raises OrbitError unless the running code may make one."""
         if (turns := self._turns) is None:
             return self._buffer.lock
-        if not turns.admit() or not turns.is_alive:
+        if not turns.admit() or not turns.commits.is_alive:
             refuse_change()
         if self._reader() is not None:
             raise InvocationFailed.because(f"a read-only method cannot change `self.{self.declared.name}`")
@@ -236,12 +236,12 @@ class Access:
         self._rows.reads += 1
         if kind is ScanRows or not self._rows.reads % _READS_IN_A_ROW:
             await asyncio.sleep(0)
-        await turns.make_room()
+        await turns.commits.make_room()
         question = kind(turns.activation.actor, turns.activation.epoch, self._space, *arguments)
         try:
             (page,) = await turns.records.read([question])
         except OrbitError as error:
-            turns.lose(f"its rows cannot be read: {error}")
+            turns.commits.lose(f"its rows cannot be read: {error}")
             await asyncio.sleep(0)  # that has cancelled the method, which must not mistake this for its own error
             raise
         return cast(RowPage, page)
@@ -277,7 +277,7 @@ class Access:
     def _save_defaults(self, tracked: Tracked, reader: Turn | None) -> bool:
         """Save a value that has got a default or an upgrade which may differ next time. Return False if impossible."""
         change, turns = SpaceChange({tracked.key: tracked.written}), self._turns
-        if turns is None or not self._is_admitted or not turns.is_alive:
+        if turns is None or not self._is_admitted or not turns.commits.is_alive:
             return False
         if reader is None:
             if self._buffer.problem_with(self._space, change, share=2):  # the rest is for the method's own changes
@@ -286,7 +286,7 @@ class Access:
         elif turns.may_commit_alone():
             self._buffer.write(self._space, change)
             turns.activation.keep(turns.activation.state)
-            turns.commit(turns.activation.change())
+            turns.commits.add(turns.activation.change())
         else:
             return False
         return True

@@ -54,7 +54,7 @@ async def _run(threads: Threads, call: ActorCall, work: Callable[[], Any]) -> An
     if turn is not None and turn.call is not call:  # that of a durable caller
         turn = None
     if turn is not None:
-        turn.turns.catch_up()
+        turn.turns.strays.catch_up()
     id = call.identify()
     job = threads.submit(call, work, Lane.BACKGROUND if is_scheduled(id) or step_of(id) else Lane.CALLER)
     is_in_turn = not call.is_over and (turn is None or turn.instance is not None)  # else a task has outlived it

@@ -9,11 +9,13 @@ from typing import NamedTuple, TypeVar
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.at_once import AtOnce
 from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.lifecycle import Lifecycle
+from orbit_lite._actors.calls.serving import run_turn
 from orbit_lite._runtime.internals import context_of_callback, run_handle
 
 _T = TypeVar("_T")
 
-_HOOKS = (Cell._activate.__code__, Cell._deactivate.__code__)
+_HOOKS = (Lifecycle._activate.__code__, Lifecycle._deactivate.__code__)
 
 
 class Culprit(NamedTuple):
@@ -38,7 +40,7 @@ def _call_of(frame: FrameType) -> ActorCall | None:
     """Return the call that a frame of the library runs. The frame may end at any time, and lose its variables."""
     code = frame.f_code
     call: ActorCall | None = None
-    if code is Cell.run_turn.__code__ or code in _HOOKS:
+    if code is run_turn.__code__ or code in _HOOKS:
         call = _first(frame, ActorCall, code.co_argcount if code in _HOOKS else 0)  # a hook makes its own call
     elif code is run_handle.__code__:  # a task that a method has started; uvloop has no such frame
         with suppress(KeyError, AttributeError):

@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from orbit_lite._actors.call import current_call
+from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Forward
 from orbit_lite._actors.subscriptions.feed import Feed, Inbox
@@ -107,7 +108,7 @@ class Subscribers:
             source = system._invoker._subscribe(place.node_id, topic, forwards=place.attempts)
             # A forwarded subscription must not share a stream: that may lead back to the node that it came from.
             return (Relays() if forwards else self._relays).relay(topic, source, inbox)
-        feed, topic = await place.feed(), replace(topic, actor=place.reference)
+        feed, topic = await place.life.feed(), replace(topic, actor=place.reference)
         self._inboxes[inbox] = True
         return self._watch(place, feed, topic, inbox, caller) if topic.method else feed.events(topic, inbox)
 
@@ -196,6 +197,6 @@ class _Watch:
 
         call = system._call(cell, cell.reference, topic.method, topic.arguments, None)
         try:
-            return await cell.run(call, give)
+            return await serving.run(cell, call, give)
         finally:
             system._in_flight.remove(call)

@@ -1,7 +1,7 @@
 """A transaction that a durable actor's method or hook runs: the actor's own state takes part.
 
 The method keeps its turn, so no other transaction can have the actor until the method ends. If the transaction must
-yield, the method usually runs again from its beginning, see `Cell.run`. The tasks of a method run their
+yield, the method usually runs again from its beginning, see `serving.run_saved`. The tasks of a method run their
 transactions one after another, since there is only one state to roll back.
 """
 
@@ -14,6 +14,7 @@ from typing import TypeVar
 
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.transactions.driver import LocalRun, Transactions
+from orbit_lite._actors.transactions.participant import lock_for, propose
 from orbit_lite._actors.transactions.running import Run, run_transaction
 from orbit_lite._actors.turns.working_state import Savepoint
 from orbit_lite._actors.turns.writers import Turn
@@ -95,12 +96,12 @@ async def transact_in(
 async def _enlist(cell: Cell, turn: Turn, run: LocalRun, *, is_task: bool) -> Enlistment | None:
     """Enlist the actor once the turn's earlier commits are decided. Return None if it cannot take part."""
     turns = turn.turns
-    while not turn.has_failed and (turns.undecided or (turns.enlistment and turns.enlistment.turn is turn)):
-        await (turns.change() if turns.undecided is None else asyncio.wait([turns.undecided]))
+    while not turn.has_failed and (turns.commits.undecided or (turns.enlistment and turns.enlistment.turn is turn)):
+        await (turns.change() if turns.commits.undecided is None else asyncio.wait([turns.commits.undecided]))
     if turn.has_failed or turn.flaw:
         raise TransactionAborted("the method that began the transaction has failed", retryable=False)
     mailbox = cell.mailbox
-    has_actor = turns.is_alive if mailbox.runs_hook else mailbox.current is turn.call
+    has_actor = turns.commits.is_alive if mailbox.runs_hook else mailbox.current is turn.call
     if turn.has_returned or not has_actor or mailbox.holder or turns.enlistment is not None:
         return None
     return Enlistment(cell, turn, run, is_task=is_task)
@@ -119,7 +120,7 @@ class Enlistment:
         self._is_task = is_task
         self._turns, self._state = turn.turns, turn.turns.state
         self._cell = cell
-        self._turns.catch_up()
+        self._turns.strays.catch_up()
         self._before = self._state.savepoint()
         self._is_locked = self._is_running = True
         self._is_proposed = self._is_committed = self._counts = False
@@ -127,7 +128,7 @@ class Enlistment:
         self._is_inside = True
         self._seen: Savepoint | None = self._before
         self._changed_inside = self._used_outside = False
-        run.enlist(self, self._cell.lock_for(run.attempt))
+        run.enlist(self, lock_for(self._cell, run.attempt))
         self._turns.enlistment = self
         self._turns.wake()
 
@@ -159,7 +160,7 @@ class Enlistment:
         """
         if not self._is_locked:  # else no rollback would take back what the actor proposes
             raise TransactionAborted("the actor that began the transaction lost its lock", retryable=True)
-        held = self._cell.propose(self.turn, is_commit=is_commit)
+        held = propose(self._cell, self.turn, is_commit=is_commit)
         self._counts = is_commit or self._turns.activation.has_changed
         self._is_proposed = True
         return held
@@ -185,7 +186,7 @@ class Enlistment:
         turns = self._turns
         if self._is_locked or self._is_running or turns.enlistment is not self:
             return
-        if not self._is_committed and self.turn.instance is not None and turns.is_alive:
+        if not self._is_committed and self.turn.instance is not None and turns.commits.is_alive:
             self._attribute_changes()
             if self._changed_inside:
                 self._state.return_to(self._before)

@@ -154,7 +154,7 @@ class Locks:
             return
         if is_committed or asyncio.get_running_loop().time() - holding.began >= _REMEMBERED:
             for cell in holding.cells:
-                cell.end_activation()
+                cell.life.end_activation()
         self.roll_back(attempt)
 
     # ------------------------------------------------------------ stuck locks

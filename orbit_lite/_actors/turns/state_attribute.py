@@ -37,11 +37,17 @@ class StateAttribute:
 
     def __get__(self, instance: Any, owner: type | None = None) -> Any:
         turn = _get_turn()
-        if turn is None or turn.instance is not instance or turn.scope is not _get_scope() or turn.turns.is_shared:
+        if (
+            turn is None
+            or turn.instance is not instance
+            or turn.scope is not _get_scope()
+            or turn.turns.enlistment
+            or turn.turns.strays.is_touched
+        ):
             if instance is None:
                 return self._default(None, owner)
             if (turns := turns_of(instance)) is not None and not turns.admit():
-                return turns.frozen()
+                return turns.strays.frozen()
         return self.get(instance)
 
     def __set__(self, instance: Any, state: Any) -> None:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import is_from_key, key_mark, read_mark
 from orbit_lite._actors.state import StateType
+from orbit_lite._actors.turns.phases import FAIL, KEEP, RETURN
 from orbit_lite._actors.turns.repeats import Repeats, is_chosen
 from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.working_state import WorkingState
@@ -58,12 +59,12 @@ class DurableTurn:
         self._activation = state.activation
         self._repeats = Repeats()
         self._activation.keys = host.around.queries.keys_of(host.actor_type.name, claimed.state)
-        self.turns = host.instance.context.recorder = Turns(host, state, state.activation, records)
+        self.turns = host.instance.context.recorder = Turns(state, records)
         if state.must_save:
             self._activation.keep(state.written())
             if self._activation.keys is not None and claimed.state is not None:  # as in a fill, it takes no value
                 self._activation.keys.accept(self._activation.state)
-            self.turns.commit(self._activation.change())
+            self.turns.commits.add(self._activation.change())
 
     # ------------------------------------------------------------ turns
 
@@ -72,13 +73,13 @@ class DurableTurn:
 
         begin: returns the method's own. is_locked: the call's transaction has called the actor before.
         """
-        self.turns.check_alive()
+        self.turns.commits.check_alive()
         if not is_locked:
-            self.turns.compare()
+            self.turns.strays.compare()
         if method.gives_many:
             return self._perform_many(call, method, begin())
         if call.id and call.transaction is None:
-            self._repeats.trim(self.turns.last_commit)
+            self._repeats.trim(self.turns.commits.last)
             if not self._is_new(call, method):
                 return self._perform_once(call, method, begin())
         return self.run(call, method, begin())
@@ -96,21 +97,21 @@ class DurableTurn:
         try:
             try:
                 result = await work
-                turn.has_returned = True
+                turn.advance(RETURN)
                 if turns.enlistment is not None:
                     await turns.finish_transactions(turn)
             finally:
                 current_turn.reset(token)  # before the commit, whose callbacks would keep the turn alive
             self._keep(turn, call, result)
-            if turns.undecided is not None:
+            if turns.commits.undecided is not None:
                 await self._decision(turn)
         except BaseException as error:
             if (aborted := self._fail(turn, error)) is not error:
                 raise aborted from error
             raise
-        turns.end(turn, has_failed=False)
-        if self._state.rows is not None and turns.is_congested:
-            await turns.make_room()  # the next call waits
+        turns.end(turn, KEEP)
+        if self._state.rows is not None and turns.commits.is_congested:
+            await turns.commits.make_room()  # the next call waits
         return result
 
     def within_turn(self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object]) -> Awaitable[object]:
@@ -151,7 +152,7 @@ class DurableTurn:
         records, actor, repeats = self.turns.records, self._activation.actor, self._repeats
         try:
             if call.attempt or repeats.may_be_unsaved(call.id):
-                await self.turns.saved()  # then the records know the answers of all calls before this one
+                await self.turns.commits.saved()  # then the records know the answers of all calls before this one
             if not method.is_read_only and (note := repeats.missing_note(call.id)):
                 repeats.learn(note, await records.answer(actor, note))
                 if self._is_new(call, method):
@@ -172,17 +173,17 @@ class DurableTurn:
 
     def keep_failure(self, call: ActorCall, error: BaseException) -> None:
         """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
-        if not (_is_always_kept(call) and self.turns.is_alive) or (call.is_reading and _mark_of(call.id)):
+        if not (_is_always_kept(call) and self.turns.commits.is_alive) or (call.is_reading and _mark_of(call.id)):
             return
         if isinstance(error, InvocationFailed) and error is not call.refused:
             if not self._activation.version and (is_from_key(call.id) or is_chosen(call.id)):
                 self._activation.keep(None)  # as without a key, the actor gets no record, which queries would find
-            self.turns.commit(self._change(call, Failure(error.message, error.raised).to_answer()))
+            self.turns.commits.add(self._change(call, Failure(error.message, error.raised).to_answer()))
         elif isinstance(error, UniqueViolation) and self._activation.answer(call.id) is None:
             if not self._activation.version:
                 self._activation.keep(None)  # a refused actor gets no record, which queries would find
             failure = Failure(error.message, violation=(error.index, error.actor, error.holder))
-            self.turns.commit(self._change(call, failure.to_answer()))
+            self.turns.commits.add(self._change(call, failure.to_answer()))
 
     async def _perform_many(
         self, call: ActorCall, method: Method, values: AsyncGenerator[object, None]
@@ -196,14 +197,14 @@ class DurableTurn:
                 async for value in values:
                     await self._keep_so_far(turn, value)
                     yield value
-            turn.has_returned = True
+            turn.advance(RETURN)
             await self._keep_so_far(turn, _NO_VALUE)
         except BaseException as error:
             self._fail(turn, error)
             raise
         finally:
             current_turn.reset(token)
-        turns.end(turn, has_failed=False)
+        turns.end(turn, KEEP)
 
     async def _keep_so_far(self, turn: Turn, value: object) -> None:
         await self.turns.finish_transactions(turn)
@@ -213,10 +214,10 @@ class DurableTurn:
     async def _decision(self, turn: Turn) -> None:
         """Wait until the store has decided on the turn's unique keys. Raises its refusal."""
         try:
-            if self.turns.undecided is not None:
-                await asyncio.shield(self.turns.undecided)
+            if self.turns.commits.undecided is not None:
+                await asyncio.shield(self.turns.commits.undecided)
                 if turn.has_returned:
-                    self.turns.save()  # what its tasks have done meanwhile, while it still tracks their values
+                    self.turns.strays.save()  # what its tasks have done meanwhile, while it still tracks their values
         except OrbitError as error:
             if isinstance(error, IndexNotReady):
                 error.executed = Executed.YES
@@ -232,10 +233,10 @@ class DurableTurn:
             leaves = _leaves(error)
             if all(any(leaf is aborted for aborted in turn.aborted) for leaf in leaves):
                 turn.call.refused = error = leaves[0]
-        self.turns.catch_up()
-        self.turns.end(turn, has_failed=True)
+        self.turns.strays.catch_up()
+        self.turns.end(turn, FAIL)
         if not turn.call.jobs:
-            self.turns.restore()
+            self.turns.strays.restore()
         return error
 
     async def deactivate(self, call: ActorCall, *, has_hook: bool) -> None:
@@ -243,15 +244,15 @@ class DurableTurn:
         turns, activation = self.turns, self._activation
         try:
             self._state.codec.drop_snapshot()
-            turns.save()
+            turns.strays.save()
             if has_hook:
                 await self.run(call, None, turns.host.instance.on_deactivate())
-            if turns.is_alive and not activation.version:
+            if turns.commits.is_alive and not activation.version:
                 # The record holds only a claim. Delete it, or every key ever requested would stay there.
                 turns.records.commit(ChangeSet((Change(activation.actor, activation.epoch, 0, 1),)))
         finally:
-            if turns.last_commit is not None:
-                await asyncio.wait([turns.last_commit])
+            if turns.commits.last is not None:
+                await asyncio.wait([turns.commits.last])
 
     # ------------------------------------------------------------ transactions
 
@@ -260,7 +261,7 @@ class DurableTurn:
 
         has_returned: else its call has failed or still runs, and the change only says which version it has read.
         """
-        self.turns.check_alive()
+        self.turns.commits.check_alive()
         activation = self._activation
         if has_returned and activation.has_changed:
             return activation.change()
@@ -288,8 +289,8 @@ class DurableTurn:
     def _checked(self, turn: Turn) -> bytes | None:
         """Return the state that a turn has left so far. Raises OrbitError if the turn must not save it."""
         turns, activation = self.turns, self._activation
-        turns.check_alive()
-        turns.catch_up()
+        turns.commits.check_alive()
+        turns.strays.catch_up()
         if turn.flaw:
             raise InvocationFailed.because(turn.flaw)
         if (rows := self._state.rows) is not None and turn.has_returned:
@@ -298,12 +299,14 @@ class DurableTurn:
             usage.check()
         if turn.is_read_only and turn.method is not None and self._state.codec.is_safe_from(turn.method):
             turn.is_pure = True
-            if len(turns.running) == 1 and not turns.has_threads():  # else it may have seen another reader's change
+            if (
+                len(turns.running) == 1 and not turns.strays.has_threads()
+            ):  # else it may have seen another reader's change
                 return activation.state
         state = self._state.written()
         if turn.is_read_only and (state != activation.state or activation.has_written()):
             problem = "a read-only method has changed the state"
-            if turns.has_tasks and turn.method is not None and turn.method.may_wait:
+            if turns.strays.has_tasks and turn.method is not None and turn.method.may_wait:
                 problem = (
                     "the state changed during a read-only method: by it, or by a task that keeps a reference to it"
                 )
@@ -320,7 +323,7 @@ class DurableTurn:
         """
         if turn.call.jobs:
             raise InvocationFailed.because(turn.flaw or "it ended before a blocking method that it began: await that")
-        if not self.turns.is_alive and (turn.method is None or self._state.is_blank()):
+        if not self.turns.commits.is_alive and (turn.method is None or self._state.is_blank()):
             return  # an earlier commit has deleted the state
         activation, state = self._activation, self._checked(turn)
         if turn.is_read_only:
@@ -334,12 +337,12 @@ class DurableTurn:
                 self._state.clear()
         elif turn.prepares:
             activation.keep(state)
-            self.turns.commit(self._prepared(turn, self._change(call, _answer(turn, result))), may_wait=True)
+            self.turns.commit_turn(self._prepared(turn, self._change(call, _answer(turn, result))))
         elif has_changed or (call and call.id and (call.has_counted or _is_always_kept(call))):
             answer = _answer(turn, result)
             has_record = has_changed or activation.version or not (is_from_key(turn.call.id) or is_chosen(turn.call.id))
             activation.keep(state if has_record else None)
-            self.turns.commit(self._change(call, answer), may_wait=True)
+            self.turns.commit_turn(self._change(call, answer))
 
     def _prepared(self, turn: Turn, change: Change) -> Change:
         """Return the change that prepares what the turn has done. Raises InvocationFailed, and drops that."""

@@ -45,10 +45,10 @@ class WorkingState:
     until a collection is used. last_events: those that were not yet committed when the state was last deleted.
     """
 
-    __slots__ = ("_attribute", "_blank", "_host", "_type", "activation", "codec", "last_events", "must_save", "rows")
+    __slots__ = ("_attribute", "_blank", "_type", "activation", "codec", "host", "last_events", "must_save", "rows")
 
     def __init__(self, host: Cell, attribute: StateAttribute, states: StateType, claimed: Life) -> None:
-        self._host = host
+        self.host = host
         self._attribute = attribute
         self._type = states
         self.codec = StateCodec(states, has_snapshots=True)
@@ -67,7 +67,7 @@ class WorkingState:
 
     def _get(self, default: object) -> Any:
         try:
-            return self._attribute.get(self._host.instance)
+            return self._attribute.get(self.host.instance)
         except AttributeError:
             return default
 
@@ -76,8 +76,8 @@ class WorkingState:
         with (buffer := self.activation.buffer).lock:
             saved = [name for name in buffer.names() if name.isidentifier()]  # the others are no collections
             if (unknown := sorted({*saved} - {*declared})) and (empty := sorted({*declared} - {*saved})):
-                _warn_of_rename(self._host.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
-            self.rows = self.rows or WorkingRows(buffer, self._host, lambda: self.value)
+                _warn_of_rename(self.host.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
+            self.rows = self.rows or WorkingRows(buffer, self.host, lambda: self.value)
         return self.rows
 
     def delete_rows(self) -> None:
@@ -127,7 +127,7 @@ class WorkingState:
         self.activation.buffer.return_to(self.activation.buffer.kept if savepoint.rows is None else savepoint.rows)
         if self.rows is not None:
             self.rows.end(None, has_failed=True)
-        self._attribute.set(self._host.instance, self.codec.read(savepoint.state))
+        self._attribute.set(self.host.instance, self.codec.read(savepoint.state))
 
     def is_changed(self) -> bool:
         """Return whether anything was done since the last call that succeeded."""
@@ -136,7 +136,7 @@ class WorkingState:
 
     def clear(self) -> None:
         """Give the instance a new state, for `on_deactivate` or the next call of the transaction that deletes it."""
-        self._attribute.set(self._host.instance, blank := self._type.new())
+        self._attribute.set(self.host.instance, blank := self._type.new())
         self._blank = self.bytes_of(blank)
 
     def is_blank(self) -> bool:
@@ -154,7 +154,7 @@ class WorkingState:
         """Replace the parts of frozen copies that a task has put into the state."""
         with suppress(RecursionError):  # `written` refuses a state that contains itself
             if (state := self.value) is not (thawed := thaw(state)):
-                self._attribute.set(self._host.instance, thawed)
+                self._attribute.set(self.host.instance, thawed)
 
     def saved_copy(self) -> Any:
         """Return the last committed state as an object that belongs to nobody."""

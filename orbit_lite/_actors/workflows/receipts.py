@@ -54,7 +54,7 @@ class Receipts:
             except CommitRefused as error:  # the transaction that holds the actor may have come first
                 [saved] = cast(ActorPage, (await records.read([GetActors([actor])]))[0]).actors
                 if saved.epoch != epoch:
-                    self._turns.lose("it has begun another life")
+                    self._turns.commits.lose("it has begun another life")
                 if saved.epoch != epoch or saved.version <= version or not (left and error.retryable):
                     raise
                 version = max(saved.version, activation.version)
@@ -68,7 +68,7 @@ class Receipts:
             await self._turns.records.settle(transaction)
             del self.open[transaction]
             self._inherited = None
-        await self._turns.saved()
+        await self._turns.commits.saved()
         found = defaultdict[str, list[str]](list)
         for one in await self._turns.scheduled():
             if one.call.method == WORKFLOW and one.call.name.startswith(_NAME):

@@ -21,6 +21,7 @@ from threading import get_ident
 from typing import Any, TypeVar, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall, current_call
+from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
@@ -44,6 +45,7 @@ from orbit_lite._actors.workflows.receipts import Receipts
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
 from orbit_lite._actors.workflows.telemetry import Telemetry
+from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import json_copy, parse_arguments, parse_result, render_arguments
 from orbit_lite._values.changes.stamps import BLANK, INPUT, UNSTAMPED
@@ -135,17 +137,17 @@ class Workflows:
         """Run a call of a workflow, or one of those that `workflow_calls` adds. It waits without a turn."""
         name, _, operation = call.method.partition("$")
         if call.transaction is not None and operation in ("", "wait"):
-            cell.close_unused()
+            cell.life.close_unused()
             reason = "is a workflow, for which a transaction cannot wait: `launch` it instead"
             raise refusal(name, cell.actor_type.name, reason, Status.FAILED_PRECONDITION)
         if not operation:
             return give(await self._call(cell, call), "the result")
         cell.workflow_calls += 1
         if operation == "wait" and self.is_draining:
-            cell.close_unused()
+            cell.life.close_unused()
             raise DrainingError("the node is shutting down: wait for the run on another one")
         try:
-            result = await cell.run_saved(call, give, None)
+            result = await serving.run_saved(cell, call, give, None)
             if (end := self.waits.get(call)) is None:
                 if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
                     runs.rest()
@@ -188,7 +190,7 @@ class Workflows:
             call.refuse_circle()
             return await _while_running(call, run())
         finally:
-            cell.close_unused()
+            cell.life.close_unused()
 
 
 async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
@@ -256,14 +258,14 @@ class Runs:
             return work(call)
 
         while True:
-            self.turns.check_alive()
+            self.turns.commits.check_alive()
             call = ActorCall(self.system, cell.reference, WORKFLOW)
             call.arguments, call.loop, call.deadline = (begin,), cell.loop, math.inf  # type: ignore[assignment]
             try:
                 in_flight.add(call)
                 try:
                     cell.workflow_calls += 1
-                    return await (cell.run_saved if is_durable else cell.run_turn)(call, json_copy, None)
+                    return await (serving.run_saved if is_durable else serving.run_turn)(cell, call, json_copy, None)
                 finally:
                     in_flight.remove(call)
             except OverloadedError:
@@ -279,7 +281,7 @@ class Runs:
             write()
 
         is_idle = self.cell.mailbox.is_idle
-        if not (FAST and is_idle and turns.is_alive and turns.may_commit_alone()) or turns.is_congested:
+        if not (FAST and is_idle and turns.commits.is_alive and turns.may_commit_alone()) or turns.commits.is_congested:
             await self.turn(in_turn, is_durable=is_durable)
             return
         self._is_saving = True
@@ -292,17 +294,17 @@ class Runs:
             self._is_saving = False
         if activation.has_written():
             activation.keep(activation.state)
-            turns.commit(activation.change())
+            turns.commits.add(activation.change())
         if is_durable:
             await self.saved()
 
     async def saved(self) -> None:
         """Wait until all commits up to now are durable, and go on in the last one's callback. Raises OrbitError."""
-        if (commit := self.turns.last_commit) is None:
-            self.turns.check_alive()  # it may have failed already
+        if (commit := self.turns.commits.last) is None:
+            self.turns.commits.check_alive()  # it may have failed already
             return
         done = Wakeup(self.cell.loop)
-        commit.add_done_callback(lambda _: done.fire())
+        when_done(commit, lambda _: done.fire())
         await done
         commit.result()
 
@@ -439,7 +441,7 @@ class Runs:
         except Exception as error:
             if isinstance(error, TransactionAborted):
                 raise
-            outer.refused = told = cell._told(call, error) or error
+            outer.refused = told = serving.told(cell, call, error) or error
             raise told from error.__cause__
 
     async def _find(self, id: str, method: str | None) -> RunRow:
@@ -594,11 +596,11 @@ class Runs:
             or self.spreading
             or self._is_called
             or self.is_closed
-            or cell.has_subscribers
+            or cell.life.has_subscribers
         ):
             return
         if cell.calls <= cell.workflow_calls and cell in cell.around.places.idle and cell.may_run():
-            cell.retire()
+            cell.life.retire()
 
     def close(self) -> None:
         """End all executions. If the actor can still save, their runs go on at once, wherever it lives next."""
@@ -607,7 +609,7 @@ class Runs:
         self.tasks.cancel()
         for id, execution in list(self.executions.items()):
             execution.stop()
-            if self.turns.is_alive and not execution.is_parked:
+            if self.turns.commits.is_alive and not execution.is_parked:
                 self.hand_over(id)
         self.executions.clear()
 

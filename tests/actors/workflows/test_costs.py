@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 
 from orbit_lite import TimeoutError as OrbitTimeout
-from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls import serving
 from orbit_lite._actors.workflows.requests import running_replay
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.sqlite.tables import SqliteTables
@@ -44,7 +44,7 @@ def counts(monkeypatch):
         usual = getattr(cls, method)
         monkeypatch.setattr(cls, method, counted)
 
-    watch("turns", Cell, "run_turn")
+    watch("turns", serving, "run_turn")
     watch("entries", Journal, "_decide")
     watch("reads", Journal, "read")
     watch("counted rows", SqliteTables, "count_rows")

@@ -277,7 +277,7 @@ async def test_a_drain_lets_the_running_step_end_and_begins_no_other(node):
 @virtual_time
 async def test_a_run_that_is_lost_again_and_again_pauses(node):
     async def deadly():
-        node.system._cells[node.job._reference].durable.turns.lose("the test says so")
+        node.system._cells[node.job._reference].durable.turns.commits.lose("the test says so")
         await asyncio.sleep(1)
 
     steps = [deadly]

@@ -105,7 +105,7 @@ async def look_at(runs: Runs, children: Sequence[ChildRun]) -> list[Finding]:
         await asyncio.sleep(0)
         run = await saved_run(records, child.reference, child.id, child.key)
         if calls is None and (run is None or run.status in ENDED):
-            await runs.turns.saved()
+            await runs.turns.commits.saved()
             calls = {one.call.name: one for one in await runs.turns.scheduled()}
             run = await saved_run(records, child.reference, child.id, child.key)  # its call may have ended just now
         if (call := (calls or {}).get(child.call_name)) is not None:

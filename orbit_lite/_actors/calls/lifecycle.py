@@ -1,0 +1,364 @@
+"""When an actor's instance comes and goes. The mailbox has the states, from NEW to CLOSED.
+
+Hooks run in tasks of their own, because a caller that leaves must not end them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+from typing import TYPE_CHECKING
+from weakref import proxy
+
+from orbit_lite._actors.call import ActorCall, Stage, current_call
+from orbit_lite._actors.calls.failures import method_failed
+from orbit_lite._actors.calls.mailbox import MailboxState
+from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.reference import ActorContext
+from orbit_lite._actors.subscriptions.feed import Feed
+from orbit_lite._actors.turns.turn import DurableTurn
+from orbit_lite.errors import (
+    ClusterError,
+    CommitRefused,
+    DrainingError,
+    Executed,
+    InvocationFailed,
+    LeaseExpired,
+    OrbitError,
+    UniqueViolation,
+    quote,
+)
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.calls.cell import Cell
+
+_log = logging.getLogger("orbit_lite.actors")
+
+
+class Fate(enum.IntEnum):
+    """What becomes of an activation once no call runs. It only rises."""
+
+    STAYS = 0
+    RETIRES = 1
+    DROPPED = 2  # without `on_deactivate`
+
+
+class Lifecycle:
+    """The activations of one cell. is_outdated: an operator is about to change the actor's saved data."""
+
+    __slots__ = (
+        "_activation",
+        "_around",
+        "_cell",
+        "_deactivation",
+        "_fate",
+        "_gone",
+        "_is_permanent",
+        "_mailbox",
+        "_refusal",
+        "_type",
+        "is_outdated",
+    )
+
+    def __init__(self, cell: Cell) -> None:
+        self._cell = cell
+        self._type, self._mailbox, self._around = cell.actor_type, cell.mailbox, cell.around
+        self._fate = Fate.STAYS
+        self.is_outdated = False
+        self._is_permanent = self._type.idle_timeout(self._around.config) is None
+        self._activation: asyncio.Task[None] | None = None
+        self._deactivation: asyncio.Task[None] | None = None
+        self._gone: asyncio.Future[None] | None = None
+        self._refusal: OrbitError | None = None  # why the activation has failed
+
+    # ------------------------------------------------------------ activation
+
+    def open(self, opener: ActorCall | None) -> None:
+        """Create and activate the instance. opener: the triggering call, to detect cycles through `on_activate`."""
+        self._mailbox.begin()
+        if self._mailbox.is_moving:
+            self._close(Moved("the actor has moved"))
+        elif self._cell.epoch and not self._cell.may_run():
+            self._close(LeaseExpired(f"node {self._around.node_id} may not run the actor any more"))
+        elif self._type.activates or self._type.state is not None:
+            self._activation = self._around.spawn(self._activate(opener), f"activate {self._cell.reference}")
+            self._activation.add_done_callback(self._activation_ended)
+        else:
+            try:
+                self._make()
+            except (KeyboardInterrupt, GeneratorExit):
+                self._close(_leaving())
+                raise
+            except BaseException as error:  # noqa: BLE001  # whatever it is, the actor raised it
+                self._abandon(error)
+            else:
+                self._activated()
+
+    def close_unused(self) -> None:
+        """Close a cell that was made for a refused call: nothing else would ever end it."""
+        if self._mailbox.state is MailboxState.NEW and not self._mailbox.depth:
+            self._mailbox.begin()
+            self._close(_leaving())
+
+    def _make(self) -> None:
+        around = self._around
+        self._cell.instance = self._type.make()
+        self._cell.instance.context = ActorContext(
+            self._cell.reference, around.node_id, around.caller, self.reactivate, epoch=self._cell.epoch or None
+        )
+
+    async def _activate(self, opener: ActorCall | None) -> None:
+        actor_type, around, claimed = self._type, self._around, None
+        if actor_type.state is not None and around.records is not None and around.claims is not None:
+            try:
+                while claimed is None or self.is_outdated:
+                    self.is_outdated = False
+                    claimed = actor_type.state, await around.claims.claim(self._cell.reference), around.records
+            except OrbitError as error:
+                self._close(error)
+                return
+        hook = self._enter_hook("on_activate", opener)
+        try:
+            self._make()
+            if claimed is not None:
+                self._cell.instance.context._registry = around.registry
+                self._cell.durable = DurableTurn(self._cell, *claimed)
+                hook.hold = self._cell.durable.turns.hold
+                if self._cell.durable.turns.activation.keys is not None:
+                    await (
+                        self._cell.durable.turns.commits.saved()
+                    )  # the defaults of a new state may violate a unique index
+            if actor_type.activates:
+                async with asyncio.timeout(around.config.activation_timeout):
+                    work = self._cell.instance.on_activate()
+                    await (work if self._cell.durable is None else self._cell.durable.run(hook, None, work))
+        except BaseException as error:
+            if not hook.blames(error):
+                raise
+            self._abandon(error)
+        else:
+            self._activated()
+        finally:
+            hook.end()
+
+    def _enter_hook(self, name: str, opener: ActorCall | None) -> ActorCall:
+        """Return a call that represents the hook, as the parent of all calls that the hook makes."""
+        hook = ActorCall(self._around.caller, self._cell.reference, name, opener)
+        hook.enter(Stage.RUNNING)
+        current_call.set(hook)
+        return hook
+
+    def _activation_ended(self, task: asyncio.Task[None]) -> None:
+        if self._activation is task and self._mailbox.state is MailboxState.ACTIVATING:
+            self._close(_leaving())  # it was cancelled, perhaps before its first step
+
+    def _activated(self) -> None:
+        _log.debug("= %s active", quote(str(self._cell.reference)))
+        if self._cell.durable is not None:
+            self._cell.durable.turns.strays.watch()
+        self._cell.last_used = self._cell.loop.time()
+        first = self._mailbox.activated()
+        if first is None:
+            self.rest()
+        else:
+            self._cell.begin_turn(first)
+
+    def _abandon(self, cause: BaseException) -> None:
+        """Close the cell because its activation failed. The waiting calls fail, too."""
+        if isinstance(cause, UniqueViolation) or (isinstance(cause, ClusterError) and cause.retryable):
+            self._close(cause)  # it may succeed later, or on another node
+        else:
+            self._close(method_failed(self._type, self._cell.reference, "on_activate", cause, "not activated: "))
+
+    def _close(self, error: OrbitError) -> None:
+        self._refusal = error
+        self._drop_instance()
+        for call in self._mailbox.close():
+            refusal: OrbitError
+            if isinstance(error, InvocationFailed):
+                refusal = InvocationFailed.of(call.method, self._type.name, error.reason)
+                refusal.executed = Executed.NO
+            else:
+                refusal = type(error)(error.message, executed=Executed.NO, retryable=error.retryable)
+                if isinstance(error, UniqueViolation):
+                    refusal.metadata = error.particulars
+                    refusal.complete()
+            call.take_turn(refusal)
+        self._forget()
+
+    def give_up_activation(self) -> None:
+        """Cancel an activation that no call waits for."""
+        if self._mailbox.state is MailboxState.ACTIVATING and not self._mailbox.depth and self._activation is not None:
+            self._activation.cancel()
+
+    # ------------------------------------------------------------ reasons to end
+
+    def reactivate(self) -> None:
+        """Deactivate the actor after its running call or transaction. Waiting calls get a new activation."""
+        self._fate = max(self._fate, Fate.RETIRES)
+        if self._mailbox.is_idle:
+            self.rest()
+
+    def step_aside(self) -> None:
+        """Deactivate the actor after its running call, however many wait: an operator is about to change it."""
+        self.is_outdated = True
+        if self._mailbox.is_idle:
+            self.reactivate()
+
+    def supersede(self, epoch: int | None) -> None:
+        """End an activation from before an operator's claim with this epoch; None: any activation."""
+        if self._cell.durable is None:
+            self.is_outdated = True  # the answer to its claim may be on its way
+        elif epoch is None or self._cell.durable.turns.activation.epoch < epoch:
+            self._cell.durable.turns.commits.lose("an operator changes its saved data")
+
+    def move(self) -> None:
+        """Deactivate the actor after its running call or transaction. Waiting calls then raise `Moved`."""
+        self._mailbox.is_moving = self._mailbox.holds_readers = True
+        self.reactivate()
+
+    async def leave(self) -> None:
+        """Deactivate the actor as soon as no call is left, and wait for that."""
+        if self._mailbox.state is MailboxState.CLOSED:
+            return
+        if self._gone is None:
+            self._gone = self._cell.loop.create_future()
+        self.retire()
+        await asyncio.shield(self._gone)
+
+    def drop(self) -> None:
+        """End the actor as soon as no method runs, and skip or cancel `on_deactivate`: other nodes may run it now."""
+        self._fate = Fate.DROPPED
+        self._close_feed()
+        if self._mailbox.holder is not None:
+            self._cell.unlock(self._mailbox.holder, None)
+        self.give_up_activation()
+        if self._deactivation is not None:
+            self._deactivation.cancel()
+        self.retire()
+
+    def end_activation(self) -> None:
+        """Make the actor reload its record once it is unlocked. An actor without a record stays as it is."""
+        if self._cell.durable is not None:
+            self._cell.durable.turns.commits.is_alive = False
+
+    def lose_activation(self, reason: str) -> None:
+        """Fail the running calls and deactivate the actor, because a commit is lost or a read has failed."""
+        self._fate = Fate.DROPPED
+        if self._mailbox.state is MailboxState.LOCKED:
+            self.begin_anew()  # the transaction has read unsaved state, and cannot commit
+        elif self._mailbox.current is None:
+            self.retire()
+        for call in self._mailbox.running:
+            call.cut(reason, CommitRefused)
+
+    # ------------------------------------------------------------ deactivation
+
+    def rest(self) -> None:
+        """Retire if that was requested, else wait for the next call."""
+        if self._gone is not None or (
+            self._fate and (self._fate is Fate.DROPPED or not self._cell.epoch or self._cell.may_run())
+        ):
+            self.retire()
+        elif self._mailbox.is_moving:
+            self.drop()
+        elif not self._is_permanent:
+            self._around.places.idle[self._cell] = None
+
+    def retire(self) -> asyncio.Task[None] | None:
+        """Deactivate the actor if it is idle. Return the task to wait for; None: done already, or not idle."""
+        return self._wind_up() if self._mailbox.retire() else None
+
+    def begin_anew(self) -> None:
+        """End the activation after its last call. Waiting calls begin the next one."""
+        self._cell.last_used = self._cell.loop.time()
+        self._mailbox.restart()
+        self._wind_up()
+
+    def _wind_up(self) -> asyncio.Task[None] | None:
+        self._around.places.idle.pop(self._cell, None)
+        if self._cell.durable is not None:
+            self._cell.durable.turns.close()
+        if (self._type.deactivates or self._cell.durable is not None) and self._fate is not Fate.DROPPED:
+            self._deactivation = self._around.spawn(self._deactivate(), f"deactivate {self._cell.reference}")
+            # Not in the coroutine: a task that is cancelled before its first step never enters it.
+            self._deactivation.add_done_callback(lambda _: self._deactivated())
+            return self._deactivation
+        self._deactivated()
+        return None
+
+    async def _deactivate(self) -> None:
+        hook = self._enter_hook("on_deactivate", None)
+        try:
+            async with asyncio.timeout(self._around.config.deactivation_timeout):
+                if self._cell.durable is None:
+                    await self._cell.instance.on_deactivate()
+                else:
+                    hook.hold = self._cell.durable.turns.hold
+                    await self._cell.durable.deactivate(hook, has_hook=self._type.deactivates)
+        except BaseException as error:
+            if not hook.blames(error):
+                raise
+            method_failed(self._type, self._cell.reference, "on_deactivate", error)  # logs it
+        finally:
+            hook.end()
+
+    def _deactivated(self) -> None:
+        _log.debug("= %s deactivated", quote(str(self._cell.reference)))
+        self._drop_instance()
+        self._deactivation = None
+        self._fate = Fate.STAYS
+        if self._mailbox.retired():
+            self.open(None)
+        else:
+            self._forget()
+
+    def _drop_instance(self) -> None:
+        self._close_feed()
+        self.end_activation()
+        if self._cell.durable is not None:  # without these two cycles, all is freed at once
+            self._cell.durable.turns.runs = None
+        self._cell.instance = self._cell.durable = self._activation = None
+
+    def _forget(self) -> None:
+        self._around.on_gone(self._cell)
+        self._cell = proxy(self._cell)  # without the cycle, both are freed at once
+        if self._gone is not None and not self._gone.done():
+            self._gone.set_result(None)
+
+    # ------------------------------------------------------------ subscribers
+
+    async def feed(self) -> Feed:
+        """Activate the actor, and return its feed without waiting for a turn. Raises OrbitError."""
+        if self._mailbox.state is MailboxState.NEW:
+            self.open(None)
+        if self._mailbox.state is MailboxState.ACTIVATING and self._activation is not None:
+            await asyncio.wait([self._activation])
+        if self._refusal is not None:
+            raise self._refusal
+        if (
+            self._cell.durable is None
+            or self._fate is Fate.DROPPED
+            or not self._cell.durable.turns.commits.is_alive
+            or not self._cell.may_run()
+        ):
+            raise Moved(f"{quote(str(self._cell.reference))} has left meanwhile")
+        return self._cell.durable.turns.commits.open_feed()
+
+    @property
+    def has_subscribers(self) -> bool:
+        """Whether anyone watches the actor, or waits for its events."""
+        return (
+            self._cell.durable is not None
+            and (feed := self._cell.durable.turns.commits.feed) is not None
+            and feed.is_used
+        )
+
+    def _close_feed(self) -> None:
+        if self._cell.durable is not None and (feed := self._cell.durable.turns.commits.feed) is not None:
+            feed.close()
+
+
+def _leaving() -> DrainingError:
+    return DrainingError("the node is shutting down")

@@ -1,0 +1,229 @@
+"""Runs a call in its actor's cell: wait for the turn, run the method, and hold the reply until its state is durable.
+
+A method runs in its caller's task. So a call needs no task of its own, a cancelled caller cancels its method, and the
+method sees the caller's context variables. A call that leaves a thread behind keeps its turn until that ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import aclosing
+from contextvars import Context
+from functools import partial
+from typing import Any, TypeVar
+
+from orbit_lite._actors.call import RUNNING, ActorCall, Stage, current_call
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.failures import lease_over, method_failed
+from orbit_lite._actors.calls.mailbox import MailboxState
+from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.registry import Method
+from orbit_lite._values.arguments import parse_arguments, parsed_size
+from orbit_lite._values.changes.stamps import UNSTAMPED
+from orbit_lite.errors import (
+    Executed,
+    InvocationFailed,
+    LeaseExpired,
+    OrbitError,
+    TransactionAborted,
+    UniqueViolation,
+    quote,
+)
+from orbit_lite.model.records import delivery_of
+
+_Result = TypeVar("_Result")
+
+#: Calls up to this many bytes are parsed without counting the memory of their parsed arguments.
+_SMALL = 4_096
+#: Maximum seconds before a method reruns after its transaction had to yield.
+_PAUSE = 0.01
+
+
+def run(
+    cell: Cell,
+    call: ActorCall,
+    give: Callable[[object, str], _Result],
+    sink: Callable[[_Result], Awaitable[None]] | None = None,
+) -> Coroutine[Any, Any, _Result]:
+    """Wait for the call's turn, run the method, give the turn to the next.
+
+    give: turns the method's result into the caller's. sink: takes each value of a streaming method.
+    """
+    if cell.actor_type.state is None:
+        return run_turn(cell, call, give, sink)
+    if call.method in cell.actor_type._workflow_calls and sink is None:
+        return cell.around.serve_workflow(cell, call, give)
+    return run_saved(cell, call, give, sink)
+
+
+async def run_saved(
+    cell: Cell,
+    call: ActorCall,
+    give: Callable[[object, str], _Result],
+    sink: Callable[[_Result], Awaitable[None]] | None,
+) -> _Result:
+    """Hold back the reply until the state that it reflects is durable. Rerun a method whose transaction yields."""
+    call.identify()
+    while True:
+        arguments = call.arguments
+        try:
+            result = await run_turn(cell, call, give, sink)
+            break
+        except OrbitError as error:
+            is_aborted = error is call.refused and isinstance(error, TransactionAborted)
+            if is_aborted and call.has_counted:
+                reason = f"one of its transactions has committed, and another one has not: {error.message}"
+                raise InvocationFailed.of(call.method, cell.actor_type.name, reason) from error
+            if not (is_aborted and error.retryable) or sink is not None:
+                if call.commit is not None and call.stage is RUNNING and call.ending is None:
+                    await call.wait_for(call.commit, Stage.SAVING)
+                raise
+        call.rewind(arguments)  # calls that wait for the actor go first
+        await asyncio.sleep(_PAUSE * random.random())
+        if call.ending is not None:
+            raise call.ending
+        if cell.mailbox.state is MailboxState.CLOSED:
+            raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
+    if call.commit is not None:
+        await call.wait_for(call.commit, Stage.SAVING)
+    return result
+
+
+async def run_turn(
+    cell: Cell,
+    call: ActorCall,
+    give: Callable[[object, str], _Result],
+    sink: Callable[[_Result], Awaitable[None]] | None,
+) -> _Result:
+    """Like `run`, but return before the turn's commit is durable."""
+    method = _method_for(cell, call, gives_many=sink is not None)
+    if is_first := cell.mailbox.admit(call):
+        cell.around.places.idle.pop(cell, None)
+    else:
+        await cell.wait_turn(call)
+    durable, token = cell.durable, current_call.set(call)
+    try:
+        if not is_first and cell.epoch and not cell.may_run():
+            raise _lease_over(cell, call, Executed.NO)
+        call.enter(RUNNING)
+        if durable is None:
+            work = _begin(cell, call, method)
+        else:
+            call.hold = durable.turns.hold
+            is_locked = call.transaction is not None and cell.is_locked_by(call.transaction)
+            work = durable.perform(call, method, partial(_begin, cell, call, method), is_locked=is_locked)
+        if sink is not None:
+            work = _pour(cell, call, work, give, sink)
+        try:
+            result = await work
+        except BaseException as error:
+            failure = told(cell, call, error)
+            # A transaction is about to commit an answer, and a thread is not rolled back yet.
+            if durable is not None and sink is None and not (call.ending or call.jobs or cell.mailbox.holder):
+                durable.keep_failure(call, failure or error)
+            if failure is None:
+                raise
+            raise failure from error
+        if call.ending is not None:
+            call.was_cut()  # the method returned anyway
+        if cell.epoch and not cell.may_run():
+            raise _lease_over(cell, call, Executed.MAYBE)
+        return _result(cell, call, result, give) if sink is None else give(None, "the result")
+    finally:
+        current_call.reset(token)
+        cell.calls += 1
+        if durable is not None:
+            call.commit = durable.turns.commits.last
+        if call.jobs:
+            _wait_for_threads(cell, call)
+        else:
+            cell.end_turn(call)
+
+
+def _wait_for_threads(cell: Cell, call: ActorCall) -> None:
+    for job in call.jobs:
+        job.abandon()
+    ended = Context().run(lambda: asyncio.gather(*(job.done for job in call.jobs)))  # without the call's turn
+    ended.add_done_callback(lambda _: _after_threads(cell, call), context=Context())
+
+
+def _after_threads(cell: Cell, call: ActorCall) -> None:
+    """End the turn of a call whose threads have outlived it."""
+    if cell.durable is not None:
+        cell.durable.turns.strays.restore()
+    cell.end_turn(call)
+
+
+def _method_for(cell: Cell, call: ActorCall, *, gives_many: bool) -> Method:
+    """Return the call's method. Raises InvocationFailed if there is none for it, or if it would wait for itself."""
+    try:
+        method = cell.actor_type.methods.get(call.method) or cell.actor_type.method(call.method)
+        if method.gives_many is not gives_many:
+            raise method.refuse_form()
+        if call.parent is not None and not cell.actor_type.is_reentrant:
+            call.refuse_circle()
+    except OrbitError:
+        cell.life.close_unused()
+        raise
+    call.is_reading = method.is_read_only and call.transaction is None
+    return method
+
+
+async def _pour(
+    cell: Cell, call: ActorCall, values: Any, give: Callable[[object, str], _Result], sink: Callable[[_Result], Any]
+) -> None:
+    """Run a streaming method. It produces the next value once the caller has taken the last one."""
+    async with aclosing(values):
+        async for value in values:
+            result = _result(cell, call, value, give)
+            try:
+                if cell.epoch and not cell.may_run():
+                    raise _lease_over(cell, call, Executed.MAYBE)
+                if cell.durable is not None:
+                    await cell.durable.turns.commits.saved()
+                await sink(result)
+            except BaseException as error:
+                call.refused = error
+                raise
+
+
+def _begin(cell: Cell, call: ActorCall, method: Method) -> Any:
+    """Parse the arguments and call the method. They stay text until now, because they take more memory parsed."""
+    if call.transaction is not None and cell.around.locks is not None:
+        cell.around.locks.add(cell, call.transaction)
+    arguments, call.arguments = call.arguments, ()
+    if not isinstance(arguments, tuple):
+        if call.size > _SMALL and (size := parsed_size(arguments)) > call.size:
+            cell.around.in_flight.grow(call, size - call.size)
+        arguments = tuple(parse_arguments(arguments))
+    if tuple(map(type, arguments)) not in method.fitting:
+        arguments = method.take(arguments, UNSTAMPED if call.id and delivery_of(call.id) else None)
+    return method.function(cell.instance, *arguments)
+
+
+def _result(cell: Cell, call: ActorCall, result: object, give: Callable[[object, str], _Result]) -> _Result:
+    try:
+        return cell.actor_type.methods[call.method].write_result(result, give)
+    except InvocationFailed as error:
+        call.refused = error
+        raise
+
+
+def told(cell: Cell, call: ActorCall, error: BaseException) -> OrbitError | None:
+    """Return the caller's error for an error that the method raised; None: the caller gets the same error."""
+    if isinstance(error, KeyboardInterrupt):
+        return None
+    if call.was_cut():
+        return call.ending
+    if call.transaction is not None and isinstance(error, TransactionAborted):
+        return error
+    if isinstance(error, UniqueViolation):  # of its own change, or of a call or transaction that it made
+        error.executed = Executed.YES
+        return error
+    return method_failed(cell.actor_type, cell.reference, call.method, error) if call.blames(error) else None
+
+
+def _lease_over(cell: Cell, call: ActorCall, executed: Executed) -> LeaseExpired:
+    return lease_over(cell.around.node_id, cell.reference, call.method, executed)

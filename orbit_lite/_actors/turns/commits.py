@@ -1,0 +1,138 @@
+"""The commits of one activation. Each builds on the one before, so the activation ends when one is lost."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context
+from dataclasses import replace
+from typing import Any
+
+from orbit_lite._actors.queries.indexes import PATIENCE
+from orbit_lite._actors.subscriptions.feed import Feed
+from orbit_lite._actors.turns.working_state import WorkingState
+from orbit_lite._runtime.futures import when_done
+from orbit_lite._store.prepared import prepared_state
+from orbit_lite.background import create_task
+from orbit_lite.errors import (
+    CommitRefused,
+    Executed,
+    IndexNotReady,
+    quote,
+)
+from orbit_lite.model import Change, ChangeSet, Records
+from orbit_lite.model._limits import LARGEST_ROWS
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds between two attempts while a unique index is filled, at first and at most, and for which a hook waits.
+_FIRST_PAUSE, _LONGEST_PAUSE, _HOOK_PATIENCE = 0.05, 1.0, 5.0
+
+
+class Commits:
+    """is_alive: the activation lasts. last: the last commit, until it is durable. undecided: one that the store may yet
+    refuse for a unique key. feed: hears of each commit, from the first subscriber on.
+    """
+
+    __slots__ = ("_activation", "_host", "_records", "_state", "feed", "is_alive", "last", "undecided")
+
+    def __init__(self, state: WorkingState, records: Records) -> None:
+        self._host, self._state, self._activation, self._records = state.host, state, state.activation, records
+        self.is_alive = True
+        self.last: asyncio.Future[None] | None = None
+        self.undecided: asyncio.Future[None] | None = None
+        self.feed: Feed | None = None
+
+    def add(self, change: Change) -> None:
+        """Commit a change, and build on it at once."""
+        commit = self._records.commit(ChangeSet((change,)))
+        self.last = commit = commit if isinstance(commit, asyncio.Future) else asyncio.ensure_future(commit)
+        when_done(commit, self._committed)
+        if change.spaces:
+            when_done(commit, lambda _: self._activation.buffer.committed(change.version))
+        self.accept(change)
+
+    def try_out(self, change: Change, running: Sequence[Any], decide: Callable[[Change | None], object]) -> None:
+        """Commit a change as `undecided`, while the running turns keep the actor. decide: see `Turns.decide`."""
+
+        def decided(commit: asyncio.Future[None]) -> None:
+            self.undecided = None
+            if commit.cancelled():  # the event loop ends
+                self.is_alive = False
+            elif (error := commit.exception()) is None or isinstance(error, CommitRefused):
+                decide(None if error else change)
+            else:
+                self._committed(commit)
+
+        work = self._once_ready(self._records.commit(ChangeSet((change,))), change, running)
+        self.undecided = create_task(work, context=Context(), loop=self._host.loop)
+        self.undecided.add_done_callback(decided)
+
+    async def _once_ready(self, commit: Awaitable[None], change: Change, running: Sequence[Any]) -> None:
+        """Wait for a commit, and repeat it while a unique index is being filled. The method runs only once."""
+        now, keys, pause = self._host.loop.time, self._activation.keys, _FIRST_PAUSE
+        left = [PATIENCE * (turn.call.deadline - now()) for turn in running if turn.method is not None]
+        deadline = now() + min(left, default=_HOOK_PATIENCE)
+        while keys is not None:
+            try:
+                return await commit
+            except IndexNotReady as error:
+                keys.note_refusal()
+                problem = keys.filler.problem and f". Filling it has stopped at this: {keys.filler.problem}"
+                if now() + pause >= deadline or (problem and pause == _LONGEST_PAUSE) or not running:
+                    raise IndexNotReady(error.message + problem) from None
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+            commit = self._records.commit(ChangeSet((replace(change, index_keys=keys.marked(change.index_keys)),)))
+        return await commit
+
+    def accept(self, change: Change) -> None:
+        """Build on a change that is committed, or on its way."""
+        if self.feed is not None:
+            self.feed.note(change, self.last, self._state.last_events)
+        self._activation.accept(change, now=self._host.loop.time())
+        if change.state is None or prepared_state(change.state) is not None:
+            self._state.clear()
+            self._activation.buffer.forget()
+            self.is_alive = False
+
+    def _committed(self, commit: asyncio.Future[None]) -> None:
+        if self.last is commit:
+            self.last = None
+        if (error := commit.exception()) is not None:
+            if self._activation.keys is not None:
+                self._activation.keys.note_refusal()
+            self.lose(f"a change was not saved: {error}")
+
+    def check_alive(self) -> None:
+        """Raise CommitRefused if the activation has ended."""
+        if not self.is_alive:
+            raise CommitRefused(f"{quote(str(self._host.reference))} is activated anew", executed=Executed.NO)
+
+    def lose(self, reason: str) -> None:
+        """End the activation because the store has failed it. Its running calls fail, and may be retried."""
+        if self.is_alive:
+            _log.warning("%s is activated anew, because %s", quote(str(self._host.reference)), reason)
+            self.is_alive = False
+            self._host.life.lose_activation(reason)
+
+    async def saved(self) -> None:
+        """Wait until all commits up to now are durable. Raises the error of one that gets lost."""
+        if self.last is not None:
+            await asyncio.shield(self.last)
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether so many changed rows wait for the store that the actor must `make_room`."""
+        return self._activation.buffer.bytes_in_flight > LARGEST_ROWS
+
+    async def make_room(self) -> None:
+        """Wait for the commits in flight, if they take too much memory."""
+        if self.is_congested and self.last is not None:
+            await asyncio.wait([self.last])
+
+    def open_feed(self) -> Feed:
+        """Return `feed`, for a subscriber."""
+        self.feed = self.feed or Feed(self._activation, self._records, self.last, self.lose)
+        return self.feed

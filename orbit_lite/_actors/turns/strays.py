@@ -1,0 +1,183 @@
+"""Strays: tasks, callbacks and threads that outlive their turn, and still use the state.
+
+What a stray changes is committed in the next round of the event loop. That is impossible while a call has unsaved
+changes or a thread, or a transaction holds the actor, and wrong if the stray's own method has failed. Then it gets a
+frozen copy of the saved state, so a change raises where it is made. What the thread of a failed turn changes through a
+kept reference is undone when it has ended.
+
+A task that has kept a reference into the state never asks for it. So while the context of an ended turn is alive, the
+state is compared before each turn and at intervals.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import logging
+from collections.abc import Sequence
+from contextvars import Context
+from dataclasses import dataclass, field
+from threading import get_ident
+from typing import Any
+from weakref import ref
+
+from orbit_lite._actors.turns.commits import Commits
+from orbit_lite._actors.turns.frozen import freeze
+from orbit_lite._actors.turns.working_state import Savepoint, WorkingState
+from orbit_lite.errors import (
+    OrbitError,
+    quote,
+)
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds between two comparisons of the state, at first and at most, and in addition for each byte of it.
+_FIRST_PAUSE, _LONGEST_PAUSE, _PER_BYTE = 0.05, 1.0, 1e-5
+
+
+class Suspect(enum.IntEnum):
+    """Who may have changed the state through a kept reference."""
+
+    NOBODY = 0
+    TASK = 1  # until a comparison finds that no ended turn is alive
+    THREAD = 2  # it has no context to observe, so until the next look at the idle actor
+
+
+@dataclass(eq=False, repr=False, slots=True)
+class Strays:
+    """The strays of one activation. is_touched: one has asked for the state since the last `save`.
+
+    ended: the ended turns that something still refers to. A WeakSet would cost each call three Python calls.
+    """
+
+    _state: WorkingState
+    _commits: Commits
+    _running: Sequence[Any]
+    _thread: int
+    is_touched: bool = False
+    ended: set[ref[Any]] = field(default_factory=set)
+    _suspect: Suspect = Suspect.NOBODY
+    _timer: asyncio.TimerHandle | None = None
+    _frozen: tuple[bytes | None, Any] | None = None
+    _replaced: tuple[object, bytes | None] | None = None
+
+    def admit(self, *, is_enlisted: bool) -> bool:
+        """Return whether a stray may change the actor now. If so, the change is saved soon."""
+        host = self._state.host
+        if self.is_touched:
+            return True
+        if not self._commits.is_alive or not host.admits_tasks():
+            return False
+        if is_enlisted or self._commits.undecided is not None or self.has_threads():
+            return False
+        if host.is_deactivating:
+            return bool(self._running)  # `on_deactivate` saves the change
+        if self._running and self._state.is_changed():
+            return False
+        self.is_touched = True
+        if get_ident() == self._thread:
+            host.loop.call_soon(self.catch_up, context=Context())
+        else:  # it changes the state at any time from now on
+            host.loop.call_soon_threadsafe(self._watch_thread, context=Context())
+        return True
+
+    def has_threads(self) -> bool:
+        """Return whether a blocking method may change the state at any moment."""
+        return any(call.jobs for call in self._state.host.mailbox.running) or any(
+            turn.call.jobs for turn in self._running
+        )
+
+    def frozen(self) -> Any:
+        """Return the saved state as a copy that refuses changes."""
+        if self._frozen is None or self._frozen[0] is not self._state.activation.saved:
+            self._frozen = self._state.activation.saved, freeze(self._state.saved_copy())
+        return self._frozen[1]
+
+    def catch_up(self) -> None:
+        """Commit what tasks outside the running turns have changed through `self.state` or `later`."""
+        if self.is_touched and get_ident() == self._thread:
+            self.save()
+
+    def compare(self) -> None:
+        """Like `catch_up`, but also for references that tasks have kept. Nobody else may have changed the state."""
+        if self.is_touched or (self._suspect and not self._running and not self.has_threads()):
+            if self._suspect is not Suspect.THREAD:
+                self._suspect = Suspect.TASK if self.ended else Suspect.NOBODY
+            self.save()
+
+    def save(self) -> None:
+        """Commit what was changed outside of a turn."""
+        self.is_touched = False
+        if not self._commits.is_alive:
+            return
+        if self._frozen is not None:
+            self._state.thaw()
+        try:
+            state = self._state.written()
+        except OrbitError as error:
+            _log.error("a task of %s made a change that is undone: %s", quote(str(self._state.host.reference)), error)
+            self.restore()
+            return
+        if state != self._state.activation.state or self._state.activation.has_written():
+            self._state.activation.keep(state)
+            self._commits.add(self._state.activation.change())
+
+    @property
+    def has_tasks(self) -> bool:
+        """Whether an earlier turn may have left a task behind."""
+        return self._timer is not None
+
+    def watch(self) -> None:
+        """Compare the state at intervals, if an ended turn has left a task or a callback behind."""
+        if self.ended:
+            self._suspect = self._suspect or Suspect.TASK
+            if self._timer is None:
+                self._look_in(_FIRST_PAUSE)
+
+    def _watch_thread(self) -> None:
+        self._suspect = Suspect.THREAD
+        self.catch_up()
+        if self._timer is None:
+            self._look_in(_FIRST_PAUSE)
+
+    def _look_in(self, pause: float) -> None:
+        delay = pause + len(self._state.activation.saved or b"") * _PER_BYTE
+        self._timer = self._state.host.loop.call_later(delay, self._look, pause, context=Context())
+
+    def _look(self, pause: float) -> None:
+        host, self._timer = self._state.host, None
+        if not self._commits.is_alive:
+            return
+        if host.mailbox.is_idle:
+            self._state.codec.drop_snapshot()
+            self.save()
+            if self._state.rows is not None:
+                self._state.rows.look()
+        if self._replaced is not None and self._replaced[1] != self._state.bytes_of(self._replaced[0]):
+            self._replaced = None
+            _log.error(
+                "a task has changed a state of %s that a rollback had replaced, so the change is lost: use "
+                "`self.state`, and keep no reference into it",
+                quote(str(host.reference)),
+            )
+        if self.ended or not host.mailbox.is_idle:
+            self._look_in(min(2 * pause, _LONGEST_PAUSE))
+        else:
+            self._replaced, self._suspect = None, Suspect.NOBODY
+
+    def restore(self) -> None:
+        """Return to the state of the last call that succeeded. Keep the object if possible: tasks may use it."""
+        if not self._commits.is_alive:
+            return
+        if self._timer is not None:
+            if not self._state.is_changed():
+                return
+            self._replaced = self._state.value, self._state.bytes_of(self._state.value)
+        self._state.return_to(Savepoint(self._state.activation.state, 0))
+
+    def close(self) -> None:
+        """Commit what tasks have changed through `self.state`, and stop watching."""
+        self.catch_up()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
