@@ -14,7 +14,7 @@ from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._link import READY, Link, Links, Settings
 from orbit_lite.grpcio._metadata import pairs_of
-from orbit_lite.grpcio._rpc import END, OK, Outcome, Stub, ThreadRpc
+from orbit_lite.grpcio._rpc import END, OK, BaseCall, Outcome, Stub, ThreadRpc
 from orbit_lite.grpcio._threads import Worker, complete, log, post, shared_loop
 from orbit_lite.rpc.client.handover import CAPACITY
 from orbit_lite.rpc.method import Cardinality
@@ -39,8 +39,10 @@ class Future(api.Future):
         return getattr(self.exception(timeout), "__traceback__", None)
 
 
-class Call(api.RpcError, api.Call, Future):
+class Call(BaseCall, api.RpcError, api.Call, Future):
     """As in grpcio, one object is the call, its future, the iterator of its replies, and its error."""
+
+    _rpc: ThreadRpc
 
     def __init__(self, rpc: ThreadRpc) -> None:
         self._rpc, self.args = rpc, ()
@@ -59,19 +61,10 @@ class Call(api.RpcError, api.Call, Future):
         return complete(self._rpc.outcome()).details
 
     def debug_error_string(self) -> str:
-        return f"{self.code().name}: {self.details()} ({self._rpc})"
-
-    def time_remaining(self) -> float | None:
-        return self._rpc.time_remaining()
-
-    def cancel(self) -> bool:
-        return self._rpc.cancel()
+        return "" if self.code() is OK else repr(self)
 
     def cancelled(self) -> bool:
         return self.done() and self._rpc.ends[0].is_withdrawn
-
-    def done(self) -> bool:
-        return bool(self._rpc.ends)
 
     is_active = Future.running
 
@@ -101,12 +94,6 @@ class Call(api.RpcError, api.Call, Future):
         return reply
 
     next = __next__
-
-    def __repr__(self) -> str:
-        state = f'status = {self.code()}, details = "{self.details()}"' if self.done() else "running"
-        return f"<call of {self._rpc}: {state}>"
-
-    __str__ = __repr__
 
     def __del__(self) -> None:
         if not self._rpc.ends:

@@ -30,6 +30,10 @@ def _log_once(text: str) -> None:
         log.warning("%s without grpcio", text)
 
 
+class _Http2Config(Http2Config):
+    _allows_bare_paths = True
+
+
 class Options:
     """Gives each option once, so that `check_rest` knows those without effect. Raises ValueError and TypeError."""
 
@@ -77,7 +81,7 @@ class Options:
     def http2(self, **others: Any) -> Http2Config:
         soft = self.number("max_metadata_size", 8192)
         size = self.number("absolute_max_metadata_size", max(16384, soft * 5 // 4))
-        return Http2Config(
+        return _Http2Config(
             max_header_list_size=size,
             max_header_fields=min(size // 32 + 1, 1 << 20),
             max_continuations=size // 16384 + 8,

@@ -438,6 +438,28 @@ class Rpc:
                 self.end(self._outcome_of(error))
 
 
+class BaseCall:
+    """What the program's call objects share in both APIs."""
+
+    _rpc: Rpc
+
+    def cancel(self) -> bool:
+        return self._rpc.cancel()
+
+    def done(self) -> bool:
+        return bool(self._rpc.ends)
+
+    def time_remaining(self) -> float | None:
+        return self._rpc.time_remaining()
+
+    def __repr__(self) -> str:
+        ends = self._rpc.ends
+        state = f'status = {ends[0].code}, details = "{ends[0].details}"' if ends else "running"
+        return f"<call of {self._rpc}: {state}>"
+
+    __str__ = __repr__
+
+
 class _Blocked:
     """A thread that waits, in the shape of a `Wakeup`."""
 

@@ -106,7 +106,11 @@ class BaseServer:
                 self._generic.append(handler.service)
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
-        self._registered |= _Service(service_name, method_handlers)._method_handlers
+        handlers = _Service(service_name, method_handlers)._method_handlers
+        if not self._has_started:
+            self._registered |= handlers
+        elif not handlers.items() <= self._registered.items():  # generated code adds them in both ways
+            log.warning("%s is registered too late: a running server takes only generic handlers", service_name)
 
     def add_insecure_port(self, address: str) -> int:
         return self.add_secure_port(address, ServerCredentials())

@@ -61,6 +61,7 @@ _CONNECTION = frozenset({"connection", "keep-alive", "proxy-connection", "transf
 _REQUEST = frozenset({":method", ":scheme", ":path", ":authority", ":protocol"})
 _RESPONSE = frozenset({":status"})
 _NONE: frozenset[str] = frozenset()
+_BARE_PATH = "pseudo-header ':path' is without its slash"
 #: Every peer accepts frames of this size (RFC 9113 §4.2).
 _FITS = 1 << 14
 
@@ -87,13 +88,13 @@ class HeaderBlock:
         self.untraced: HeaderBlock | None = None
         self._problems: dict[str, str | None] = {}
 
-    def check(self, kind: str) -> None:
+    def check(self, kind: str, allows_bare_paths: bool = False) -> None:
         """Raise Malformed unless the fields are valid for a `request`, `response` or `trailers`."""
         try:
             problem = self._problems[kind]
         except KeyError:
             problem = self._problems[kind] = self._check(kind)
-        if problem is not None:
+        if problem is not None and not (allows_bare_paths and problem is _BARE_PATH):
             raise Malformed(problem)
         if self.content_length is None and not self.is_oversized and not (kind == "response" and self.is_interim):
             self.plain = kind
@@ -143,7 +144,7 @@ def _check_request(pseudo: dict[str, str]) -> str | None:
         return "pseudo-header ':scheme' is missing"
     path = pseudo.get(":path", "")
     if not path.startswith("/") and not (path == "*" and pseudo[":method"] == "OPTIONS"):
-        return "pseudo-header ':path' is missing, empty or without its slash"
+        return _BARE_PATH if path else "pseudo-header ':path' is missing or empty"
     return None
 
 

@@ -103,6 +103,9 @@ class Http2Config(Config):
     max_queued_answers: int = whole(100, 1, 1 << 31)
     """Acknowledgements that may wait for a peer that does not read."""
 
+    # Whether a request's path may lack its slash, against RFC 9113 §8.3.1. No setting: only grpcio's servers need it.
+    _allows_bare_paths = False
+
     def __post_init__(self) -> None:
         try:
             Config.__post_init__(self)

@@ -439,7 +439,7 @@ class FrameReader:
         stream = Stream(stream_id, h2.peer.initial_window_size, h2.stream_window)
         stream.got_head = True
         h2.streams[stream_id] = stream
-        block.check("request")
+        block.check("request", h2.config._allows_bare_paths)
         ends = bool(flags & END_STREAM)
         stream.content_left = block.content_length
         if ends:

@@ -181,3 +181,17 @@ def test_a_channel_serves_one_loop_after_another(ours):
         return await method(b"a")
 
     assert [asyncio.run(call()) for _ in range(2)] == [b"a"] * 2
+
+
+async def test_a_call_that_succeeds_has_no_error_string(aio):
+    assert await (await aio.method(echo))(b"a").debug_error_string() == ""
+
+
+async def test_a_call_that_is_cancelled_in_an_interceptor_has_empty_metadata(aio):
+    class Stuck(aio.client.aio.UnaryUnaryClientInterceptor):
+        async def intercept_unary_unary(self, *_):
+            await asyncio.Future()
+
+    call = (await aio.method(echo, around=[Stuck()]))(b"a")
+    call.cancel()
+    assert await call.initial_metadata() == await call.trailing_metadata() == aio.client.aio.Metadata()

@@ -262,3 +262,24 @@ def test_a_finalizer_in_the_thread_of_the_transport_does_not_stop_it(ours):
     method, codes = ours.method(echo), Queue()
     ours.channel._link().loop.call_soon_threadsafe(lambda: codes.put(method.future(b"").code().name))
     assert (codes.get(), method(b"a")) == ("UNAVAILABLE", b"a")
+
+
+def test_a_name_without_its_slash_is_a_method_of_its_own(sides):
+    sides.method(echo)
+    handlers = {"Bare": sides.server.unary_unary_rpc_method_handler(echo)}
+    sides.running.add_generic_rpc_handlers([SimpleNamespace(service=lambda details: handlers.get(details.method))])
+    assert [sides.channel.unary_unary("Bare")(b"a") for _ in range(3)] == [b"a"] * 3
+    assert sides.failure(sides.channel.unary_unary("test.Any/Do"), b"a")[0] == "UNIMPLEMENTED"
+
+
+def test_a_running_server_takes_only_generic_handlers(sides):
+    sides.method(echo)
+    late, handlers = sides.channel.unary_unary("/Late/Do"), {"Do": sides.server.unary_unary_rpc_method_handler(echo)}
+    sides.running.add_registered_method_handlers("Late", handlers)
+    assert sides.failure(late, b"a")[0] == "UNIMPLEMENTED"
+    sides.running.add_generic_rpc_handlers([sides.server.method_handlers_generic_handler("Late", handlers)])
+    assert late(b"a") == b"a"
+
+
+def test_a_call_that_succeeds_has_no_error_string(sides):
+    assert sides.method(echo).with_call(b"a")[1].debug_error_string() == ""

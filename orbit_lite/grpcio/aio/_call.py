@@ -10,7 +10,7 @@ from typing import Any
 from orbit_lite.background import create_task
 from orbit_lite.grpcio._interfaces import StatusCode, _of_shape
 from orbit_lite.grpcio._metadata import pairs_of
-from orbit_lite.grpcio._rpc import END, OK, Rpc
+from orbit_lite.grpcio._rpc import END, OK, BaseCall, Rpc
 from orbit_lite.grpcio._threads import log, post
 from orbit_lite.grpcio.aio import _interfaces as api
 from orbit_lite.grpcio.aio._metadata import Metadata
@@ -21,22 +21,13 @@ MIXED = "a call uses either iterators, or read and write"
 OVER = "the call or its requests have ended"
 
 
-class _Call:
+class _Call(BaseCall):
     def __init__(self, rpc: Rpc, request: Any) -> None:
         self._rpc = rpc
         rpc.start(request)
 
-    def cancel(self) -> bool:
-        return self._rpc.cancel()
-
     def cancelled(self) -> bool:
         return self.done() and self._rpc.ends[0].code is StatusCode.CANCELLED
-
-    def done(self) -> bool:
-        return bool(self._rpc.ends)
-
-    def time_remaining(self) -> float | None:
-        return self._rpc.time_remaining()
 
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
         if not self._rpc.when_done(partial(callback, self)):
@@ -56,8 +47,7 @@ class _Call:
         return (await self._rpc.outcome()).details
 
     async def debug_error_string(self) -> str:
-        await self._rpc.outcome()
-        return repr(self)
+        return "" if await self.code() is OK else repr(self)
 
     async def wait_for_connection(self) -> None:
         rpc = self._rpc
@@ -70,10 +60,6 @@ class _Call:
                 raise asyncio.CancelledError
             head, tail = Metadata(*pairs_of(self._rpc.head)), Metadata(*pairs_of(end.tail))
             raise api.AioRpcError(end.code, head, tail, end.details, repr(self))
-
-    def __repr__(self) -> str:
-        ends = self._rpc.ends
-        return f"<call of {self._rpc}: {f'{ends[0].code}, {ends[0].details!r}' if ends else 'running'}>"
 
 
 async def or_cancel(call: Any, work: Awaitable[Any]) -> Any:

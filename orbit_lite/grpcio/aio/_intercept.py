@@ -12,6 +12,7 @@ from orbit_lite.grpcio._interfaces import StatusCode
 from orbit_lite.grpcio._rpc import END, OK
 from orbit_lite.grpcio.aio import _interfaces as api
 from orbit_lite.grpcio.aio._call import MIXED, OVER, classes_of, or_cancel
+from orbit_lite.grpcio.aio._metadata import Metadata
 from orbit_lite.rpc.method import UNARY
 
 
@@ -74,7 +75,7 @@ class _Intercepted:
             self._task.result()
             status = api.AioRpcError(OK, details="", debug_error_string="")
         except asyncio.CancelledError:
-            status = api.AioRpcError(StatusCode.CANCELLED, details="Locally cancelled by application!")
+            status = api.AioRpcError(StatusCode.CANCELLED, Metadata(), Metadata(), "Locally cancelled by application!")
         except api.AioRpcError as error:
             status = error
         return getattr(status, name)()
