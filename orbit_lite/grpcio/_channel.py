@@ -15,8 +15,8 @@ from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._link import READY, Link, Links, Settings
 from orbit_lite.grpcio._metadata import pairs_of
 from orbit_lite.grpcio._rpc import END, OK, BaseCall, Outcome, Stub, ThreadRpc
-from orbit_lite.grpcio._threads import Worker, complete, log, post, shared_loop
-from orbit_lite.rpc.client.handover import CAPACITY
+from orbit_lite.grpcio._threads import Worker, complete, log, shared_loop
+from orbit_lite.rpc.client.handover import CAPACITY, post
 from orbit_lite.rpc.method import Cardinality
 
 
@@ -113,25 +113,8 @@ def _feed(rpc: ThreadRpc, requests: Any) -> None:
         rpc.end(Outcome(api.StatusCode.UNKNOWN, "Exception iterating requests!"))
 
 
-class _Method(Stub):
-    def __call__(
-        self,
-        request: Any = None,
-        timeout: float | None = None,
-        metadata: Any = None,
-        credentials: Any = None,
-        wait_for_ready: bool | None = None,
-        compression: Any = None,
-        *,
-        request_iterator: Any = None,
-        _blocks: bool = False,
-    ) -> Any:
-        given = request if request_iterator is None else request_iterator
-        return self._channel._call(self, given, (timeout, metadata, credentials, wait_for_ready, compression), _blocks)
-
-
-class _OneReply(_Method):
-    future = _Method.__call__
+class _OneReply(Stub):
+    future = Stub.__call__
 
     def with_call(self, *args: Any, **options: Any) -> tuple[Any, Any]:
         call = self.future(*args, **options, _blocks=True)
@@ -145,7 +128,7 @@ class BaseChannel(api.Channel):
     """A channel whose methods use its `_call`."""
 
     unary_unary, unary_stream, stream_unary, stream_stream = (
-        (_Method if shape.server_streaming else _OneReply).maker(api, shape) for shape in Cardinality
+        (Stub if shape.server_streaming else _OneReply).maker(api, shape) for shape in Cardinality
     )
 
     def __enter__(self) -> Self:
@@ -168,7 +151,7 @@ class Channel(BaseChannel):
         return self._links.on(shared_loop())
 
     def _call(self, stub: Stub, request: Any, options: tuple[Any, ...], blocks: bool) -> Call:
-        rpc = ThreadRpc(stub, self._link(), *options)
+        rpc = ThreadRpc(stub, self._link(), options)
         try:
             rpc.start(request)
             if stub.shape.client_streaming:
@@ -249,6 +232,6 @@ def insecure_channel(target: str, options: Any = None, compression: Any = None) 
 
 
 def secure_channel(target: str, credentials: Any, options: Any = None, compression: Any = None) -> api.Channel:
-    if credentials.tls is None and credentials.local is None:
+    if not credentials.is_secure:
         raise ValueError("these credentials secure nothing: use insecure_channel")
     return Channel(Settings(target, credentials, options, compression))

@@ -15,8 +15,9 @@ from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._metadata import pairs_of, sendable, text_of
 from orbit_lite.grpcio._options import encoding_of
 from orbit_lite.grpcio._rpc import END, OK
-from orbit_lite.grpcio._threads import log, post
+from orbit_lite.grpcio._threads import log
 from orbit_lite.grpcio._tls import names_in
+from orbit_lite.rpc.client.handover import post
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.wire.compression import accepts
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, StatusReply
@@ -33,6 +34,7 @@ class Context:
     _details: Any = None
     _trailing: Any = None
     _trailers = NOTHING
+    _no_deadline: float | None = None
     _abortion: Exception | None = None
     _skips_compression = False
     _encoding = ""  # as the headers have announced it
@@ -67,7 +69,7 @@ class Context:
         return self.auth_context().get(self.peer_identity_key() or "")
 
     def time_remaining(self) -> float | None:
-        return None if self._call.deadline is None else self._call.deadline.remaining()
+        return self._no_deadline if self._call.deadline is None else self._call.deadline.remaining()
 
     def set_compression(self, compression: Any) -> None:
         self._packed = encoding_of(compression)
@@ -155,7 +157,8 @@ class Context:
 
     async def _conclude(self, reply: bytes | None) -> None:
         if reply is not None:
-            await self._send(reply)
+            if self._packed or not self._call.hold(reply):
+                await self._send(reply)
             if self._trailers is NOTHING and not self._details and self._call.finish_at_once():
                 return
             await self._call.flush_reply()
@@ -187,10 +190,6 @@ class ThreadContext(Context, api.ServicerContext):
 
     def is_active(self) -> bool:
         return not self._call.is_over and not self._is_cancelled
-
-    def time_remaining(self) -> float:
-        left = super().time_remaining()
-        return 2.0**63 if left is None else left  # what grpcio returns, though it documents None
 
     def details(self) -> bytes | None:
         return None if self._details is None else text_of(self._details).encode()

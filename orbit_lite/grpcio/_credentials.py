@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextvars import copy_context
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -29,6 +30,8 @@ class _Transport:
 
 class ChannelCredentials(_Transport):
     """How a channel is secured."""
+
+    is_secure = property(lambda self: self.tls is not None or self.local is not None)
 
 
 class ServerCredentials(_Transport):
@@ -61,7 +64,8 @@ def local_channel_credentials(local_connect_type: Any = LocalConnectionType.LOCA
 
 
 def metadata_call_credentials(metadata_plugin: Any, name: str | None = None) -> CallCredentials:
-    return CallCredentials((metadata_plugin,))
+    variables = copy_context()
+    return CallCredentials((lambda *args: variables.copy().run(metadata_plugin, *args),))
 
 
 def access_token_call_credentials(access_token: str) -> CallCredentials:

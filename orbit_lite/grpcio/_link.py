@@ -19,13 +19,13 @@ from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._interfaces import ChannelConnectivity
 from orbit_lite.grpcio._metadata import text_of
 from orbit_lite.grpcio._options import UNLIMITED, Options
-from orbit_lite.grpcio._threads import post
 from orbit_lite.rpc.client.balance.course import Plan
 from orbit_lite.rpc.client.balance.group import EndpointGroup
 from orbit_lite.rpc.client.balance.resolve import AFTER_FAILURE, Address, look_up
 from orbit_lite.rpc.client.balance.rules import Retry
 from orbit_lite.rpc.client.balance.service_config import read_service_config
 from orbit_lite.rpc.client.credentials import Credentials
+from orbit_lite.rpc.client.handover import post
 from orbit_lite.rpc.client.pool import ConnectionPool
 from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
 from orbit_lite.rpc.client.retry import RetryBudget
@@ -124,8 +124,8 @@ class Link(EndpointGroup):
         self._unhook = before_close(loop, self.shut)
         _open.add(self)
 
-    def _route(self, path: str, packed: str, wait_for_ready: bool | None) -> tuple[Plan, Target]:
-        """Return the rules of a call, and its headers and limits, which are the same for all endpoints."""
+    def _route(self, path: str, packed: str, wait_for_ready: bool | None) -> tuple[Plan, Target, Any]:
+        """Return a call's rules, headers, limits and statistics, which are the same for all endpoints."""
         settings, rules = self.settings, self.config.of_method(path)
         if not settings.retries or not (rules.retry or rules.hedging):
             rules = rules._replace(retry=_ONCE, hedging=None)
@@ -137,7 +137,7 @@ class Link(EndpointGroup):
         target.url, target.packed = settings.target, packed
         target = target.limited(settings.options.max_send, settings.options.max_receive)
         plan = Plan(path, self, rules, self._pool.policy, self._budget, is_idempotent=False, is_traced=False)
-        return plan, target.limited(rules.max_request_bytes, rules.max_reply_bytes)
+        return plan, target.limited(rules.max_request_bytes, rules.max_reply_bytes), target.method(path, bytes, bytes)
 
     def connect(self) -> None:
         """Leave the state IDLE, and dial until an endpoint is ready."""

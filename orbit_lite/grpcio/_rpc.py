@@ -7,12 +7,13 @@ of waiting. The two sides share only lists and dicts, whose operations are atomi
 from __future__ import annotations
 
 import asyncio
+import operator
 import threading
 from collections import namedtuple
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import Context
 from functools import partial, partialmethod
 from math import inf
 from time import monotonic
@@ -40,6 +41,7 @@ from orbit_lite.rpc.wire.framing import frame_message
 from orbit_lite.rpc.wire.metadata import MetadataError
 
 OK = StatusCode.OK
+WITHDRAWN = "Locally cancelled by application!"
 #: Follows the last message of a stream.
 END: Any = object()
 #: Most bytes of a stream of requests that a retry repeats, as in gRPC.
@@ -60,7 +62,7 @@ class _AuthContext(namedtuple("Fields", "service_url method_name"), AuthMetadata
 
 
 class Stub:
-    """A method of a channel."""
+    """A method of a channel, whose `_call` does the work."""
 
     shape: Cardinality
 
@@ -75,6 +77,21 @@ class Stub:
         self._channel, self._method = channel, text_of(method).encode()
         self._request_serializer, self._response_deserializer = request_serializer, response_deserializer
         self._definition = method_of(text_of(method), self.shape, bytes, bytes)
+
+    def __call__(
+        self,
+        request: Any = None,
+        timeout: float | None = None,
+        metadata: Any = None,
+        credentials: Any = None,
+        wait_for_ready: bool | None = None,
+        compression: Any = None,
+        *,
+        request_iterator: Any = None,
+        _blocks: bool = False,
+    ) -> Any:
+        given = request if request_iterator is None else request_iterator
+        return self._channel._call(self, given, (timeout, metadata, credentials, wait_for_ready, compression), _blocks)
 
     @classmethod
     def maker(cls, api: object, shape: Cardinality) -> Any:
@@ -114,21 +131,14 @@ class Rpc:
     _sent: Any = ()  # the requests of a stream, for another attempt
     _sent_size = 0
     _wants_status = False
+    _on_loop: Any = staticmethod(operator.call)
 
-    def __init__(
-        self,
-        stub: Stub,
-        link: Link,
-        timeout: Any,
-        metadata: Any,
-        credentials: Any,
-        wait_for_ready: Any,
-        compression: Any,
-    ) -> None:
+    def __init__(self, stub: Stub, link: Link, options: tuple[Any, ...]) -> None:
+        timeout, metadata, credentials, wait_for_ready, compression = options
         self.stub, self.link, self.method = stub, link, stub._definition
         settings = link.settings
         packed = settings.options.packed if compression is None else encoding_of(compression)
-        self._plan, self._target = link.route(self.method.path, packed, wait_for_ready)
+        self._plan, self._target, self._unary = link.route(self.method.path, packed, wait_for_ready)
         self._plugins = settings.credentials.plugins + (() if credentials is None else credentials.plugins)
         self._began = monotonic()
         self._at: float = inf if timeout is None else self._began + timeout
@@ -158,13 +168,6 @@ class Rpc:
         if not self.method.client_streaming:
             self._request = self._serialize(request)
         self._on_loop(self._begin)
-
-    def _on_loop(self, work: Callable[[], object]) -> None:
-        work()
-
-    def until(self, is_met: Callable[[], object] = bool) -> Awaitable[object]:
-        """Wait for a condition, or for the end of the call."""
-        return self._until(is_met)
 
     def _serialize(self, request: object) -> bytes:
         serialize = self.stub._request_serializer
@@ -241,7 +244,7 @@ class Rpc:
         return True
 
     def cancel(self) -> bool:
-        return self.end(Outcome(StatusCode.CANCELLED, "Locally cancelled by application!", is_withdrawn=True))
+        return self.end(Outcome(StatusCode.CANCELLED, WITHDRAWN, is_withdrawn=True))
 
     def end(self, outcome: Outcome) -> bool:
         """End the call, or return False if it has ended."""
@@ -260,9 +263,13 @@ class Rpc:
         self._waiters[waiter := Wakeup(self.link.loop)] = True
         return waiter
 
-    async def _until(self, is_met: Callable[[], object]) -> None:
+    async def _until(self, is_met: Callable[[], object] = bool) -> None:
+        """Wait for a condition, or for the end of the call."""
         while not self.ends and not is_met():
             await self.change()
+
+    #: The same for the program.
+    until = _until
 
     def _notify(self) -> None:
         for waiter in self._waiters.copy():
@@ -276,7 +283,8 @@ class Rpc:
                 self._exchange.expire()  # the attempt that takes it over releases it
         elif self._task is not None:
             self._task.cancel()
-        self._notify()
+        if self._waiters:
+            self._notify()
         while self._callbacks:
             with suppress(IndexError):  # see `when_done`
                 call_back(self._callbacks.pop(0))
@@ -287,7 +295,7 @@ class Rpc:
         if self.ends:
             return
         is_plain = self.method.is_unary and not self._plugins and self._plan.rules.hedging is None
-        is_small = len(self._request) <= min(target.max_request_size, SLICE)
+        is_small = (size := len(self._request)) <= SLICE and size <= target.max_request_size
         if is_plain and is_small and link.state is READY and now < self._at:
             member = self._member = link.only or link.pick_now(now)
             if member is not None and member.is_ready:
@@ -305,8 +313,7 @@ class Rpc:
         if exchange.reply is None:
             self._task = spawn(self._run(), self.method.path)
             return
-        unary = self._target.method(self.method.path, bytes, bytes)
-        self._member.channel.answered(exchange, headers.OK, unary, self._began)
+        self._member.channel.answered(exchange, headers.OK, self._unary, self._began)
         if not self._plan.budget.is_full:
             self._plan.budget.succeeded()
         self._exchange, self.head = None, exchange.head
@@ -353,7 +360,7 @@ class Rpc:
 
     async def _authenticate(self, plugin: Any) -> None:
         settings = self.link.settings
-        if settings.credentials.tls is None and settings.credentials.local is None:
+        if not settings.credentials.is_secure:
             raise Unauthenticated("call credentials need a secure channel")
         service, _, name = self.method.path.rpartition("/")
         answer: Future[tuple[Any, Any]] = Future()
@@ -364,11 +371,11 @@ class Rpc:
             try:
                 plugin(_AuthContext(url, name), lambda metadata, error: answer.set_result((metadata, error)))
             except Exception as error:  # noqa: BLE001
-                log.exception("the plugin %r failed", plugin)
+                log.exception("the call credentials of %s failed", self)
                 if not answer.done():
                     answer.set_result(((), error))
 
-        start_thread(partial(copy_context().run, ask), "orbit-lite credentials")
+        start_thread(ask, "orbit-lite credentials")
         pairs, failure = await asyncio.wrap_future(answer)
         try:
             self._metadata = sendable([*self._metadata.items(), *(pairs or ())])
@@ -400,7 +407,7 @@ class Rpc:
                 await call.recv_initial_metadata()
                 if not call._stream.is_head_only:
                     if self.head is not None:  # another attempt of a hedged call was faster, and will cancel this one
-                        await self._until(bool)
+                        await self._until()
                     self.head = call._stream.head
                     self._notify()
                 async for reply in call:

@@ -25,8 +25,8 @@ from orbit_lite.grpcio._handlers import _Service
 from orbit_lite.grpcio._install import missing
 from orbit_lite.grpcio._metadata import pairs_of, text_of
 from orbit_lite.grpcio._options import UNLIMITED, Options, encoding_of
-from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, post, shared_loop
-from orbit_lite.rpc.client.handover import PATIENCE
+from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, shared_loop
+from orbit_lite.rpc.client.handover import PATIENCE, post
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import MIB, ServerConfig
 from orbit_lite.rpc.server import serving
@@ -76,6 +76,11 @@ def _config_of(options: Options) -> ServerConfig:
 
 class BaseServer:
     """Subclasses say how interceptors run, and which handlers need a thread."""
+
+    #: What `time_remaining` returns without a deadline.
+    _no_deadline: float | None = None
+    #: Returns the handler that the interceptors choose, or None.
+    _find: Any
 
     def __init__(self, pool: Any, handlers: Any, interceptors: Any, given: Any, most: Any, compression: Any) -> None:
         self._pool, self._interceptors, self._most = pool, tuple(interceptors or ()), most
@@ -162,10 +167,6 @@ class BaseServer:
         found = (service(details) for service in self._generic)
         return self._registered.get(details.method) or next((one for one in found if one is not None), None)
 
-    async def _find(self, details: Details) -> Any:
-        """Return the handler that the interceptors choose, or None."""
-        raise NotImplementedError
-
     async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
         path = call._head.path
         if call._head.encoding in self._disabled:
@@ -189,7 +190,7 @@ class BaseServer:
     async def _answer(self, call: ServerCall[bytes, bytes], handler: Any, behavior: Any, data: bytes | None) -> None:
         """Run a handler in a thread. data: its only request."""
         loop, context, replies = call.stream.loop, ThreadContext(call, handler, self._packed), []
-        ended = Wakeup(loop)
+        ended, context._no_deadline = Wakeup(loop), self._no_deadline
 
         def done(reply: bytes | None) -> None:
             replies.append(reply)
@@ -213,6 +214,8 @@ class BaseServer:
 
 
 class _Server(BaseServer, api.Server):
+    _no_deadline = 2.0**63  # as in grpcio, though it documents None
+
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
         self._stopped = threading.Event()

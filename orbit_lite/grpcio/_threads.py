@@ -88,12 +88,6 @@ def call_back(callback: Callable[..., object], *args: object) -> None:
         log.exception("the callback %r failed", callback)
 
 
-def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
-    """Run a callback on a loop, unless that is closed."""
-    with suppress(RuntimeError):
-        loop.call_soon_threadsafe(callback, *args)
-
-
 def complete(work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that blocks where it would wait otherwise."""
     try:

@@ -195,3 +195,12 @@ async def test_a_call_that_is_cancelled_in_an_interceptor_has_empty_metadata(aio
     call = (await aio.method(echo, around=[Stuck()]))(b"a")
     call.cancel()
     assert await call.initial_metadata() == await call.trailing_metadata() == aio.client.aio.Metadata()
+
+
+async def test_a_handler_in_a_thread_has_no_time_limit_without_a_deadline(aio):
+    method = await aio.method(lambda _, context: repr(context.time_remaining()).encode())
+    assert await method(b"") == b"None"
+
+
+async def test_the_error_is_in_the_module_that_tracebacks_name(aio):
+    assert aio.client.aio._call.AioRpcError is aio.client.aio.AioRpcError

@@ -283,3 +283,12 @@ def test_a_running_server_takes_only_generic_handlers(sides):
 
 def test_a_call_that_succeeds_has_no_error_string(sides):
     assert sides.method(echo).with_call(b"a")[1].debug_error_string() == ""
+
+
+def test_a_plugin_sees_the_context_variables_from_when_its_credentials_were_made(sides):
+    grpc, user = sides.client, contextvars.ContextVar("user")
+    user.set("maker")
+    plugin = grpc.metadata_call_credentials(lambda _, answer: answer([("user", user.get())], None))
+    user.set("caller")
+    sides.serve(lambda _, context: dict(context.invocation_metadata())["user"].encode())
+    assert sides.stub(credentials=grpc.local_channel_credentials())(b"", credentials=plugin) == b"maker"

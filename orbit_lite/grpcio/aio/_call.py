@@ -11,10 +11,12 @@ from orbit_lite.background import create_task
 from orbit_lite.grpcio._interfaces import StatusCode, _of_shape
 from orbit_lite.grpcio._metadata import pairs_of
 from orbit_lite.grpcio._rpc import END, OK, BaseCall, Rpc
-from orbit_lite.grpcio._threads import log, post
+from orbit_lite.grpcio._threads import log
 from orbit_lite.grpcio.aio import _interfaces as api
+from orbit_lite.grpcio.aio._interfaces import AioRpcError  # programs import it from here
 from orbit_lite.grpcio.aio._metadata import Metadata
 from orbit_lite.rpc.client.call import each
+from orbit_lite.rpc.client.handover import post
 from orbit_lite.rpc.method import Cardinality
 
 MIXED = "a call uses either iterators, or read and write"
@@ -59,7 +61,7 @@ class _Call(BaseCall):
             if end.is_withdrawn:
                 raise asyncio.CancelledError
             head, tail = Metadata(*pairs_of(self._rpc.head)), Metadata(*pairs_of(end.tail))
-            raise api.AioRpcError(end.code, head, tail, end.details, repr(self))
+            raise AioRpcError(end.code, head, tail, end.details, repr(self))
 
 
 async def or_cancel(call: Any, work: Awaitable[Any]) -> Any:

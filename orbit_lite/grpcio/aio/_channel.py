@@ -21,42 +21,8 @@ from orbit_lite.rpc.method import Cardinality
 _LISTS = {shape: f"_{shape.name.lower()}_interceptors" for shape in Cardinality}
 
 
-class _Method(Stub):
-    def __call__(
-        self,
-        request: Any = None,
-        timeout: float | None = None,
-        metadata: Any = None,
-        credentials: Any = None,
-        wait_for_ready: bool | None = None,
-        compression: Any = None,
-        *,
-        request_iterator: Any = None,
-    ) -> Any:
-        link, request = self._channel._link(), request if request_iterator is None else request_iterator
-        if credentials is not None and link.settings.credentials.tls is link.settings.credentials.local is None:
-            raise api.UsageError("Call credentials are only valid on secure channels")
-        if not (interceptors := getattr(self._channel, _LISTS[self.shape])):
-            rpc = Rpc(self, link, timeout, metadata, credentials, wait_for_ready, compression)
-            return CALLS[self.shape](rpc, request)
-        begin = partial(self._begin, compression)
-        for interceptor in reversed(interceptors):
-            intercept = getattr(interceptor, f"intercept_{self.shape.name.lower()}")
-            begin = partial(INTERCEPTED[self.shape], intercept, begin, loop=link.loop)
-        metadata = Metadata.from_tuple(metadata)
-        call = begin(api.ClientCallDetails(self._method, timeout, metadata, credentials, wait_for_ready), request)
-        self._channel._intercepting.add(call._task)
-        call._task.add_done_callback(self._channel._intercepting.discard)
-        return call
-
-    def _begin(self, compression: Any, details: Any, request: Any) -> Any:
-        stub = type(self)(self._channel, details.method, self._request_serializer, self._response_deserializer)
-        options = details.timeout, details.metadata, details.credentials, details.wait_for_ready, compression
-        return CALLS[self.shape](Rpc(stub, self._channel._links.on(asyncio.get_running_loop()), *options), request)
-
-
 class Channel(api.Channel):
-    unary_unary, unary_stream, stream_unary, stream_stream = (_Method.maker(api, shape) for shape in Cardinality)
+    unary_unary, unary_stream, stream_unary, stream_stream = (Stub.maker(api, shape) for shape in Cardinality)
 
     def __init__(self, settings: Settings, interceptors: Any) -> None:
         self._links, given = Links(settings), list(interceptors or ())
@@ -72,6 +38,28 @@ class Channel(api.Channel):
         if self._links.is_closed:
             raise api.UsageError("Channel is closed.")
         return self._links.on(asyncio.get_event_loop())
+
+    def _call(self, stub: Stub, request: Any, options: tuple[Any, ...], _blocks: bool) -> Any:
+        timeout, metadata, credentials, wait_for_ready, compression = options
+        link, shape = self._link(), stub.shape
+        if credentials is not None and not link.settings.credentials.is_secure:
+            raise api.UsageError("Call credentials are only valid on secure channels")
+        if not (interceptors := getattr(self, _LISTS[shape])):
+            return CALLS[shape](Rpc(stub, link, options), request)
+        begin = partial(self._begin, stub, link, compression)
+        for interceptor in reversed(interceptors):
+            intercept = getattr(interceptor, f"intercept_{shape.name.lower()}")
+            begin = partial(INTERCEPTED[shape], intercept, begin, loop=link.loop)
+        metadata = Metadata.from_tuple(metadata)
+        call = begin(api.ClientCallDetails(stub._method, timeout, metadata, credentials, wait_for_ready), request)
+        self._intercepting.add(call._task)
+        call._task.add_done_callback(self._intercepting.discard)
+        return call
+
+    def _begin(self, stub: Stub, link: Link, compression: Any, details: Any, request: Any) -> Any:
+        stub = type(stub)(self, details.method, stub._request_serializer, stub._response_deserializer)
+        options = details.timeout, details.metadata, details.credentials, details.wait_for_ready, compression
+        return CALLS[stub.shape](Rpc(stub, link, options), request)
 
     def get_state(self, try_to_connect: bool = False) -> Any:
         if self._links.is_closed:

@@ -9,7 +9,7 @@ from typing import Any
 
 from orbit_lite.background import create_task
 from orbit_lite.grpcio._interfaces import StatusCode
-from orbit_lite.grpcio._rpc import END, OK
+from orbit_lite.grpcio._rpc import END, OK, WITHDRAWN
 from orbit_lite.grpcio.aio import _interfaces as api
 from orbit_lite.grpcio.aio._call import MIXED, OVER, classes_of, or_cancel
 from orbit_lite.grpcio.aio._metadata import Metadata
@@ -73,9 +73,9 @@ class _Intercepted:
             return await getattr(self._inner, name)()
         try:
             self._task.result()
-            status = api.AioRpcError(OK, details="", debug_error_string="")
+            status = api.AioRpcError(OK, Metadata(), Metadata(), "")
         except asyncio.CancelledError:
-            status = api.AioRpcError(StatusCode.CANCELLED, Metadata(), Metadata(), "Locally cancelled by application!")
+            status = api.AioRpcError(StatusCode.CANCELLED, Metadata(), Metadata(), WITHDRAWN, "")
         except api.AioRpcError as error:
             status = error
         return getattr(status, name)()

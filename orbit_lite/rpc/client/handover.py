@@ -60,7 +60,7 @@ class ToThread(Generic[T]):
             item = self._items.popleft()
             has_room = len(self._items) == CAPACITY // 2 and not self.is_finished
         if has_room:
-            _tell(self._loop, self._room.set)
+            post(self._loop, self._room.set)
         return item
 
     def _take_failure(self) -> BaseException:
@@ -110,14 +110,14 @@ class FromThread(Generic[T]):
                 return False
             self._items.append(item)
             if len(self._items) == 1:
-                _tell(self._loop, self._ready.set)
+                post(self._loop, self._ready.set)
         return True
 
     def end(self) -> None:
         """End the queue: no item follows."""
         with self._changed:
             self._has_ended = True
-            _tell(self._loop, self._ready.set)
+            post(self._loop, self._ready.set)
 
     def close(self) -> None:
         """Note that the reader has left, and wake both sides."""
@@ -125,7 +125,7 @@ class FromThread(Generic[T]):
             if not self._is_closed:
                 self._is_closed = True
                 self._changed.notify_all()
-                _tell(self._loop, self._ready.set)
+                post(self._loop, self._ready.set)
 
     def __aiter__(self) -> FromThread[T]:
         return self
@@ -145,10 +145,10 @@ class FromThread(Generic[T]):
             await self._ready.wait()
 
 
-def _tell(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
+def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
     """Run a callback on the loop. Does nothing if the loop is closed, since nobody waits there then."""
     try:
-        loop.call_soon_threadsafe(callback)
+        loop.call_soon_threadsafe(callback, *args)
     except RuntimeError:
         if not loop.is_closed():
             raise
