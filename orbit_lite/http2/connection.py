@@ -45,7 +45,10 @@ class Connection:
 
     __slots__ = (
         "_closing",
+        "_frame_at",
+        "_frame_end",
         "_frames_sent",
+        "_joinable",
         "_lending",
         "_next_id",
         "_opening",
@@ -129,6 +132,8 @@ class Connection:
         self._lending: Lending | None = None  # most connections need none
         self._opening: ReadyBlock | None = None  # first block of the last whole request or response
         self._closing: ReadyBlock | None = None  # trailers of the last whole response
+        self._joinable = 0  # the stream whose DATA frame at the end of `out` may grow
+        self._frame_at = self._frame_end = 0  # where that frame begins and ends
         self._frames_sent = 0  # DATA frames, or parts of one, that the budgets do not count yet
         self._start()
 
@@ -163,7 +168,7 @@ class Connection:
     def take_output(self) -> bytearray:
         """Remove the output and return it, to be sent now."""
         out, self.out = self.out, bytearray()
-        self.answers = 0
+        self.answers = self._joinable = 0
         self.budgets.frames_sent += self._frames_sent
         self._frames_sent = 0
         return out
@@ -271,8 +276,18 @@ class Connection:
         largest = self.peer.max_frame_size
         out = self.out
         if size <= largest:
-            out += HEAD.pack(size << 8, END_STREAM if end else 0, stream.id)
+            at = len(out)
+            if (
+                self._joinable == stream.id
+                and self._frame_end == at
+                and (whole := at - self._frame_at - 9 + size) <= largest
+            ):  # messages of one turn share a frame, since peers such as Rust's h2 limit small unread frames
+                HEAD.pack_into(out, self._frame_at, whole << 8, END_STREAM if end else 0, stream.id)
+            else:
+                self._joinable, self._frame_at = stream.id, at
+                out += HEAD.pack(size << 8, END_STREAM if end else 0, stream.id)
             out += data
+            self._frame_end = len(out)
             self._frames_sent += 1
         else:
             view = memoryview(data)

@@ -168,7 +168,7 @@ async def test_a_row_of_messages_is_sent_in_ever_larger_batches_until_the_turn_e
             written.append(len(joined.to_server.written))
     await joined.settle()
     written.append(len(joined.to_server.written))
-    batches = [(after - before) // 109 for before, after in pairwise(written)]  # with the head of a frame
+    batches = [(after - before) // 100 for before, after in pairwise(written)]
     assert batches == [8, 16, 16]
     assert await theirs.read() == b"x" * 4000
 

@@ -1,4 +1,4 @@
-"""DATA reaches the peer unchanged, however it is sent."""
+"""DATA that is sent together shares frames, and the peer receives the same bytes."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from tests.http2.conftest import Wire
 
 REQUEST: Fields = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"))
+DATA, END_STREAM = 0, 1
+SMALLEST_LARGEST = 16_384  # of a frame, unless the peer says otherwise (RFC 9113 §4.2)
 
 
 class Sender:
@@ -29,12 +31,20 @@ class Sender:
         FrameReader(self.ours).receive(self.theirs.data_to_send(), 0.0)
         self.deliver()
         self.events: list[h2_events.Event] = []
+        self.frames: list[tuple[int, int, int, int]] = []  # kind, flags, stream, size
 
     def deliver(self) -> list[h2_events.Event]:
         return self.theirs.receive_data(bytes(self.ours.take_output()))
 
     def flush(self) -> None:
-        self.events += self.deliver()
+        output = bytes(self.ours.take_output())
+        at = 0
+        while at < len(output):
+            size = int.from_bytes(output[at : at + 3], "big")
+            stream_id = int.from_bytes(output[at + 5 : at + 9], "big")
+            self.frames.append((output[at + 3], output[at + 4], stream_id, size))
+            at += 9 + size
+        self.events += self.theirs.receive_data(output)
 
     def received(self, stream_id: int) -> bytes:
         return b"".join(
@@ -42,6 +52,43 @@ class Sender:
             for event in self.events
             if isinstance(event, h2_events.DataReceived) and event.stream_id == stream_id
         )
+
+    def data_frames(self) -> list[tuple[int, int, int]]:
+        """flags, stream, size"""
+        return [(flags, stream_id, size) for kind, flags, stream_id, size in self.frames if kind == DATA]
+
+
+def test_messages_sent_together_share_a_frame_with_the_end_of_the_stream() -> None:
+    sender = Sender()
+    stream = sender.ours.open(REQUEST)
+    for piece in (b"one", b"two", b"three"):
+        sender.ours.send_data(stream, piece)
+    sender.ours.send_data(stream, b"", end=True)
+    sender.flush()
+    assert sender.data_frames() == [(END_STREAM, stream.id, 11)]
+    assert sender.received(stream.id) == b"onetwothree"
+
+
+def test_output_that_was_taken_is_not_changed() -> None:
+    sender = Sender()
+    stream = sender.ours.open(REQUEST)
+    sender.flush()
+    sender.ours.send_data(stream, b"eight by")
+    sender.flush()
+    sender.ours.ping(b"eight by")  # as long as what was taken: by its place in the output it looks the same
+    sender.ours.send_data(stream, b"more")
+    sender.flush()
+    assert sender.data_frames() == [(0, stream.id, 8), (0, stream.id, 4)]
+    assert sender.received(stream.id) == b"eight bymore"
+
+
+def test_a_frame_grows_no_further_than_the_peer_allows() -> None:
+    sender = Sender()
+    stream = sender.ours.open(REQUEST)
+    for _ in range(3):
+        sender.ours.send_data(stream, b"x" * (SMALLEST_LARGEST // 2))
+    sender.flush()
+    assert [size for _, _, size in sender.data_frames()] == [SMALLEST_LARGEST, SMALLEST_LARGEST // 2]
 
 
 STEPS = st.lists(
@@ -79,11 +126,11 @@ def test_the_peer_gets_the_same_bytes_however_they_are_sent(steps: list[tuple[st
     assert ended == set(sent)
 
 
-def test_small_messages_allow_the_peer_two_updates_each(client: Wire) -> None:
-    """A peer may answer every message by a WINDOW_UPDATE for stream and connection."""
+def test_joined_messages_allow_the_peer_as_many_updates_as_single_ones(client: Wire) -> None:
+    """A peer may answer every message by a WINDOW_UPDATE for stream and connection, whatever frames they came in."""
     stream = client.open(end=False)
     for _ in range(3000):
         client.connection.send_data(stream, b"x")
-    assert len(client.take()) == 3000
+    assert len(client.take()) == 1
     client.give(*[client.window(stream.id, 1) + client.window(0, 1) for _ in range(3000)])
     assert not client.connection.has_failed
