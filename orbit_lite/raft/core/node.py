@@ -353,6 +353,8 @@ class RaftCore(RaftState):
 
     def first_index_after(self, meta: SnapshotMeta) -> int:
         """Return where the log begins after this snapshot: some entries stay for followers that are behind."""
+        if meta.index < self.first_index:  # a leader's snapshot has overtaken it
+            return meta.index + 1
         config = self.config
         first = max(
             meta.index + 1 - config.snapshot_trailing_entries,

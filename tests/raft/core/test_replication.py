@@ -380,6 +380,7 @@ def test_some_entries_stay_behind_a_snapshot_for_those_a_little_behind(solo: Mak
     meta = compacted(node, 8)
     assert (node.core.first_index, node.core.last_index) == (7, 8)
     assert node.core.first_index_after(meta) == 7
+    assert node.core.first_index_after(replace(meta, index=3)) == 4  # a store refuses a gap, also after an older one
     node.core.compacted(replace(meta, index=3))  # older: has no effect
     assert node.core.snapshot == meta
 
