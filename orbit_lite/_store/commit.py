@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
+from orbit_lite._runtime.futures import Batched
 from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite._store.entry import write_commit
 from orbit_lite.converters.records import (
@@ -38,44 +38,27 @@ class Commit:
     it have left, if it is larger than an entry. version: the oldest one of entries that can express it.
     """
 
-    __slots__ = (
-        "_answers",
-        "_calls",
-        "_repeated",
-        "_rows",
-        "_size",
-        "actors",
-        "changes",
-        "data",
-        "moments",
-        "parts",
-        "set",
-        "version",
-        "waiting",
-    )
+    data = b""
+    parts = 0
+    #: Once changes have joined it: their most bytes without the state, their rows and their answers.
+    _size = 0
+    _rows: dict[str, dict[bytes, bytes | None]]
+    _answers: dict[str, str]
+    _repeated: dict[str, str]
 
-    def __init__(self, set: ChangeSet, done: asyncio.Future[None]) -> None:
+    def __init__(self, set: ChangeSet, done: Batched) -> None:
         self.set = set
-        self.changes = list(set.changes)
-        self.actors = [actor_to_text(change.actor) for change in self.changes]
+        self.changes = [*set.changes]
+        self.actors: list[str] = []
         self.waiting = [done]
         self.moments: tuple[Moment, ...] = ()
-        self.data = b""
-        self.parts = 0
         self.version = 2 if set.nested else 1
-        for change in self.changes:
+        for change in set.changes:
+            self.actors.append(actor_to_text(change.actor))
             if change.spaces or change.index_keys:
                 self.version = 3
-        #: The answers and rows of one actor's merged changes, and the most bytes of these changes without the state.
-        self._rows: dict[str, dict[bytes, bytes | None]] = {}
-        self._answers: dict[str, str] = {}
-        self._repeated: dict[str, str] = {}
-        self._size = 0
-
-    @property
-    def is_single(self) -> bool:
-        """Whether later changes of the same actor may join."""
-        return len(self.changes) == 1 and not self.set.transaction and not self.set.nested
+        #: Whether later changes of the same actor may join.
+        self.is_single = len(set.changes) == 1 and not set.transaction and not set.nested
 
     @property
     def novelty(self) -> str:
@@ -100,8 +83,7 @@ class Commit:
         if size + len(change.state or b"") > room:
             return False
         if not self._size:  # this is the second change
-            self._answers.update(earlier.answers)
-            self._repeated.update(earlier.repeated)
+            self._rows, self._answers, self._repeated = {}, {**earlier.answers}, {**earlier.repeated}
             self._calls = {call.name: call for call in earlier.later}
         for name in change.cancelled:
             self._calls.pop(name, None)
@@ -194,7 +176,7 @@ def _size(change: Change) -> int:
     if change.spaces or change.index_keys:
         _check(change)
     texts = 2 * (len(change.answers) + len(change.repeated)) + len(change.cancelled) + 5 * len(change.later)
-    return PER_ITEM * texts + len(b"".join(pack_change(change, "")[3:]))
+    return PER_ITEM * texts + len(pack_change(change, "")) - len(change.state or b"")
 
 
 def _shortened(answers: Mapping[str, str]) -> dict[str, str]:

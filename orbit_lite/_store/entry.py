@@ -10,7 +10,7 @@ import struct
 from collections.abc import Sequence
 from io import BytesIO
 from itertools import repeat
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from orbit_lite.converters.records import (
     END,
@@ -22,6 +22,7 @@ from orbit_lite.converters.records import (
     StoredChange,
     change_to_proto,
     check_fields,
+    named,
     pack_change,
     stored_from_proto,
     unpack_change,
@@ -35,9 +36,11 @@ from orbit_proto.orbit import lite
 #: PACKED, number, now_ms, version, the part's position; how many commits and updates; the sizes of journal, claims,
 #: aborts, homes and part. Then come the journal, the commits, the updates, each after its size, the rest, and END.
 _ENTRY: Final = struct.Struct("<cQQB8I")
-#: PACKED, begun; how many parts, changes and nested transactions; the sizes of the transaction's id and result.
-#: A nested transaction is written as a commit without changes.
-_COMMIT: Final = struct.Struct("<cQ5I")
+#: PACKED, how many changes, and whether _ABOUT follows them.
+_COMMIT: Final = struct.Struct("<cI?")
+#: The sizes of the transaction's id and result, begun; how many nested transactions, each in the same form, and parts.
+_ABOUT: Final = struct.Struct("<2IQ2I")
+_NO_TRANSACTION: Final = "", "", 0, (), 0
 
 
 class StoredCommit(NamedTuple):
@@ -108,7 +111,7 @@ def read_entry(data: bytes) -> Entry:
     try:
         numbers = _ENTRY.unpack(read(_ENTRY.size))
         _, number, now_ms, version, position, commits, updates, journal, claims, aborts, homes, part = numbers
-        entry = Entry(
+        entry = (
             read(journal).decode(),
             number,
             now_ms,
@@ -119,19 +122,30 @@ def read_entry(data: bytes) -> Entry:
             unpack_texts(read(aborts)) if aborts else (),
             unpack_texts(read(homes)) if homes else (),
             (position, read(part)) if part else None,
+            None,
         )
     except UNREADABLE as error:
         raise ParseError(f"an entry cannot be read: {error!r}") from error
     if read() != END:
         raise ParseError("an entry cannot be read: its size is not that of its content")
-    return entry
+    return named(Entry, entry)
 
 
 def _unpack_commit(read: Read) -> StoredCommit:
-    _, begun, parts, count, nested, transaction, result = _COMMIT.unpack(read(_COMMIT.size))
+    _, count, has_about = _COMMIT.unpack(read(_COMMIT.size))
     changes = [*map(unpack_change, repeat(read, count))]
-    inner = [NestedTransaction(*one[1:4]) for one in map(_unpack_commit, repeat(read, nested))] if nested else []
-    return StoredCommit(changes, read(transaction).decode(), read(result).decode(), begun, inner, parts)
+    return named(StoredCommit, (changes, *(_unpack_about(read) if has_about else _NO_TRANSACTION)))
+
+
+def _unpack_about(read: Read) -> tuple[Any, ...]:
+    transaction, result, begun, nested, parts = _ABOUT.unpack(read(_ABOUT.size))
+    return (
+        read(transaction).decode(),
+        read(result).decode(),
+        begun,
+        tuple(NestedTransaction(*one[:3]) for one in map(_unpack_about, repeat(read, nested))) if nested else (),
+        parts,
+    )
 
 
 def _unpack_update(read: Read) -> lite.RecordedCallUpdate:
@@ -151,21 +165,23 @@ def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[st
         old.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
         return bytes(lite.RecordsEntry(commits=[old]))
     try:
-        transaction, result = told.transaction.encode(), told.result.encode()
-        pieces = [_COMMIT.pack(PACKED, told.begun, 0, len(changes), len(told.nested), len(transaction), len(result))]
-        for more in map(pack_change, changes, actors):
-            pieces += more
-        for inner in told.nested:
-            pieces += [write_commit(ChangeSet((), inner.id, inner.result, inner.begun), (), (), is_packed=True)]
-        return b"".join([*pieces, transaction, result])
+        has_about = told.transaction or told.nested or told.result or told.begun
+        packed = _COMMIT.pack(PACKED, len(changes), has_about) + b"".join(map(pack_change, changes, actors))
+        return packed + _pack_about(told.transaction, told.result, told.begun, told.nested) if has_about else packed
     except UNWRITABLE as error:
         raise SerializationError(f"a change has a value outside the range of its field: {error}") from error
+
+
+def _pack_about(transaction: str, result: str, begun: int, nested: Sequence[NestedTransaction]) -> bytes:
+    name, text = transaction.encode(), result.encode()
+    pieces = [_ABOUT.pack(len(name), len(text), begun, len(nested), 0), name, text]
+    return b"".join(pieces + [_pack_about(inner.id, inner.result, inner.begun, ()) for inner in nested])
 
 
 def name_parts(count: int, *, is_packed: bool) -> bytes:
     """Return the commit that stands for its author's parts."""
     old = lite.RecordsEntry(commits=[lite.RecordsCommit(parts=count)])
-    return _COMMIT.pack(PACKED, 0, count, 0, 0, 0, 0) if is_packed else bytes(old)
+    return _COMMIT.pack(PACKED, 0, True) + _ABOUT.pack(0, 0, 0, 0, count) if is_packed else bytes(old)
 
 
 def read_commit(data: bytes) -> StoredCommit:
@@ -183,7 +199,7 @@ def _read_old(data: bytes) -> Entry:
     for one in old.commits:
         changes = list(map(stored_from_proto, one.changes))
         nested = [NestedTransaction(inner.id, inner.result, inner.begun) for inner in one.nested]
-        commits.append(StoredCommit(changes, one.transaction, one.result, one.begun, nested, one.parts))
+        commits.append(StoredCommit(changes, one.transaction, one.result, one.begun, tuple(nested), one.parts))
     present = vars(old)  # reading an absent message creates it
     part = (old.part.position, old.part.data) if "part" in present else None
     head = old.journal, old.number, old.now_ms, old.version or 1

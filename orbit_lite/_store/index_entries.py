@@ -94,11 +94,10 @@ class IndexEntries:
     def replace(self, actor: str, packed: bytes | None) -> None:
         """Set all index keys of an actor; None if its record is deleted."""
         recent = self._layers.recent
-        if (earlier := recent.index_keys.get(actor)) != packed or packed is None:
-            recent.unsorted.setdefault(actor, earlier)
-            recent.index_keys[actor] = packed
-            if packed:
-                recent.weight += OVERHEAD + 2 * len(packed)
+        recent.unsorted.setdefault(actor, recent.index_keys.get(actor))
+        recent.index_keys[actor] = packed
+        if packed:
+            recent.weight += OVERHEAD + 2 * len(packed)
 
     def fill(self, actor: str, packed: bytes) -> None:
         """Set an actor's keys in some indexes, and keep those in the others."""

@@ -22,10 +22,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
+from operator import attrgetter
 from typing import Any, Final, Protocol
 
-from orbit_lite._runtime.futures import settle
+from orbit_lite._runtime.futures import Batched, settle, tell
 from orbit_lite._store.answers import NOTE, RESTORED, UNDONE, Failure
 from orbit_lite._store.commit import PER_ITEM, Commit
 from orbit_lite._store.entry import Draft, name_parts
@@ -116,10 +117,10 @@ class _Entry:
 
     def settle(self, reply: lite.RecordsReply) -> None:
         """Tell all callers what the cluster has decided."""
-        refused = {refusal.position: refusal for refusal in reply.refused}
-        for position, commit in enumerate(self.commits):
-            settle(commit.waiting, _error_of(refused[position]) if position in refused else None)
-        outcomes = iter(reply.outcomes)
+        for refusal in reply.refused:
+            settle(self.commits[refusal.position].waiting, _error_of(refusal))
+        _end(self.commits, None)
+        outcomes = iter(reply.outcomes if self.draft.aborts else ())
         for question in self.questions:
             if question.kind == "aborts":
                 outcome, *_ = islice(outcomes, len(question.items))
@@ -294,7 +295,8 @@ class Journal:
         return await answer
 
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        done = Batched()
+        done.listeners = []
         commit = Commit(changes, done)
         self._arrived += 1
         if (since := moment()) is not None:
@@ -330,7 +332,7 @@ class Journal:
                     break
                 began, is_shared, self._arrived = now(), self._arrived > 1, 0
                 try:
-                    with joint("entry", [since for commit in entry.commits for since in commit.moments]):
+                    with joint("entry", [*chain(*map(attrgetter("moments"), entry.commits))]):
                         reply = await self._decide(self._write(entry))
                     if reply.is_moved:
                         raise StateUnavailable(MOVED)
@@ -377,10 +379,10 @@ class Journal:
                 entry.draft.commits.append(piece)
                 self._remove(commit)
                 entry.commits.append(commit)
-                entry.draft.version = max(entry.draft.version, commit.version)
             else:
                 break
         self._commits.extendleft(reversed(passed))
+        entry.draft.version = max([entry.draft.version, *map(attrgetter("version"), entry.commits)])
         if self._questions:
             self._take_questions(entry)
         return None if entry.is_empty else entry
@@ -500,7 +502,7 @@ class Journal:
         """Fail everything in an entry, and the later changes of its actors, which build on it."""
         is_unsure = isinstance(error, StateUnknown)
         for commit in entry.commits:
-            settle(commit.waiting, error if is_unsure else _refusal(error.message, retryable=error.retryable))
+            _end([commit], error if is_unsure else _refusal(error.message, retryable=error.retryable))
         settle([question.answer for question in entry.questions], error)
         if entry.partial is not None and entry.partial is self._partial:  # no entry will name its parts
             self._refuse(entry.partial, _refusal(error.message, retryable=is_unsure or error.retryable))
@@ -511,15 +513,14 @@ class Journal:
 
     def _refuse(self, commit: Commit, refusal: CommitRefused) -> None:
         self._remove(commit)
-        settle(commit.waiting, refusal)
+        _end([commit], refusal)
 
     def _remove(self, commit: Commit) -> None:
         self._commits.remove(commit)
         if self._partial is commit:
             self._partial = None
-        for actor in commit.actors:
-            if self._last.get(actor) is commit:
-                del self._last[actor]
+        if commit.is_single and self._last.get(actor := commit.actors[0]) is commit:
+            del self._last[actor]
 
     async def drain(self, limit: float) -> None:
         """Wait until all pending requests are decided, for at most `limit` seconds."""
@@ -540,10 +541,17 @@ class Journal:
 
     def _give_up(self) -> None:
         for commit in self._commits:
-            settle(commit.waiting, _refusal("the node is shutting down"))
+            _end([commit], _refusal("the node is shutting down"))
         settle([question.answer for question in self._questions], DrainingError("the node is shutting down"))
         for waiting in (self._commits, self._last, self._questions):
             waiting.clear()
+
+
+def _end(commits: Sequence[Commit], error: OrbitError | None) -> None:
+    """End the commits that are still open, and wake the callers of all in one callback."""
+    if waiting := [*chain(*map(attrgetter("waiting"), commits))]:
+        settle(waiting, error)
+        waiting[0].get_loop().call_soon(tell, iter(waiting))
 
 
 def _kept(state: RecordsState, id: str, actor: str = "") -> tuple[Result | None, bool]:

@@ -127,7 +127,7 @@ class Tables(Protocol):
     def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
         """Return the result of a call of the actor, or of a transaction, for which `actor` is empty.
 
-        spans: where to look for it, one after the other.
+        spans: where to look for it, the latest first.
         """
 
     def call(self, number: int) -> StoredCall | None: ...

@@ -19,6 +19,7 @@ from collections.abc import Container, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from heapq import merge
+from operator import attrgetter
 from typing import Final
 
 from orbit_lite._store.answers import failure_in
@@ -26,6 +27,7 @@ from orbit_lite._store.entry import Entry, StoredCommit, read_commit
 from orbit_lite._store.index_entries import IndexEntries
 from orbit_lite._store.layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
 from orbit_lite._store.rows import NO_SPACE, Rows
+from orbit_lite.codec.wire import varint
 from orbit_lite.converters.records import StoredChange, unpack_index_keys
 from orbit_lite.errors import quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
@@ -48,6 +50,9 @@ __all__ = [
 #: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
+_ACTOR: Final = attrgetter("actor")
+#: The tag of `lite.RecordsReply.epoch`. Most replies have nothing else, and every member writes them.
+_EPOCH: Final = b"\x08"
 
 
 @dataclass(slots=True)
@@ -71,6 +76,10 @@ class Head:
     calls: int = 0
     parked: int = 0
     moved_to: str = ""
+
+
+def _refused(reason: str) -> lite.RefusedCommit:
+    return lite.RefusedCommit(reason=reason)
 
 
 def _parts_of(author: str) -> StoredSpace:
@@ -199,9 +208,7 @@ class RecordsState(Layers):
         for position, commit in enumerate(entry.commits):
             if commit.parts and len(parts := self._take_parts(entry.journal)) == commit.parts:
                 commit = entry.commits[position] = read_commit(b"".join(parts))  # noqa: PLW2901
-            if (refusal := self._refusal(commit)) is None:
-                self._commit(commit)
-            else:
+            if (refusal := self._commit(commit)) is not None:
                 refusal.position = position
                 refused.append(refusal)
         for actor in entry.claims:
@@ -211,7 +218,9 @@ class RecordsState(Layers):
             self._update(update)
         if entry.part is not None:
             self._keep_part(entry.journal, *entry.part)
-        reply = bytes(lite.RecordsReply(index, refused, outcomes))
+        reply = _EPOCH + varint(index)
+        if refused or outcomes:
+            reply += bytes(lite.RecordsReply(0, refused, outcomes))
         head.authors[entry.journal] = entry.number, self._span, reply
         return reply
 
@@ -258,42 +267,36 @@ class RecordsState(Layers):
         self.rows.write(space.id, dict.fromkeys(parts))
         return [part or b"" for part in parts.values()]
 
-    def _refusal(self, commit: StoredCommit) -> lite.RefusedCommit | None:
-        """Return why none of a commit's changes may be applied, or None."""
-        if reason := self._conflict(commit):
-            return lite.RefusedCommit(reason=reason)
-        for change in commit.changes:
-            if change.index_keys:
-                return self.indexes.refusal(commit.changes)
-        return None
-
-    def _conflict(self, commit: StoredCommit) -> str:
-        """Return how a commit conflicts with earlier entries, or an empty text."""
-        if commit.parts:
-            return "its first parts came too long ago"
-        changes, transaction = commit.changes, commit.transaction
-        if transaction and (problem := self._problem_with(transaction, commit.begun)):
-            return problem
-        for inner in commit.nested:
+    def _commit(self, commit: StoredCommit) -> lite.RefusedCommit | None:
+        """Apply all changes of a commit, or return why none of them may be applied."""
+        changes, transaction, result, begun, nested, parts = commit
+        if parts:
+            return _refused("its first parts came too long ago")
+        if transaction and (problem := self._problem_with(transaction, begun)):
+            return _refused(problem)
+        for inner in nested:
             if problem := self._problem_with(inner.id, inner.begun):
-                return f"nested transaction {quote(inner.id)}: {problem}"
+                return _refused(f"nested transaction {quote(inner.id)}: {problem}")
+        has_keys = False
         for change in changes:
-            record = self.version_of(change.actor)
+            record = self.recent.records.get(change.actor) or self.version_of(change.actor)
             if record is None or record[0] != change.epoch:
-                return f"{quote(change.actor)} has begun another life since"
+                return _refused(f"{quote(change.actor)} has begun another life since")
             if record[1] != change.read:
-                return f"the record of {quote(change.actor)} has version {record[1]}, not {change.read}"
-        if len(changes) > 1 and len({change.actor for change in changes}) < len(changes):
-            return "it changes an actor twice"
-        return ""
-
-    def _commit(self, commit: StoredCommit) -> None:
-        for change in commit.changes:
+                return _refused(f"the record of {quote(change.actor)} has version {record[1]}, not {change.read}")
+            if change.index_keys:
+                has_keys = True
+        if len(changes) > 1 and len({*map(_ACTOR, changes)}) < len(changes):
+            return _refused("it changes an actor twice")
+        if has_keys and (refusal := self.indexes.refusal(changes)) is not None:
+            return refusal
+        for change in changes:
             self._change(change)
-        for inner in commit.nested:
+        for inner in nested:
             self._remember(inner.id, inner.result)
-        if commit.transaction:
-            self._remember(commit.transaction, commit.result)
+        if transaction:
+            self._remember(transaction, result)
+        return None
 
     def _problem_with(self, transaction: str, begun: int) -> str:
         """Return why an attempt cannot commit, or an empty text. begun: its coordinator knew the results up to then."""
@@ -307,17 +310,24 @@ class RecordsState(Layers):
     def _change(self, change: StoredChange) -> None:
         actor, epoch, read, version, state, answers, repeated, cancelled, keys, later, spaces = change
         recent = self.recent
-        if version != read:
-            recent.records[actor] = None if state is None else (epoch, version, state)
-            self.head.records += (state is not None) - (read > 0)  # version 0: there was none
-            recent.weight += OVERHEAD + len(state or b"")
-            self.indexes.replace(actor, None if state is None else keys)
-            if state is None:
-                self.rows.delete(actor)
-            elif spaces:
+        if version == read:
+            if read and keys:
+                self.indexes.fill(actor, keys)
+        elif state is None:
+            recent.records[actor] = None
+            recent.weight += OVERHEAD
+            self.head.records -= read > 0  # version 0: there was none
+            self.indexes.replace(actor, None)
+            self.rows.delete(actor)
+        else:
+            recent.records[actor] = epoch, version, state
+            recent.weight += OVERHEAD + len(state)
+            if not read:
+                self.head.records += 1
+            if recent.index_keys.get(actor) != keys:
+                self.indexes.replace(actor, keys)
+            if spaces:
                 self.rows.apply(change)
-        elif read and keys:
-            self.indexes.fill(actor, keys)
         if answers:
             self._keep_answers(actor, answers)
         if repeated:
@@ -336,7 +346,7 @@ class RecordsState(Layers):
         """The answer to a scheduled call need not be kept: the call is removed or retried."""
         recent, span, index = self.recent, self.head.now_ms // SPAN_MS, self.head.index
         for call, result in answers.items():
-            if (delivery := delivery_of(call)) is None:
+            if "@" not in call or (delivery := delivery_of(call)) is None:
                 recent.results[call, actor] = span, index, result
                 recent.weight += OVERHEAD + len(result)
             elif failure_in(result) is None:

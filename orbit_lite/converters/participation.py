@@ -122,8 +122,8 @@ def _pack_held(held: Held) -> bytes:
     change = held.change
     try:
         texts = pack_texts((str(held.home), held.flaw))
-        pieces = () if change is None else pack_change(change, actor_to_text(change.actor))
-        return b"".join([_HELD.pack(held.lock, held.turn, len(texts), bool(pieces)), texts, *pieces, END])
+        packed = b"" if change is None else pack_change(change, actor_to_text(change.actor))
+        return b"".join([_HELD.pack(held.lock, held.turn, len(texts), bool(packed)), texts, packed, END])
     except UNWRITABLE as error:
         raise SerializationError(f"what a transaction has changed cannot be sent: {error}") from error
 
@@ -137,6 +137,8 @@ def _unpack_held(data: bytes) -> Held:
         raise ParseError(f"cannot be read: {error!r}") from error
     if read() != END:
         raise ParseError("its size is not that of its content")
+    if change is not None:
+        change._packed = data[_HELD.size + size : -1]
     return Held(NodeId.parse(home), lock, change, turn, flaw)
 
 

@@ -38,9 +38,14 @@ UNREADABLE: Final = (struct.error, ValueError)
 END: Final = b"\xff"
 #: Returns the next so many bytes.
 Read: TypeAlias = Callable[[int], bytes]
-#: epoch, read, version; the sizes of actor, state, answers, repeated, cancelled, index keys; how many calls and spaces.
+#: epoch, read, version; the size of the actor with the answers, and of the state; whether _EXTRAS follow them.
 #: A size of -1 stands for None.
-_CHANGE: Final = struct.Struct("<3Q8i")
+_CHANGE: Final = struct.Struct("<3Q2i?")
+#: The sizes of repeated, cancelled and index keys; how many calls and spaces.
+_EXTRAS: Final = struct.Struct("<5i")
+_NO_EXTRAS: Final[tuple[object, ...]] = {}, (), b"", (), {}
+#: Makes a named tuple of a plain one, in half the time of its constructor.
+named: Final = tuple.__new__
 #: When a scheduled call is due, and the size of its texts.
 _CALL: Final = struct.Struct("<Qi")
 #: is_cleared; the sizes of name, floor and header; how many rows.
@@ -73,7 +78,9 @@ class StoredChange(NamedTuple):
         """Raises ParseError for an actor that cannot be read."""
         cancelled, keys, calls, spaces = self[7:]
         later = tuple([LaterCall(call[0], actor_from_text(call[1]), *call[2:]) for call in calls]) if calls else ()
-        return Change(actor_from_text(self.actor), *self[1:7], later, cancelled, spaces, unpack_index_keys(keys))
+        return Change(
+            actor_from_text(self.actor), *self[1:7], later, cancelled, spaces, unpack_index_keys(keys) if keys else ()
+        )
 
 
 def pack_texts(texts: Iterable[str]) -> bytes:
@@ -86,17 +93,26 @@ def unpack_texts(data: bytes) -> list[str]:
     return list(map(bytes.decode, data.split(END)[:-1]))
 
 
-def pack_change(change: Change, actor: str) -> list[bytes]:
-    """Return a packed change in pieces. actor: its text form. This, or joining them, raises one of UNWRITABLE."""
-    name, state = actor.encode(), change.state
+def pack_change(change: Change, actor: str) -> bytes:
+    """Return a packed change. actor: its text form. Raises one of UNWRITABLE."""
+    if change._packed:
+        return change._packed
+    texts, state = END.join(map(str.encode, chain((actor,), *change.answers.items()))), change.state
+    has_extras = change.spaces or change.later or change.index_keys or change.repeated or change.cancelled
+    size = -1 if state is None else len(state)
+    packed = (
+        _CHANGE.pack(change.epoch, change.read, change.version, len(texts), size, has_extras) + texts + (state or b"")
+    )
+    return packed + _pack_extras(change) if has_extras else packed
+
+
+def _pack_extras(change: Change) -> bytes:
     lists = (
-        pack_texts(chain(*change.answers.items())) if change.answers else b"",
         pack_texts(chain(*change.repeated.items())) if change.repeated else b"",
         pack_texts(change.cancelled) if change.cancelled else b"",
         pack_index_keys(change.index_keys) if change.index_keys else b"",
     )
-    sizes = len(name), -1 if state is None else len(state), *map(len, lists), len(change.later), len(change.spaces)
-    pieces = [_CHANGE.pack(change.epoch, change.read, change.version, *sizes), name, state or b"", *lists]
+    pieces = [_EXTRAS.pack(*map(len, lists), len(change.later), len(change.spaces)), *lists]
     for call in change.later:
         texts = pack_texts((call.name, actor_to_text(call.target), call.method, call.arguments, call.every))
         pieces += _CALL.pack(call.due, len(texts)), texts
@@ -106,31 +122,26 @@ def pack_change(change: Change, actor: str) -> list[bytes]:
         pieces += _SPACE.pack(space.is_cleared, *sizes), name, floor, header or b""
         for key, value in space.rows.items():
             pieces += _ROW.pack(len(key), -1 if value is None else len(value)), key, value or b""
-    return pieces
+    return b"".join(pieces)
 
 
 def unpack_change(read: Read) -> StoredChange:
     """Read a packed change. Raises one of UNREADABLE."""
-    numbers = _CHANGE.unpack(read(_CHANGE.size))
-    epoch, before, version, actor, state, answers, repeated, cancelled, keys, calls, spaces = numbers
-    return StoredChange(
-        read(actor).decode(),
-        epoch,
-        before,
-        version,
-        None if state < 0 else read(state),
-        _unpack_answers(read(answers)) if answers else {},
-        _unpack_answers(read(repeated)) if repeated else {},
+    epoch, before, version, size, state, has_extras = _CHANGE.unpack(read(_CHANGE.size))
+    texts = map(bytes.decode, read(size).split(END))
+    main = next(texts), epoch, before, version, None if state < 0 else read(state), dict(zip(texts, texts))  # noqa: B905
+    return named(StoredChange, main + (_unpack_extras(read) if has_extras else _NO_EXTRAS))
+
+
+def _unpack_extras(read: Read) -> tuple[object, ...]:
+    repeated, cancelled, keys, calls, spaces = _EXTRAS.unpack(read(_EXTRAS.size))
+    return (
+        _paired(unpack_texts(read(repeated))) if repeated else {},
         tuple(unpack_texts(read(cancelled))) if cancelled else (),
         read(keys),
         tuple(map(_unpack_call, repeat(read, calls))) if calls else (),
         dict(map(_unpack_space, repeat(read, spaces))) if spaces else {},
     )
-
-
-def _unpack_answers(data: bytes) -> dict[str, str]:
-    texts = map(bytes.decode, data.split(END))
-    return dict(zip(texts, texts))  # noqa: B905  # nothing follows the last END
 
 
 def _unpack_call(read: Read) -> tuple[str, str, str, str, int, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 from orbit_lite.errors import ParseError, quote
@@ -12,8 +13,11 @@ from orbit_lite.model.identifiers import AddressableReference, Int32Key, Int64Ke
 _KINDS: Final[Mapping[type[Key], str]] = {StringKey: "s", Int32Key: "i", Int64Key: "l", NoKey: "n"}
 #: Bytes of a text that PostgreSQL stores unhashed.
 PLAIN: Final = 1024
+#: Few, since a name may be long.
+_REMEMBERED: Final = 2_048
 
 
+@lru_cache(_REMEMBERED)
 def actor_to_text(actor: AddressableReference) -> str:
     """Return the actor's text form. Raises ParseError for a type whose name has a ':'."""
     name, key = actor.addressable_type, actor.key
@@ -29,6 +33,7 @@ def key_of(text: str) -> bytes:
     return key if len(key) <= PLAIN else key[:PLAIN] + hashlib.sha256(key).digest()
 
 
+@lru_cache(_REMEMBERED)
 def actor_from_text(text: str) -> AddressableReference:
     """Read what `actor_to_text` returned. Raises ParseError."""
     name, _, rest = text.partition(":")

@@ -39,7 +39,7 @@ class TransactionContext:
         return self.since, self.id
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Held:
     """What an attempt holds at one actor.
 

@@ -84,7 +84,7 @@ class RecordedCall:
     problem: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Life:
     """A claim's result: the epoch of the actor's new life, and the contents of its record.
 
@@ -101,7 +101,7 @@ class Life:
     index_keys: Sequence[IndexKey] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Change:
     """What a commit does to one actor.
 
@@ -131,6 +131,8 @@ class Change:
     cancelled: Sequence[str] = ()
     spaces: Mapping[str, SpaceChange] = field(default_factory=dict)
     index_keys: Sequence[IndexKey] = ()
+    #: The bytes in which it came from a participant. They go into the entry as they are.
+    _packed: bytes = field(default=b"", init=False, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +144,7 @@ class NestedTransaction:
     begun: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class ChangeSet:
     """Changes that take effect together or not at all.
 
@@ -167,7 +169,7 @@ class Outcome:
     result: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class TransactionEnd:
     """The end of a transaction, as each node applies it.
 

@@ -20,6 +20,7 @@ from binascii import crc32
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import fields
+from operator import add
 from pathlib import Path
 from typing import Any, Final
 
@@ -136,9 +137,9 @@ class SqliteTables(RowTables):
         return () if row is None else [(span, call, result) for span, call, result in json.loads(row[0])]
 
     def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
-        query = "SELECT span, entry, result FROM results WHERE span = ? AND call = ? AND actor = ?"
-        rows = (first(self._reader, query, span, call, actor) for span in spans)
-        return next((row for row in rows if row is not None), None)
+        query = "SELECT span, entry, result FROM results WHERE call = ? AND actor = ? AND span IN"
+        rows = self._reader.execute(f"{query} ({','.join('?' * len(spans))})", (call, actor, *spans)).fetchall()
+        return max(rows, default=None)
 
     def number(self, actor: str, name: str) -> int | None:
         row = first(self._reader, "SELECT number FROM calls WHERE actor = ? AND name = ?", actor, name)
@@ -215,8 +216,8 @@ class SqliteTables(RowTables):
         )
         repeated = [(actor, answers[-1][0], json.dumps(answers)) for actor, answers in sorted(recent.repeated.items())]
         put(self._writer, "REPLACE INTO repeated (actor, span, answers) VALUES", repeated)
-        results = sorted((span, *key, entry, result) for key, (span, entry, result) in recent.results.items())
-        put(self._writer, "REPLACE INTO results (span, call, actor, entry, result) VALUES", results)
+        results = sorted(map(add, recent.results, recent.results.values()))
+        put(self._writer, "REPLACE INTO results (call, actor, span, entry, result) VALUES", results)
         calls = sorted(recent.calls.items())
         for_keys(
             self._writer, "DELETE FROM calls WHERE number IN", [number for number, _ in calls]
