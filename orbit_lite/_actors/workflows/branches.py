@@ -19,7 +19,7 @@ class Branch:
         name: its parent's name, and its number among that one's children.
         anchor: the position of the last step or signal that it has awaited, or its parent before it began.
         patches: by name, the place that decides `patched`, and its last answer.
-        children, futures, requests, uuids: how many it has made.
+        children, futures, requests: how many it has made.
     """
 
     name: str = "0"
@@ -28,7 +28,6 @@ class Branch:
     children: int = 0
     futures: int = 0
     requests: int = 0
-    uuids: int = 0
 
     def fork(self) -> Branch:
         """Return the branch of a new task."""

@@ -76,6 +76,15 @@ _MOST_LOSSES = 10
 _RECEIPTS = 8
 
 
+def new_replay(runs: Runs, run: RunRow, history: Sequence[StepRow], findings: Findings) -> Replay:
+    """Begin a workflow's code. Raises OrbitError with the reason for a pause."""
+    if (method := runs.cell.actor_type.methods.get(run.method)) is None or not is_workflow(method.function):
+        raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
+    context = workflow_context(runs.turns)
+    context.run(runs.workflows.launchers.enter, run.launcher)
+    return Replay(method, runs.cell.instance, run, history, findings, context=context, clock=runs.now)
+
+
 class _Presence(ActorCall):
     """Counts an execution among the node's calls, so that a drain waits for its steps, and then cuts it off."""
 
@@ -231,7 +240,9 @@ class Execution:
     async def _play(self, history: Sequence[StepRow]) -> None:
         """Run the workflow's code until the run ends, starts over, pauses or waits."""
         try:
-            replay = self._replay = await replayed(partial(self._new_replay, history))
+            if (losses := self.run.losses) >= _MOST_LOSSES and self.run.lost_at == self._next:
+                raise InvocationFailed(f"it was lost {losses} times without a new step, and may be what ends its node")
+            replay = self._replay = await replayed(partial(new_replay, self.activation, self.run, history))
         except OrbitError as error:
             await self._pause(error.message)
             return
@@ -261,17 +272,6 @@ class Execution:
             self._replay.reveal_causes()
             facts = quote(self._id), self._actor, type(error).__name__, when
             _log.log(level, "a task of run %s of %s has raised %s, and was %s awaited", *facts, exc_info=error)
-
-    def _new_replay(self, history: Sequence[StepRow], findings: Findings) -> Replay:
-        """Begin the workflow's code. Raises OrbitError with the reason for a pause."""
-        run, cell = self.run, self.activation.cell
-        if run.losses >= _MOST_LOSSES and run.lost_at == self._next:
-            raise InvocationFailed(f"it was lost {run.losses} times without a new step, and may be what ends its node")
-        if (method := cell.actor_type.methods.get(run.method)) is None or not is_workflow(method.function):
-            raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
-        context = workflow_context(self.activation.turns)
-        context.run(self.activation.workflows.launchers.enter, run.launcher)
-        return Replay(method, cell.instance, run, history, findings, context=context, clock=self.activation.now)
 
     async def _drive(self) -> bool:
         """Do what the code asks for. Return True once it asks for no more, and False to leave memory."""
@@ -421,8 +421,7 @@ class Execution:
         row.began, row.at = request.began, self.activation.now()
         if request.row is not None:
             row.spent = request.row.spent
-        row.values, row.shape, row.target, row.hint = request.values, request.shape, request.target, request.hint
-        row.branch, row.anchor, row.after = request.branch, request.anchor, request.after
+        request.identify(row)
         row.is_added = self._replay.is_behind and (row.is_outcome or request.row is None or request.row.is_added)
         return row
 

@@ -6,14 +6,16 @@ exceptions in it, and the numbers in the objects that cannot be saved. Their tex
 
 from __future__ import annotations
 
+import asyncio
 import json
+import sys
 from contextlib import suppress
 from functools import cache
 from typing import Any, NoReturn
 
 from orbit_lite._actors.raised import Cut, read_exception, values_of, write_exception
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.runs import StepRow
+from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite.errors import quote
 
 _MORE = "__workflow__"
@@ -135,3 +137,36 @@ def _with_text(error: Any, text: str) -> Any:
 @cache
 def _subclass(cls: Any) -> Any:
     return type(cls.__name__, (cls,), {"__str__": lambda self: vars(self).get("__text__", "")})
+
+
+class Onsets:
+    """The positions at which the exceptions in a workflow's code were first seen."""
+
+    def __init__(self) -> None:
+        self._seen: dict[int, tuple[int, BaseException]] = {}
+        self._cancelled: int | None = None  # since then, only cancelled tasks have asked for anything
+
+    def note(self, error: BaseException, position: int) -> None:
+        """Note an exception that the code gets."""
+        self._seen.setdefault(id(error), (position, error))
+
+    def note_request(self, position: int) -> None:
+        """Note the exception that the running code handles, if any."""
+        if (error := sys.exception()) is None:
+            self._cancelled = self._cancelled if self._cancelled == position else None
+            return
+        self.note(error, position)
+        if self._cancelled is None and isinstance(error, asyncio.CancelledError):
+            self._cancelled = position
+
+    def mark(self, run: RunRow, error: BaseException, position: int) -> None:
+        """Put into a run's row where the failure began that has ended it at a position."""
+        chain, left = dict[int, BaseException](), [error]
+        while left:
+            if id(one := left.pop()) not in chain:
+                chain[id(one)] = one
+                left += [inner for inner in (one.__cause__, one.__context__) if inner is not None]
+                left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+        last = position if self._cancelled is None else self._cancelled
+        run.failed_at = 1 + min([last, *(self._seen[key][0] for key in chain.keys() & self._seen.keys())])
+        run.has_timed_out = any(isinstance(one, TimeoutError) for one in chain.values())

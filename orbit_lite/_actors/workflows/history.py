@@ -14,7 +14,7 @@ import asyncio
 import sys
 from bisect import bisect_right
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -49,8 +49,8 @@ _KEYS = [
         "",
     )
 ]
-#: Places in that list: the key without only the hint, that without `after`, that without any place, and without values.
-_IN_PLACE, _ANY_TIME, _ANYWHERE, _NO_VALUES = 1, 2, 3, 6
+#: Places in that list: the key without only the hint, that without `after`, and that without any place.
+_IN_PLACE, _ANY_TIME, _ANYWHERE = 1, 2, 3
 _id_of = attrgetter("kind", "name", "count")
 
 
@@ -63,7 +63,7 @@ class Request:
         serial: its number among the requests of its maker.
         depth: how many calls of `asyncio.wait_for` surround it, if the run has rows of release 0.2.0.
         form, returns: the form of its result, and the annotation.
-        work: what a step or a child does.
+        work: what a step or a child does. holders: for each of `fields`, the mutable objects around it, by id.
         row: its saved row, while that is no outcome. outcome: the row that the execution has yet to put in its place.
         signal: the name of the one that ends a wait or a child.
         cause: the exception of its last attempt, if that ran in this execution.
@@ -80,7 +80,10 @@ class Request:
     serial: int
     digest: str = ""
     values: str = ""
-    shape: str = ""
+    fields: Mapping[str, str] = field(default_factory=dict)
+    holders: dict[str, dict[int, object]] = field(default_factory=dict)
+    may_repeat: bool = False
+    uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
     hint: str = ""
     branch: str = ""
@@ -102,6 +105,13 @@ class Request:
     def __str__(self) -> str:
         return named(self.kind, self.name, self.count)
 
+    def identify(self, row: StepRow) -> None:
+        """Put into a row what was asked, and where."""
+        row.values, row.target, row.hint = self.values, self.target, self.hint
+        row.branch, row.anchor, row.after = self.branch, self.anchor, self.after
+        if self.fields or self.uuids:
+            row.fields, row.may_repeat, row.uuids = self.fields, self.may_repeat, self.uuids
+
     @property
     def result_name(self) -> str:
         """What errors call its result."""
@@ -120,17 +130,16 @@ class Findings:
 
     Attributes:
         durations: those of saved timers that the code still asks for. No timer of another duration gets such a row.
-        values: by shape, the first `values` that fitted no row. unsteady: the shapes for which they differ each time.
+        requests: see `FieldCheck`.
     """
 
     durations: set[str] = field(default_factory=set)
-    values: dict[str, str] = field(default_factory=dict)
-    unsteady: set[str] = field(default_factory=set)
+    requests: dict[int, Request] = field(default_factory=dict)
 
     @property
     def count(self) -> int:
         """How much was found."""
-        return len(self.durations) + len(self.values) + len(self.unsteady)
+        return len(self.durations) + len(self.requests)
 
 
 class History:
@@ -139,7 +148,7 @@ class History:
     Attributes:
         position: of the newest outcome that the code has got. frontier: the last one from which the run went on; or -1.
         unasked: the rows that no request has taken. required: those of them that the code must ask for.
-        retimed: the sleeps that have taken a row of another duration.
+        retimed: the sleeps that have taken a row of another duration. old: the matches with rows of release 0.2.0.
         has_added: the code has got the outcome of an added request.
         misfit: how the code differs from the rows.
     """
@@ -149,7 +158,8 @@ class History:
         self.misfit = ""
         self.retimed: list[Request] = []
         self.has_added = False
-        self._run, self._findings = run, findings
+        self.old: list[tuple[Request, StepRow]] = []
+        self._run, self.findings = run, findings
         outcomes = [row for row in rows if row.is_outcome and not row.is_added and row.kind != "patch"]
         self.unasked = {_id_of(row): row for row in rows if row.kind not in ("cancel", "patch")}
         old = [row for row in self.unasked.values() if not row.branch]
@@ -161,8 +171,10 @@ class History:
         self.required = {id: row for id, row in self.unasked.items() if _is_required(row)}
         self._expected = deque(sorted((row for row in self.unasked.values() if not row.is_added), key=_order))
         self.frontier = self._expected[-1].after if self._expected else -1
-        if outcomes and run.status == "waiting":
-            self.frontier = max(self.frontier, outcomes[-1].number + 1)
+        # Release 0.2.0 has begun steps without a row.
+        is_unknown = run.losses and not run.has_order and len(old) == len(self.unasked)
+        if is_unknown or (outcomes and run.status == "waiting"):
+            self.frontier = max(self.frontier, outcomes[-1].number + 1 if outcomes else 0)
         self._steps = [row.number + 1 for row in outcomes if row.kind != "sleep"]
         self._used = set(self.unasked)
         self._free: dict[tuple[str, str], int] = {}
@@ -235,6 +247,8 @@ class History:
             own_rows = [] if is_whole and not level else self._first(index[key, request.branch], 1)
             if is_whole and (not own_rows or len(group) > 1):  # a new task may have shifted the branches' numbers
                 own_rows = [rows[place]]
+            elif level == _ANYWHERE and not own_rows and request.work is not None:  # between a loop and `gather`
+                own_rows = [row for row in self._first(index[key], 1) if _is_nested(row.branch, request.branch)]
             if own_rows and self._may_take(level, request, own_rows[0]):
                 self._take(request, own_rows[0], found)
 
@@ -248,14 +262,18 @@ class History:
 
     def _may_take(self, level: int, request: Request, row: StepRow) -> bool:
         if request.kind == "sleep":
-            return _claim(request) == _claim(row) or not level or row.hint not in self._findings.durations
-        return level < _NO_VALUES or row.shape != request.shape or row.shape in self._findings.unsteady
+            return _claim(request) == _claim(row) or not level or row.hint not in self.findings.durations
+        if level <= _IN_PLACE or not changed_fields(request, row):
+            return True
+        return not may_be_mended(row) and (request.anchor == row.anchor or not (row.may_repeat and row.is_added))
 
     def _take(self, request: Request, row: StepRow, found: dict[Request, StepRow]) -> None:
         del self.unasked[id := _id_of(row)]
         self.required.pop(id, None)
-        found[request], request.count = row, row.count
-        if row.branch and _claim(request) != _claim(row):
+        found[request], request.count, request.uuids = row, row.count, row.uuids
+        if not row.branch:
+            self.old.append((request, row))
+        elif _claim(request) != _claim(row):
             is_other_function = request.work is not None and request.hint != row.hint
             self._loosely_taken[_KEYS[_ANYWHERE](row) if is_other_function else _claim(row)] = row
             if request.kind == "sleep" and request.target != LIMIT:
@@ -266,7 +284,7 @@ class History:
         for one in requests:
             if row := self._loosely_taken.get(_claim(one)) or self._loosely_taken.get(_KEYS[_ANYWHERE](one)):
                 if one.kind == "sleep":
-                    self._findings.durations.add(row.hint)
+                    self.findings.durations.add(row.hint)
                 else:
                     self._doubt(row)
 
@@ -274,21 +292,15 @@ class History:
         """Notice a request that stands in the place of a saved step of its name."""
         if not self._places:
             for row in self.unasked.values():
-                if row.branch and not row.is_added and row.status != "cancelled" and not _may_be_mended(row):
+                if row.branch and not row.is_added and row.status != "cancelled" and not may_be_mended(row):
                     self._places[row.kind, row.name, row.anchor].append(row)
         for one in (one for one in new if one.work is not None):
             for row in self._first(self._places[one.kind, one.name, one.anchor], 1):
-                if one.values and self._findings.values.setdefault(one.shape, one.values) != one.values:
-                    self._findings.unsteady.add(one.shape)
                 if (one.digest, one.target, one.values) == (row.digest, row.target, row.values):
                     self._doubt(row)
                 else:
-                    self._note_other_arguments(row)
+                    self.misfit = self.misfit or other_arguments(row)
                 return
-
-    def _note_other_arguments(self, row: StepRow) -> None:
-        problem = f"the {named(*_id_of(row))} has other arguments than when it ran, or another actor{_IF_UNCHANGED}"
-        self.misfit = self.misfit or problem
 
     def _doubt(self, one: Request | StepRow) -> None:
         self.misfit = self.misfit or f"it is unclear to which place in the code the saved {named(*_id_of(one))} belongs"
@@ -318,10 +330,10 @@ class History:
             if len(fitting) == 1 or (fitting and row.kind == "sleep"):
                 self._take(next((one for one in fitting if one in refused), fitting[0]), row, found)
         for one, row in refused.items():
-            if _id_of(row) not in self.unasked or _may_be_mended(row):
+            if _id_of(row) not in self.unasked or may_be_mended(row):
                 continue
             if one.kind != "sleep":
-                self._note_other_arguments(row)
+                self.misfit = self.misfit or other_arguments(row)
             elif one not in found and row.is_outcome and one.target == LIMIT:
                 self._doubt(row)
             elif one not in found and (self.required or not row.is_outcome):  # its duration has changed
@@ -342,6 +354,20 @@ class History:
             self.misfit = self.misfit or OTHER_PYTHON
 
 
+def changed_fields(request: Request, row: StepRow) -> list[str]:
+    """Return the paths of the fields that both have, with different values."""
+    return [path for path, value in row.fields.items() if request.fields.get(path, value) != value]
+
+
+def other_arguments(row: StepRow) -> str:
+    """Return the misfit of a step that differs from its row."""
+    return f"the {named(*_id_of(row))} has other arguments than when it ran, or another actor{_IF_UNCHANGED}"
+
+
+def _is_nested(branch: str, other: str) -> bool:
+    return branch.startswith(f"{other} ") or other.startswith(f"{branch} ")
+
+
 def _fits_old(request: Request, row: StepRow) -> bool:
     if (request.kind, request.name, request.digest) != (row.kind, row.name, row.digest):
         return False
@@ -360,7 +386,7 @@ def _is_required(row: StepRow) -> bool:
     )
 
 
-def _may_be_mended(row: StepRow) -> bool:
+def may_be_mended(row: StepRow) -> bool:
     """Return whether a retry has opened a step again. Its arguments may be why the run had failed."""
     return bool(row.spent) and not _is_required(row)
 

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import dis
 import enum
+import sys
+from collections import Counter, defaultdict, deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from hashlib import sha256
-from types import FunctionType, ModuleType, SimpleNamespace
+from itertools import islice
+from types import CodeType, FunctionType, MemberDescriptorType, ModuleType, SimpleNamespace
 from typing import Any
 from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
 from orbit_lite._actors.workflows.history import Request
+from orbit_lite._actors.workflows.loop import place_in_code
 from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.texts import TEXTS
 from orbit_lite.model import AddressableReference
@@ -21,29 +27,48 @@ from orbit_lite.model import AddressableReference
 #: Levels of an argument that `StepRow.digest` covers.
 _DEPTH = 7
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+#: Of an object that is no value, and may lead to the whole process: the items of each collection, and all parts.
+_OBJECT_ITEMS, _OBJECT_PARTS = 32, 128
+#: Entries of `StepRow.fields`. Those nearest to the top are kept.
+_MOST_FIELDS = 40
+#: Packages whose objects hold no data of a step.
+_MACHINERY = (sys.stdlib_module_names - {"types", "argparse", "email", "urllib"}) | {"orbit_lite"}
+
+#: A field's path, its text, and the mutable objects that hold it, by their ids.
+_Leaf = tuple[str, str, dict[int, object]]
 
 
-def describe(request: Request, function: Any, args: Sequence[Any], named: Mapping[str, Any], instance: object) -> None:
-    """Set a request's digest, values, shape, target and hint. instance: the actor, whose attributes are no values."""
+def describe(
+    request: Request, function: Any, args: Sequence[Any], named: Mapping[str, Any], *, instance: object, seen: Any
+) -> None:
+    """Set what `StepRow` says of a step. instance: the actor, whose attributes are no values. seen: see `_Walk`."""
     plain = repr([_plain(args, _DEPTH), _plain(named, _DEPTH) if named else []])
-    request.digest = _digest(plain)
-    if "Ellipsis" in plain:
-        names: set[str] = set()
-        skipped = {id(one) for one in (instance, *getattr(instance, "__dict__", {}).values()) if is_record(type(one))}
-        request.values = _digest(_whole([args, named], names, skipped))
-        request.shape = _digest(repr(sorted(names)))
-    hint = [_function(one) for one in (function, *args[:1]) if callable(one)]  # `transact` gets a function
-    for one in (getattr(function, "__self__", None), *args, *named.values()):
-        if (
-            one is not instance
-            and not isinstance(one, enum.Enum | ModuleType)
-            and hasattr(one, "__dict__")
-            and not callable(one)
-        ):  # its numbers may be counters
-            hint += sorted(f"{name}={item}" for name, item in vars(one).items() if type(item) in (str, UUID))
+    request.digest, has_objects = _digest(plain), "Ellipsis" in plain
+    if not has_objects and type(function) is FunctionType and "<" not in function.__qualname__:  # it has no fields
+        request.hint = _digest(function.__name__)
+        return
+    functions = [function, args[0]] if args and callable(args[0]) else [function]  # `transact` gets a function
+    walk, hint = _Walk(instance, seen), [getattr(one, "__name__", "") for one in functions]
+    if has_objects:
+        for name, one in (*enumerate(args), *named.items()):
+            if type(one) not in _SCALARS:
+                walk.add(one, str(name))
+        request.values = _digest(repr(sorted(leaf[:2] for leaf in walk.leaves if "!" not in leaf[0])))
     if (actor := _actor_of(getattr(function, "__self__", None))) is not None:
         request.target = _digest(str(actor.key.value))
         hint.append(actor.addressable_type)  # a type may be renamed
+    else:
+        for one in functions:
+            walk.add_bound(one)
+    if walk.leaves:
+        texts, request.holders = defaultdict(list), defaultdict(dict)
+        for path, text, holders in walk.leaves:
+            texts[path].append(text)
+            request.holders[path] |= holders
+        paths = sorted(texts, key=lambda path: (path.count("."), path))[:_MOST_FIELDS]
+        request.fields = {path: _digest(repr(sorted(texts[path])))[:8] for path in paths}
+        request.may_repeat = _may_repeat(request.name)
+        hint += sorted(walk.labels)
     request.hint = _digest(" ".join(hint))
 
 
@@ -56,19 +81,6 @@ def _actor_of(value: Any) -> AddressableReference | None:
     if isinstance(value, Proxy):
         return value._reference
     return getattr(value, "reference", None) if hasattr(type(value), "_caller") else None
-
-
-def _function(function: Any) -> str:
-    """Return a function's name, and the values bound to it that it cannot change."""
-    bound = [getattr(function, "__self__", None)]
-    if isinstance(function, FunctionType):
-        bound += function.__defaults__ or ()
-        for cell in function.__closure__ or ():
-            with suppress(ValueError):  # the variable has no value yet
-                if function.__name__ == "<lambda>" or not isinstance(cell.cell_contents, int | float):  # a counter
-                    bound.append(cell.cell_contents)
-    fixed = [one for one in bound if one is not None and one.__class__.__hash__ not in (None, object.__hash__)]
-    return f"{getattr(function, '__name__', '')} {fixed and _whole(fixed, set(), set())}"
 
 
 def _plain(value: object, depth: int) -> object:
@@ -87,23 +99,135 @@ def _plain(value: object, depth: int) -> object:
     return ...
 
 
-def _whole(value: Any, names: set[str], skipped: set[int]) -> str:
-    """Return all of a value as text, and add its fields to `names`. Other objects, such as clients, have no text."""
+class _Walk:
+    """Finds the fields inside arguments. The items of a collection share their paths. "!" marks what is no value.
+
+    seen: by id, the other objects with their fields as the replay has first met them, since steps may change them.
+    labels: the texts and closed-over values that seldom change by themselves, as they are now.
+    """
+
+    def __init__(self, instance: object, seen: dict[int, tuple[object, list[_Leaf]]]) -> None:
+        self.leaves: list[_Leaf] = []
+        self.labels: list[str] = []
+        self._instance, self._seen = instance, seen
+
+    def add(self, value: Any, path: str, place: str = "", above: tuple[int, ...] = ()) -> None:
+        """Add an argument, or a part of it. place: its indexes and keys."""
+        if (text := _text(value)) is not None:
+            self.leaves.append((path, place + text, {}))
+        elif isinstance(value, FunctionType) and not above:
+            self.add_bound(value)
+        elif id(value) not in above:
+            is_value = isinstance(value, list | tuple | dict | set | frozenset | deque | SimpleNamespace) or (
+                is_record(type(value))
+                and all(value is not one for one in (self._instance, *getattr(self._instance, "__dict__", {}).values()))
+            )
+            for name, key, item in _parts(value, None) if is_value else ():
+                self.add(item, path + name, place + key, (*above, id(value)))
+            if not is_value:
+                self._add_object(value, path, place)
+
+    def add_bound(self, function: Any) -> None:
+        """Add the object of a method, or the defaults and variables of a nested function."""
+        if not isinstance(function, FunctionType):
+            self._add_object(getattr(function, "__self__", function), "self", "")
+        elif "<" in function.__qualname__:
+            self._add_variable("defaults", function.__defaults__, function, is_label=True)
+            for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+                with suppress(ValueError):  # the variable has no value yet
+                    is_counter = function.__name__ != "<lambda>" and isinstance(cell.cell_contents, int | float)
+                    self._add_variable(name, cell.cell_contents, cell, is_label=not is_counter)
+
+    def _add_variable(self, name: str, value: object, holder: object, *, is_label: bool) -> None:
+        if (text := _text(value)) is None:
+            self._add_object(value, name, "")
+        elif value is not None:
+            self.leaves.append((f"{name}!", text, {id(holder): holder}))
+            self.labels += [text] * is_label
+
+    def _add_object(self, value: Any, path: str, place: str) -> None:
+        if value is self._instance:
+            return
+        if id(value) not in self._seen:
+            self._seen[id(value)] = value, self._inside(value)
+        leaves = self._seen[id(value)][1]
+        self.leaves += [(f"{path}!{name or '.'}", place + text, holders) for name, text, holders in leaves]
+        if value.__class__.__hash__ not in (None, object.__hash__):
+            self.labels += [text for _, text, _ in leaves]
+        else:
+            self.labels += [f"{name}={one}" for name, _, one in _parts(value, 0) if type(one) in (str, UUID)]
+
+    def _inside(self, value: object) -> list[_Leaf]:
+        leaves: list[_Leaf] = []
+        parts = [("", "", value, dict[int, object]())]
+        for path, place, part, holders in islice(parts, _OBJECT_PARTS):
+            if (text := _text(part)) is not None:
+                leaves.append((path, _digest(place + text), holders))
+            elif part is not self._instance and id(part) not in holders:
+                # The texts in an object without methods are data, wherever it lives.
+                own, is_data = holders | {id(part): part}, not _has_methods(part.__class__)
+                for name, key, item in _parts(part, _OBJECT_ITEMS):
+                    parts.append((path + name, place + key, item, holders if is_data and type(item) is str else own))
+        return leaves
+
+
+def _text(value: Any) -> str | None:
+    """Return the text of a value that has no parts."""
     if (plain := _plain(value, 0)) is not ...:
         return repr(plain)
-    if isinstance(value, (str, int, float, *TEXTS)):
+    if isinstance(value, (str, int, float, enum.Enum, *TEXTS)):
         return repr(str(value))
-    if (actor := _actor_of(value)) is not None:
-        return repr(str(actor.key.value))
-    if id(value) in skipped:
-        return ""
-    skipped = skipped | {id(value)}  # it may contain itself
-    if is_record(type(value)):
-        value = {field.name: getattr(value, field.name, None) for field in fields_of(type(value))}
-        names.add(" ".join(sorted(value)))
-    elif isinstance(value, SimpleNamespace):
-        value = vars(value)
-    if not isinstance(value, list | tuple | dict | set | frozenset):
-        return ""
-    items = [_whole(item, names, skipped) for item in (value.items() if isinstance(value, dict) else value)]
-    return f"[{','.join(items if isinstance(value, list | tuple) else sorted(items))}]"
+    return None if (actor := _actor_of(value)) is None else repr(str(actor.key.value))
+
+
+def _parts(value: Any, most: int | None) -> list[tuple[str, str, object]]:
+    """Return the attributes or so many items of a value, each with what it adds to a path and to a place."""
+    cls = type(value)
+    if isinstance(value, dict):
+        return [("", f"{_text(key) or _plain(key, _DEPTH)}:", item) for key, item in [*islice(value.items(), most)]]
+    if isinstance(value, set | frozenset):
+        if most is None:
+            return [("", "", item) for item in value]
+        return [("", "", repr(_plain({*value}, 2)))] if len(value) <= most else []  # in one part, as its order differs
+    if isinstance(value, list | tuple | deque):
+        return [("", f"{index}:", item) for index, item in enumerate([*islice(value, most)])]
+    if is_record(cls):
+        return [(f".{field.name}", "", getattr(value, field.name, None)) for field in fields_of(cls)]
+    if isinstance(value, type | ModuleType) or cls.__module__.partition(".")[0] in _MACHINERY:
+        return []
+    slots = [name for base in cls.__mro__ for name, one in vars(base).items() if type(one) is MemberDescriptorType]
+    found = {name: getattr(value, name, None) for name in slots} | getattr(value, "__dict__", {})
+    return [(f".{name}", "", item) for name, item in found.items() if name != "__dict__"]
+
+
+@lru_cache(256)
+def _has_methods(cls: type) -> bool:
+    return any(callable(one) and name[0] != "_" for base in cls.__mro__ for name, one in vars(base).items())
+
+
+def _may_repeat(name: str) -> bool:
+    """Return whether the running code may use a step's name again: by a loop, or by a second mention."""
+    used = {name}
+    for code, offset in place_in_code():
+        mentions, loops = _outline(code)
+        if not mentions[name] and any(one and type(one) is str and name.startswith(one) for one in code.co_consts):
+            return False  # as in f"pay {id}"
+        if any(mentions[one] > 1 for one in used) or any(offset in loop for loop in loops):
+            return True
+        if mentions[name] or len(used) > 1:  # each call of this function uses the name
+            used = {name, f"{code.co_name}()"}
+    return False
+
+
+@lru_cache(1024)
+def _outline(code: CodeType) -> tuple[Counter[str], list[range]]:
+    """Return at how many places code has each text and each "name()", and the offsets of its loops."""
+    places, loops, is_cold = set(), [], False
+    for one in dis.get_instructions(code):
+        # Python 3.12 puts handlers last, and jumps back from them as from a loop.
+        is_cold |= sys.version_info[:2] == (3, 12) and one.opname in ("CLEANUP_THROW", "PUSH_EXC_INFO")
+        if one.opname.startswith("LOAD") and type(one.argval) is str:
+            places.add((one.argval + "()" * (one.opname != "LOAD_CONST"), one.positions))
+        elif "JUMP" in one.opname and "INTERRUPT" not in one.opname and not is_cold and one.argval < one.offset:
+            loops.append(range(one.argval, one.offset))
+    return Counter(name for name, _ in places), loops

@@ -15,7 +15,7 @@ import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextvars import Context
-from types import FrameType
+from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from orbit_lite._actors.turns.declared import Misuse
@@ -168,8 +168,12 @@ class WorkflowLoop(CustomLoop):
             raise Suspended
 
     def _unwind_tasks(self) -> bool:
-        for task in list(self.tasks):
-            _unwind(task.get_coro())
+        for _ in range(_MOST_THROWS):  # their `finally` blocks may create others
+            tasks, self.tasks = self.tasks, {}
+            for task in tasks:
+                _unwind(task.get_coro())
+            if not self.tasks:
+                break
         return True
 
     # ------------------------------------------------------------ what asyncio asks of a loop
@@ -260,9 +264,10 @@ def _frames() -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def place_in_code() -> object:
-    """Return the calls by which the running task has come here. They are only compared within one replay."""
-    return tuple([(one.f_code, one.f_lasti) for one in _frames() if one.f_globals is not vars(asyncio.tasks)])
+def place_in_code() -> tuple[tuple[CodeType, int], ...]:
+    """Return the calls in the user's code by which the running task has come here, the innermost first."""
+    own = ("asyncio.", "orbit_lite._actors.")
+    return tuple([(f.f_code, f.f_lasti) for f in _frames() if not f.f_globals.get("__name__", "").startswith(own)])
 
 
 def _unwind(coroutine: Any) -> None:

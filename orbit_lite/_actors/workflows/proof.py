@@ -13,13 +13,12 @@ from itertools import accumulate
 from typing import Any
 
 from orbit_lite._actors.workflows.history import LIMIT, Findings, Request
-from orbit_lite._actors.workflows.replay import Replay
+from orbit_lite._actors.workflows.replay import ADVICE, Replay
 
 #: Outcomes that are replayed before other tasks get their turn.
 _IN_A_ROW = 200
 #: Answers in a row that lead a trial to no saved row, and trials for one proof.
 _MOST_ANSWERS, _MOST_TRIALS = 100, 32
-_ADVICE = 'put new code under `if self.context.patched("a name"):`'
 
 
 async def replayed(begin: Callable[[Findings], Replay]) -> Replay:
@@ -28,7 +27,7 @@ async def replayed(begin: Callable[[Findings], Replay]) -> Replay:
     while True:
         known, replay = findings.count, begin(findings)
         try:
-            await _catch_up(replay)
+            await catch_up(replay)
             if replay.needs_proof or replay.history.retimed:
                 await prove(replay)
         except BaseException:
@@ -39,7 +38,8 @@ async def replayed(begin: Callable[[Findings], Replay]) -> Replay:
         replay.close()
 
 
-async def _catch_up(replay: Replay) -> None:
+async def catch_up(replay: Replay) -> None:
+    """Give the code the saved outcomes that it asks for."""
     count = 0
     while replay.advance():
         count += 1
@@ -51,15 +51,18 @@ async def prove(replay: Replay) -> None:
     """Allow the added requests of a replay, or set its `misfit`."""
     abandoned, plans, proven = set(replay.history.unasked), [list[int]()], {one.name for one in replay.pending}
     for number, plan in enumerate(plans):
-        trial = _Trial(replay.again(), plan)
+        known, trial = replay.history.findings.count, _Trial(replay.again(), plan)
         try:
             problem = await trial.run()
             if not problem and (trial.replay.shortfall() or number == _MOST_TRIALS):
                 problem = replay.shortfall() or trial.replay.shortfall()
                 if number:
-                    problem += f", and its way from there depends on a new result: {_ADVICE}"
+                    problem += f", and its way from there depends on a new result: {ADVICE}"
         finally:
             trial.replay.close()
+        if problem and replay.history.findings.count > known:
+            await prove(replay)
+            return
         if problem:
             replay.misfit = replay.misfit or problem
             return
@@ -68,7 +71,7 @@ async def prove(replay: Replay) -> None:
         proven |= {one.name for one in trial.answered}
     replay.proven = proven
     replay.history.abandon(abandoned)
-    await _catch_up(replay)
+    await catch_up(replay)
 
 
 class _Unknown:
@@ -125,7 +128,7 @@ class _Trial:
     async def run(self) -> str:
         """Answer added requests until the code has reached all rows, or cannot. Return a misfit, if there is one."""
         replay, history = self.replay, self.replay.history
-        await _catch_up(replay)
+        await catch_up(replay)
         in_vain = visits = 0
         while replay.is_behind and in_vain < _MOST_ANSWERS and not replay.has_stopped:
             in_vain += 1
@@ -135,7 +138,7 @@ class _Trial:
                     unasked = len(history.unasked)
                     self.answered.add(one)
                     replay.suppose(one, self._answer(one))
-                    await _catch_up(replay)
+                    await catch_up(replay)
                     if len(history.unasked) < unasked:
                         in_vain, visits = 0, len(replay.visits)
         problem = replay.misfit or self._past_round(visits)
@@ -159,7 +162,7 @@ class _Trial:
             before, then = last.get(key, (index, position))
             since, found = (index, step) if key[2] else added.get(branch, (-1, None))
             if then < position and before <= since:
-                return f"the {found} is new in a loop, and would run for past rounds: {_ADVICE}"
+                return f"the {found} is new in a loop, and would run for past rounds: {ADVICE}"
             last[key] = index, position
             if step is not None and place not in shared:
                 added |= dict.fromkeys(accumulate(branch.split(), "{} {}".format), (index, step))

@@ -10,6 +10,7 @@ time stands still: only added requests run, and their outcomes move neither the 
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import Context, copy_context
@@ -21,10 +22,10 @@ from uuid import UUID
 
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.branches import Branch
-from orbit_lite._actors.workflows.control.retrying import Onsets
+from orbit_lite._actors.workflows.control.fields import FieldCheck
 from orbit_lite._actors.workflows.defaults import call_with
-from orbit_lite._actors.workflows.failures import exception_in
-from orbit_lite._actors.workflows.history import LIMIT, Findings, History, Request, named
+from orbit_lite._actors.workflows.failures import Onsets, exception_in
+from orbit_lite._actors.workflows.history import LIMIT, Findings, History, Request, named, other_arguments
 from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite._values.arguments import parse_arguments, parse_result
@@ -32,6 +33,8 @@ from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.model._limits import MOST_STEPS
+
+ADVICE = 'put new code under `if self.context.patched("a name"):`'
 
 
 class StartOver(BaseException):
@@ -48,6 +51,7 @@ class Replay:
         fresh, dropped: the requests that the code has made and cancelled. The owner empties these lists.
         proven: the names of the added requests that may run; see `prove`.
         visits: in a trial, the branch, the place in the code and the position of each request and new task.
+        objects: those that steps were given; see `describe`.
         misfit: how the code differs from the saved steps.
         flaw: a mistake in the code, with which the run fails.
         is_cancelled: the code has got the run's cancellation.
@@ -89,6 +93,11 @@ class Replay:
         self._cancels = deque(row for row in rows if row.kind == "cancel")
         self._patches = {row.name: row.after for row in rows if row.kind == "patch"}
         self._last_patches: dict[str, tuple[object, bool]] = {}
+        self.objects: dict[int, Any] = {}
+        self._uuids: dict[str, list[int]] = {}  # by branch, the position of each
+        self._saved_uuids = dict(sorted(item for row in rows if not row.is_added for item in row.uuids.items()))
+        self._new_uuids: dict[str, list[int]] = {}  # for the next row
+        self._fields = FieldCheck(findings.requests)
         self._asked: list[Request] = []  # since the last outcome
         self._losers: dict[Request, None] = {}  # their rows say that the code has cancelled them
         self._outcomes: list[tuple[int, StepRow, Request]] = []  # a heap
@@ -178,9 +187,11 @@ class Replay:
 
     def uuid(self) -> UUID:
         """See `ActorContext.uuid`."""
-        branch = self.loop.branch
-        branch.uuids += 1
-        seed = f"{self.run.uid} {self.run.created} {self.run.first}/{branch.name}/{branch.uuids}"
+        made = self._uuids.setdefault(branch := self.loop.branch.name, [])
+        made.append(self.history.position)
+        if len(made) > self._saved_uuids.get(branch, [0])[0]:
+            self._new_uuids[branch] = [len(made), made[-1]]
+        seed = f"{self.run.uid} {self.run.created} {self.run.first}/{branch}/{len(made)}"
         return UUID(bytes=sha256(seed.encode()).digest()[:16], version=4)
 
     # ------------------------------------------------------------ requests and their rows
@@ -190,6 +201,8 @@ class Replay:
             self._queue(request, row)
             return
         history, waiting = self.history, self.pending
+        if row is None and self._new_uuids:
+            request.uuids, self._new_uuids = self._new_uuids, {}
         if row is None and request.due:
             is_new_limit = history.position <= history.frontier and (request.target == LIMIT or request.kind == "wait")
             request.due += (self._clock() if is_new_limit else self._latest) - self.now
@@ -318,8 +331,12 @@ class Replay:
     def shortfall(self) -> str:
         """Return what the run has saved and the code has not done so far, if anything."""
         if (row := next(iter(self.history.required.values()), None)) is None:
-            loser = None if self.has_stopped else next(iter(self._losers), None)
-            return "" if loser is None else f"the {loser} has lost a race or was cancelled, but the code waits for it"
+            if not self.has_stopped and (loser := next(iter(self._losers), None)) is not None:
+                return f"the {loser} has lost a race or was cancelled, but the code waits for it"
+            for branch, (count, position) in self._saved_uuids.items():
+                if bisect_right(self._uuids.get(branch, ()), position) != count:
+                    return f"a `uuid()` would get another value, since one was added, removed or moved: {ADVICE}"
+            return "" if (row := self._fields.doubtful()) is None else other_arguments(row)
         asked = [*self.pending, *self.held, *self._losers]
         instead = f"asks for the {min(asked, key=lambda one: one.target == LIMIT)}" if asked else "ends"
         if self.main.done() and not self.main.cancelled() and isinstance(error := self.main.exception(), Exception):
@@ -357,7 +374,11 @@ class Replay:
         asked, self._asked = [one for one in self._asked if not one.future.done()], []
         rows = self.history.match(asked)
         for request in asked:
-            self._take_up(request, rows.get(request))
+            self._take_up(request, row := rows.get(request))
+            if request.fields:
+                self._fields.note(request, row)
+                if (row := self._fields.rival_of(request)) is not None:
+                    self.misfit = self.misfit or other_arguments(row)
         self.misfit = self.misfit or self.history.misfit
         if not is_at_rest:
             self.flaw = Misuse("the workflow runs on without ever waiting for a step")

@@ -227,7 +227,7 @@ def step(
     request.form, request.work = form, work
     with suppress(AttributeError, KeyError, NameError):
         request.returns = given.__annotations__["return"]
-    describe(request, given, args, named, context.recorder.host.instance)
+    describe(request, given, args, named, instance=context.recorder.host.instance, seen=replay.objects)
     return _Requested(replay, request, "step")
 
 

@@ -197,7 +197,9 @@ class StepRow(_Row):
         count: which use of this kind and name it is, from 1.
         number: its place in the run. The workflow's code has seen the outcomes in this order.
         status: completed or failed, which are outcomes; or started, retrying or cancelled.
-        digest, values, shape: digests of its plain arguments, of all of them, and of the names of their fields.
+        digest, values: digests of its plain arguments, and of its collections and records.
+        fields: by their paths, digests of the fields of those and of other objects. may_repeat: its name may.
+        uuids: by branch, how many it had made, and the position of the last. Only what no earlier row says.
         target: a digest of the key of the actor that it calls, or LIMIT.
         hint: what tells it from similar requests, but may change: a digest of its function, or its duration.
         branch, anchor, after: where the code has asked for it; see `history`. Release 0.2.0 has saved none of them.
@@ -214,7 +216,7 @@ class StepRow(_Row):
     """
 
     _texts = ("result",)
-    _identity = ("values", "shape", "target", "hint", "branch", "anchor", "after")
+    _identity = ("values", "fields", "may_repeat", "uuids", "target", "hint", "branch", "anchor", "after")
     _added = (*_identity, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
     kind: str
@@ -231,7 +233,9 @@ class StepRow(_Row):
     problem: str = ""
     error: str = ""
     values: str = ""
-    shape: str = ""
+    fields: Mapping[str, str] = field(default_factory=dict)
+    may_repeat: bool = False
+    uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
     hint: str = ""
     branch: str = ""

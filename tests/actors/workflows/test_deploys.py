@@ -20,6 +20,22 @@ Cart = make_dataclass("Cart", ["item"])
 LargerCart = make_dataclass("Cart", ["item", ("gift", bool, False)])
 
 
+class Payee:
+    def __init__(self, item):
+        self.item = item
+
+
+class Gateway:
+    __slots__ = ("calls", "item")
+
+    def __init__(self, item):
+        self.item, self.calls = item, 0
+
+    async def send(self):
+        self.calls += 1
+        return self.item
+
+
 class Deploy:
     """Begins a workflow, and later changes `is_new`. The run waits for a signal after the workflow's code."""
 
@@ -395,11 +411,122 @@ async def test_a_retry_may_correct_the_arguments_of_the_step_that_failed(node, n
 
 @pytest.mark.parametrize("was_gathered", [False, True])
 @virtual_time
-async def test_equal_steps_that_change_their_branches_are_not_said_to_have_other_arguments(node, new, was_gathered):
+async def test_equal_steps_may_move_between_a_loop_and_gather(node, new, was_gathered):
+    numbers = itertools.count()
+
+    async def draw():
+        return next(numbers)
+
     async def code():
         if new.is_new != was_gathered:
-            return await asyncio.gather(new.do("draw"), new.do("draw"))
-        return [await new.do("draw"), await new.do("draw")]
+            return await asyncio.gather(*(new.context.step("draw", draw) for _ in range(3)))
+        return [await new.context.step("draw", draw) for _ in range(3)]
 
-    assert await new.go(code) == "paused"
-    assert "unclear to which place" in new.problem
+    assert await new.go(code) == [0, 1, 2]
+
+
+@pytest.mark.parametrize(("items", "gap"), [([1, 2], 400), ([2], 900), ([2, 1], 0)], ids=["same", "removed", "swapped"])
+@pytest.mark.parametrize("way", ["object", "lasting", "method", "closure", "new field", "random field"])
+@virtual_time
+async def test_steps_that_differ_only_in_a_field_get_their_own_outcomes_or_pause(node, new, way, items, gap):
+    chance, lasting = itertools.count(), {item: Payee(str(item)) for item in (1, 2)}
+
+    def work(item):
+        return {
+            "object": (new.effect, Payee(item)),
+            "lasting": (new.effect, lasting[item]),
+            "method": (Gateway(item).send,),
+            "closure": (lambda: item,),
+            "new field": (new.effect, (LargerCart if new.is_new else Cart)(item)),
+            "random field": (new.effect, LargerCart(item, next(chance))),
+        }[way]
+
+    async def code():
+        got = []
+        for item in items if new.is_new else [1, 2]:
+            got.append(int(await new.context.step("pay", *work(item))))
+            await new.context.sleep(gap)
+        return got
+
+    assert await new.go(code) == (items if items == [1, 2] else "paused")
+
+
+@virtual_time
+async def test_the_second_of_two_lines_does_not_get_the_outcome_of_the_first(node, new):
+    async def code():
+        if not new.is_new:
+            await new.do("pay", Payee(1))
+            await new.context.sleep(900)
+        await new.do("pay", Payee(2))
+
+    assert (await new.go(code), new.effects) == ("paused", [1, 2])
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@virtual_time
+async def test_lasting_clients_are_told_apart_by_what_their_steps_leave_unchanged(node, new, is_removed):
+    clients = [Gateway(item) for item in "abc"]
+
+    async def flow(me):
+        for client in [*clients]:
+            await me.context.step("send", client.send)
+            await me.context.sleep(400)
+
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    del clients[:is_removed]
+    await asyncio.sleep(DAY)
+    assert (await run.status(), clients[-1].calls) == (("paused", 0) if is_removed else ("completed", 1))
+
+
+@pytest.mark.parametrize("holder", [Cart, Payee, Gateway])
+@virtual_time
+async def test_a_setting_may_change_where_it_tells_no_steps_apart(node, new, holder):
+    async def code():
+        await new.context.step("once", new.effect, setting := holder(str(new.is_new)))
+        for number in range(2):
+            await new.context.step(f"page {number}", new.effect, setting)
+            await new.context.step("each", new.effect, setting)
+
+    assert (await new.go(code), new.effects) == (None, ["False"] * 5)
+
+
+@pytest.mark.parametrize("change", ["task", "before", "later"])
+@virtual_time
+async def test_a_uuid_keeps_its_value_or_the_run_pauses(node, new, change):
+    async def draw():
+        return str(new.context.uuid())
+
+    async def code():
+        if new.is_new and change == "before":
+            await draw()
+        id = await (asyncio.create_task(draw()) if new.is_new and change == "task" else draw())
+        saved = await new.do("save", Payee(id))
+        if new.is_new and change == "later":
+            await draw()
+        return id == saved
+
+    assert await new.go(code) == (change == "later" or "paused")
+
+
+@pytest.mark.parametrize("change", ["order", "patched"])
+@virtual_time
+async def test_a_lone_step_that_is_lost_at_once_has_left_its_trace(node, new, change):
+    keys = []
+
+    async def charge(card):
+        keys.append((card, step_key()))
+        await asyncio.sleep(0 if new.is_new else DAY)
+
+    async def flow(me):
+        is_changed = new.is_new and (change == "order" or me.context.patched("order"))
+        for card in "ba" if is_changed else "ab":
+            await me.context.step("charge", charge, card)
+
+    run = await node.start(flow)
+    await asyncio.sleep(0.01)
+    new.is_new = True
+    next(node.system._workflows._active()).executions[run.id].stop()
+    await asyncio.sleep(60)
+    assert await run.status() == ("paused" if change == "order" else "completed")
+    assert keys[:2] == keys[:1] * (1 if change == "order" else 2)

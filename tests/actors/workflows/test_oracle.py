@@ -5,7 +5,7 @@ import itertools
 from collections import defaultdict
 from contextlib import nullcontext
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from unittest.mock import patch
 from zlib import crc32
 
@@ -40,6 +40,24 @@ class Parcel:
     label: str
 
 
+@dataclass
+class Tracked(Parcel):
+    id: int = field(default_factory=itertools.count().__next__)
+
+
+@dataclass
+class Insured(Parcel):
+    cents: int = 0
+
+
+class Box:
+    def __init__(self, label):
+        self.label = label
+
+
+WAYS = ["text", "record", "object", "random field", "new field", "uuid"]
+
+
 def numbered(code, numbers):
     return replace(code, number=next(numbers), parts=tuple(numbered(part, numbers) for part in code.parts))
 
@@ -67,7 +85,7 @@ class World:
     def __init__(self):
         self.time = asyncio.get_running_loop().time
         self.begun, self.ended, self.keys, self.faults = {}, {}, {}, []
-        self.deployed = END
+        self.deployed, self.uuids = END, {}
 
     async def effect(self, label, key, slept):
         if label in self.ended or self.keys.setdefault(key, label) != label or self.keys.setdefault(label, key) != key:
@@ -92,8 +110,10 @@ class Interpreter:
         if context is not None:
             self.step, self.sleep, self.wait = context.step, context.sleep, context.wait
 
-    async def effect(self, given=None):
+    async def effect(self, given=None, uuid=None):
         label = getattr(given, "label", given) or label_of_step.get()
+        if uuid is not None:
+            self.world.uuids[label][1] = uuid.label
         return await self.world.effect(label, step_key() if self.context else label, self.slept.get())
 
     def child(self, name, label):
@@ -111,7 +131,12 @@ class Interpreter:
 
     async def one_step(self, code, label):
         label_of_step.set(label)
-        work = {"text": [label], "record": [Parcel(label)], "variable": []}[code.way]
+        is_new = self.world.deployed < END
+        holders = {"record": Parcel, "object": Box, "random field": Tracked, "new field": Insured if is_new else Parcel}
+        work = [] if code.way == "variable" else [holders.get(code.way, str)(label)]
+        if code.way == "uuid" and self.context:
+            work = [label, Box(self.context.uuid())]
+            self.world.uuids.setdefault(label, [None, None])[0] = work[1].label
         self.seen[label] = await self.step(code.name, self.effect, *work)
         self.slept.set((label, 0))
 
@@ -283,7 +308,7 @@ async def on_engine(node, code, cancel_at):
         return "cancelled", world
 
 
-@given(programs("text", "record", "variable"), st.sampled_from([END, END, 3.1, 8.3, 17.9]))
+@given(programs(*WAYS, "variable"), st.sampled_from([END, END, 3.1, 8.3, 17.9]))
 def test_a_workflow_does_what_it_does_on_plain_asyncio(code, cancel_at):
     expected, plain = run(on_asyncio(code, cancel_at))
     for replays in (True, False):
@@ -309,7 +334,7 @@ EDITS = ["remove", "move", "month", "gather", Code("step", name="new", number=99
 EDITS += [Code("step", way="record", number=99), Code("sleep", number=99), Code("asyncio.sleep", number=99)]
 
 
-@given(programs("text", "record"), st.integers(0, 30), st.sampled_from(EDITS), st.integers(1, 9), st.booleans())
+@given(programs(*WAYS), st.integers(0, 30), st.sampled_from(EDITS), st.integers(1, 9), st.booleans())
 def test_an_edit_does_no_harm_or_pauses_the_run_until_it_is_rolled_back(code, place, edit, tenths, replays):
     expected, plain = run(on_asyncio(code, END))
     leaves = [one.number for one in statements(code) if not one.parts]
@@ -336,6 +361,7 @@ def test_an_edit_does_no_harm_or_pauses_the_run_until_it_is_rolled_back(code, pl
             await asyncio.sleep(END)
         assert (status := await started.status()) == "completed", status.problem
         seen = await started.result()
+        assert all(used in (None, replayed) for label, (replayed, used) in world.uuids.items() if label in seen)
         assert seen == expected or not is_reported
         assert all(got == label for label, got in seen.items() if label.startswith(("step", "shield", "finally")))
         assert (world.faults, [label for label in seen if label.startswith("month")]) == ([], [])

@@ -1,11 +1,13 @@
 """A failed run can be found, retried or given up."""
 
 import asyncio
+import json
 from contextlib import suppress
 
 import pytest
 
 from orbit_lite import InvocationFailed, ParseError, RunNotFound, WorkflowCancelled, step_key
+from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -68,6 +70,24 @@ async def in_group(me, shop):
 async def unlinked(me, shop):
     if any(await asyncio.gather(shop.step(me, "ship"), me.context.sleep(9), return_exceptions=True)):
         raise RuntimeError
+
+
+async def own_loop(me, shop):
+    for _ in range(3):
+        with suppress(NameError):
+            return await shop.step(me, "ship")
+        await me.context.sleep(5)
+    raise RuntimeError
+
+
+async def two_fail(me, shop):
+    async def check():
+        shop.typo()
+
+    async with asyncio.TaskGroup() as group:
+        for name in "ab":
+            group.create_task(me.context.step(name, check))
+    await shop.step(me, "ship")
 
 
 async def children(me, _):
@@ -146,6 +166,44 @@ async def test_a_retry_keeps_what_was_done_and_asks_after_a_cleanup(node, body):
     assert await node._wiring.kept._count_failed(10) == 0
     with pytest.raises(InvocationFailed, match="is completed, and only a failed one"):
         await run.retry()
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("body", [typo, too_slow, two_fail, own_loop, refunds, typo_and_finally])
+@virtual_time
+async def test_one_retry_saves_a_run_whichever_release_it_has_failed_under(node, monkeypatch, body, is_old):
+    def as_released(row):
+        data = write[type(row)](row)
+        head, _, rest = data.partition(b"\n")
+        return json.dumps(json.loads(head)).encode() + b"\n" + rest if is_old and shop.is_broken else data
+
+    shop, force, write = Shop(), body in CLEAN, {cls: cls.to_bytes for cls in (RunRow, StepRow)}
+    for cls in write:
+        monkeypatch.setattr(cls, "to_bytes", as_released)
+    run = await node.start(lambda me: body(me, shop))
+    await asyncio.sleep(3600)
+    shop.is_broken = False
+    if force:
+        with pytest.raises(InvocationFailed, match=r"since its failure.*'undo'"):
+            await run.retry()
+    await run.retry(force=force)
+    await run.result(timeout="1h")
+    assert shop.done == [*["undo"] * force, "ship"]
+
+
+@virtual_time
+async def test_a_retry_that_could_only_fail_again_says_why(node):
+    async def flow(me):
+        with suppress(NameError):
+            return await shop.step(me, "ship")
+        await shop.step(me, "undo")
+        raise RuntimeError
+
+    shop = Shop()
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    with pytest.raises(InvocationFailed, match="RuntimeError again at once: it has gone on after its step 'ship'"):
+        await run.retry(force=True)
 
 
 @pytest.mark.parametrize("in_transaction", [False, True])

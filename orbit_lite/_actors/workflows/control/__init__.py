@@ -1,1 +1,1 @@
-"""What reaches a run from outside its code: its parent and children, signals, listings, and retries."""
+"""What steers a run from outside its code: its relatives, signals and times, checks of deploys, listings, retries."""

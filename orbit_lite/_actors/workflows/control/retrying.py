@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-import sys
 from collections.abc import Sequence
 from dataclasses import replace
 
 from orbit_lite._actors.workflows.control.children import ChildRun
 from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
 from orbit_lite._actors.workflows.history import LIMIT
+from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite.errors import InvocationFailed, Status, quote
 from orbit_lite.model import Records
@@ -17,37 +16,43 @@ from orbit_lite.model import Records
 _WORK = ("step", "child")
 
 
-class Onsets:
-    """The positions at which the exceptions in a workflow's code were first seen."""
+def locate_failure(run: RunRow, history: Sequence[StepRow], replay: Replay) -> None:
+    """Correct `failed_at` by what today's code does with the rows. Raises InvocationFailed if no retry can help."""
+    main, left = replay.main, replay.history.required.values()
+    error = main.exception() if main.done() and not (main.cancelled() or left or replay.next_arguments) else None
+    for request, row in replay.history.old:
+        request.identify(row)
+    if not run.failed_at and error is not None:  # release 0.2.0 has not saved it
+        replay.onsets.mark(run, error, replay.history.position)
+    elif not run.failed_at and all(row.status == "completed" for row in left):  # the corrected code cleans nothing up
+        run.failed_at = 1 + min((row.number for row in left), default=replay.history.position)
+    before = [row for row in history if _asked(row) < run.failed_at - 1 and row.kind != "patch" and not row.is_spare]
+    latest = {(row.name, row.digest): row for row in before}
+    failed = [row for row in before if row.status == "failed" and latest[row.name, row.digest].status == "failed"]
+    if error is None or not failed or _to_reopen(run, before, run.failed_at - 1):
+        return
+    # The code has caught a failure, and gives up later.
+    last = failed[-1]
+    is_loop = any(row.name == last.name for row in failed[:-1])
+    if not is_loop and any(row.kind != "sleep" and _asked(row) > last.number for row in before):
+        problem = (
+            f"run {quote(run.id)!r} would raise {type(error).__name__} again at once: it has gone on after its step "
+            f"{quote(last.name)!r} failed, so that stays failed. Correct the code, or start a new run"
+        )
+        raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
+    run.failed_at = last.number + 2
 
-    def __init__(self) -> None:
-        self._seen: dict[int, tuple[int, BaseException]] = {}
-        self._cancelled: int | None = None  # since then, only cancelled tasks have asked for anything
 
-    def note(self, error: BaseException, position: int) -> None:
-        """Note an exception that the code gets."""
-        self._seen.setdefault(id(error), (position, error))
-
-    def note_request(self, position: int) -> None:
-        """Note the exception that the running code handles, if any."""
-        if (error := sys.exception()) is None:
-            self._cancelled = self._cancelled if self._cancelled == position else None
-            return
-        self.note(error, position)
-        if self._cancelled is None and isinstance(error, asyncio.CancelledError):
-            self._cancelled = position
-
-    def mark(self, run: RunRow, error: BaseException, position: int) -> None:
-        """Put into a run's row where the failure began that has ended it at a position."""
-        chain, left = dict[int, BaseException](), [error]
-        while left:
-            if id(one := left.pop()) not in chain:
-                chain[id(one)] = one
-                left += [inner for inner in (one.__cause__, one.__context__) if inner is not None]
-                left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
-        last = position if self._cancelled is None else self._cancelled
-        run.failed_at = 1 + min([last, *(self._seen[key][0] for key in chain.keys() & self._seen.keys())])
-        run.has_timed_out = any(isinstance(one, TimeoutError) for one in chain.values())
+def _to_reopen(run: RunRow, history: Sequence[StepRow], point: int) -> set[int]:
+    """Return the numbers of the rows that have caused the failure at a point, or that it has cut short."""
+    last = max((_asked(row) for row in history if _asked(row) < point and row.kind != "cancel"), default=0)
+    return {
+        row.number
+        for row in history
+        if (row.status == "failed" and row.number >= last)
+        or (not row.is_outcome and row.number >= point)
+        or (run.has_timed_out and row.target == LIMIT and row.number == point - 1)
+    }
 
 
 async def rows_for_retry(
@@ -55,7 +60,7 @@ async def rows_for_retry(
 ) -> list[tuple[StepRow, StepRow | None]]:
     """Return each row that changes, with what takes its place. Raises InvocationFailed, also for a descendant."""
     point, doubt = _point_of_failure(run, history)
-    last = max((_asked(row) for row in history if _asked(row) < point and row.kind != "cancel"), default=0)
+    reopened = _to_reopen(run, history, point)
     changes: list[tuple[StepRow, StepRow | None]] = []
     cleanup, now, how = [], records.now(), "force" if force else "retry"
     for row in history:
@@ -67,11 +72,7 @@ async def rows_for_retry(
             changes.append(
                 (row, replace(kept, is_added=True, is_spare=True) if row.kind in _WORK or row.result else None)
             )
-        elif (
-            (row.status == "failed" and row.number >= last)
-            or (not row.is_outcome and row.number >= point)
-            or (run.has_timed_out and row.target == LIMIT and row.number == point - 1)
-        ):
+        elif row.number in reopened:
             doubt = f"would repeat an effect of the step {quote(row.name)!r}" if row.is_applied else doubt
             changes.append((row, _reopened(row, now, how)))
     if cleanup:

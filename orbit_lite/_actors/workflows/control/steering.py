@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
 
@@ -15,7 +15,10 @@ from orbit_lite._actors.workflows.control.children import (
     stop_children,
     tell_parents,
 )
-from orbit_lite._actors.workflows.control.retrying import rows_for_retry
+from orbit_lite._actors.workflows.control.retrying import locate_failure, rows_for_retry
+from orbit_lite._actors.workflows.execution import new_replay
+from orbit_lite._actors.workflows.history import Findings
+from orbit_lite._actors.workflows.proof import catch_up
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow
 from orbit_lite.errors import (
     InvocationFailed,
@@ -68,9 +71,15 @@ class Steering:
     async def _retry(self, run: RunRow, *, force: bool) -> None:
         if run.due <= self._runs.now() + _LAST_MOMENT:  # some of its steps may be gone
             raise RunNotFound(f"run {quote(run.id)!r} has expired")
-        for old, new in await rows_for_retry(
-            self._runs.turns.records, run, await self._runs.rows.steps(run), force=force
-        ):
+        history, replay = await self._runs.rows.steps(run), None
+        if run.status == "failed" and (not run.failed_at or any(row.status == "failed" for row in history)):
+            with suppress(OrbitError):  # the run will pause, and say why
+                replay = new_replay(self._runs, run, history, Findings())
+        if replay is not None:
+            with closing(replay):
+                await catch_up(replay)
+                locate_failure(run, history, replay)
+        for old, new in await rows_for_retry(self._runs.turns.records, run, history, force=force):
             if new is None:
                 self._runs.rows.drop_step(run, old)
             else:
