@@ -128,7 +128,7 @@ class Transaction:
 
 def exists(folder: Path) -> bool:
     """Return whether there is a store, or remains of one. A creation that a crash interrupted does not count."""
-    if (folder / DATABASE).exists() or (folder / f"{DATABASE}-wal").exists():
+    if any((folder / name).exists() for name in (DATABASE, f"{DATABASE}-wal", _TAIL)):
         return True
     if not (folder / MARK).exists():
         return False
@@ -208,6 +208,8 @@ def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
     mark = Mark(folder / MARK)
     mark.close()
     if (problem := problem_with(mark, state.number, state.store_id, checksum(body))) is not None:
+        if version == VERSION and not (folder / _TAIL).exists():
+            problem += f"; {folder / _TAIL}, which has the newest writes, is missing: put it back if you have it"
         raise Damaged(problem)
     [(finding, *_), *_] = connection.execute("PRAGMA quick_check(1)").fetchall()
     if finding != b"ok":

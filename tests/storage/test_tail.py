@@ -112,3 +112,17 @@ def test_dropped_entries_are_erased_from_the_tail(store):
     assert b"a secret" in files_of(store)["tail"]
     assert store._vacuum() == ""
     assert not any(b"a secret" in content for content in files_of(store).values())
+
+
+def test_a_copy_without_the_tail_names_the_missing_file(store, tmp_path):
+    copy = shutil.copytree(store.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("tail"))
+    with pytest.raises(StoreCorrupt, match="copy/tail, which has the newest writes, is missing"):
+        describe(copy)
+    shutil.copy(store.directory / "tail", copy)
+    assert describe(copy).last_index == 1
+
+
+def test_a_tail_alone_is_not_taken_for_an_empty_folder(store, tmp_path):
+    copy = shutil.copytree(store.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("raft.db*", "mark"))
+    with pytest.raises(StoreCorrupt, match="it is gone"):
+        SqliteLogStore.open(copy).close()
