@@ -22,6 +22,8 @@ SLOW = 5.0
 _SMOOTHING = 0.3
 #: A latency is valid for this multiple of itself, within these bounds in seconds. Then the endpoint gets a call again.
 _MEMORY, _SHORTEST_MEMORY, _LONGEST_MEMORY = 50.0, 1.0, 30.0
+#: Seconds for which shed calls count as in flight. An endpoint that refuses its calls at once would look idle.
+_SHED_MEMORY = 1.0
 #: Weights outside these bounds come from a broken report.
 _LIGHTEST, _HEAVIEST = 1e-12, 1e15
 
@@ -51,14 +53,25 @@ class Backend:
         #: Moving average over unary calls; 0 = unknown.
         self.latency = 0.0
         self._latency_until = self._newest_start = -inf
+        self._has_succeeded = False
+        self._shed, self._shed_until = 0, -inf
         self._weight = 0.0
         self._reported_at = self._reporting_since = -inf
+
+    def _calls(self, now: float) -> int:
+        """Return the calls in flight, with those that it has just shed."""
+        return self.link.open_calls + (self._shed if now < self._shed_until else 0)
+
+    def _note_shed(self, now: float) -> None:
+        if now >= self._shed_until:
+            self._shed, self._shed_until = 0, now + _SHED_MEMORY
+        self._shed += 1
 
     # ------------------------------------------------------------ latency
 
     def is_slow_beside(self, other: Backend, now: float) -> bool:
         """Return whether its recent calls took many times as long as those of the other endpoint."""
-        return now < self._latency_until and self.latency > SLOW * other.latency > 0
+        return now < self._latency_until and self.latency > SLOW * other.latency > 0 and other._has_succeeded
 
     def note_latency(self, latency: float, now: float, *, is_complete: bool) -> None:
         """Note the duration of a call. A failed or cancelled call can only show that the endpoint is slow.
@@ -68,6 +81,7 @@ class Backend:
         if now - latency < self._newest_start or (not is_complete and latency <= self.latency):
             return
         self._newest_start = now - latency
+        self._has_succeeded |= is_complete
         if now - latency < self._latency_until:
             latency = self.latency + _SMOOTHING * (latency - self.latency)
         self.latency = latency

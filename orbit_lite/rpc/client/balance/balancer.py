@@ -114,9 +114,9 @@ class PickFirst(Policy[B]):
 class LeastRequest(Policy[B]):
     """Compares a few endpoints, and picks the one with the fewest calls in flight (gRFC A48).
 
-    Three things differ from the gRFC. The first candidate rotates, so idle endpoints get equal shares. It is never
-    compared with itself. And between endpoints of very different latency the expected wait decides, since a caller
-    with few calls in flight could not notice a slow endpoint otherwise.
+    Four things differ from the gRFC. The first candidate rotates, so idle endpoints get equal shares. It is never
+    compared with itself. Shed calls count for a moment longer. And between endpoints of very different latency the
+    expected wait decides, since a caller with few calls in flight could not notice a slow endpoint otherwise.
     """
 
     def pick(self, is_usable: Callable[[B], bool], now: float) -> B | None:
@@ -136,8 +136,8 @@ class LeastRequest(Policy[B]):
 
 def _is_better(one: Backend, other: Backend, now: float) -> bool:
     if one.is_slow_beside(other, now) or other.is_slow_beside(one, now):
-        return (one.link.open_calls + 1) * one.latency < (other.link.open_calls + 1) * other.latency
-    return one.link.open_calls < other.link.open_calls
+        return (one._calls(now) + 1) * one.latency < (other._calls(now) + 1) * other.latency
+    return one._calls(now) < other._calls(now)
 
 
 class Weighted(Policy[B]):

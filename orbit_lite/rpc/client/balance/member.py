@@ -29,6 +29,7 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.method import Cardinality
 from orbit_lite.rpc.wire.headers import OK, read_outcome
 from orbit_lite.rpc.wire.orca import LOAD_METADATA, STREAM_LOAD, LoadReport, LoadRequest, read_report
+from orbit_lite.rpc.wire.overload import was_shed
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.client.balance.group import EndpointGroup
@@ -134,6 +135,8 @@ class Member(Backend):
                 self._reported(report)
         if status is None:
             return
+        if error is not None and was_shed(error):
+            self._note_shed(now)
         config = self.pooled.admission.config
         if error is not None and (self._group.rules.outliers.counts_all_errors or is_fault(error, config)):
             self.failures += 1

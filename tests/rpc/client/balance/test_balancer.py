@@ -76,6 +76,22 @@ def test_least_request_avoids_a_slow_endpoint_until_others_queue_or_its_latency_
     assert service.shares(10) == [0, 10]
 
 
+def test_least_request_does_not_take_a_quick_failure_for_speed() -> None:
+    service = Service(2, "least_request")
+    service.backends[0].note_latency(0.001, 0.0, is_complete=False)
+    service.backends[1].note_latency(0.1, 0.0, is_complete=True)
+    assert service.shares(10) == [5, 5]
+
+
+def test_least_request_counts_shed_calls_as_in_flight_for_a_second() -> None:
+    service = Service(2, "least_request")
+    service.links[1].open_calls = 2
+    for _ in range(3):
+        service.backends[0]._note_shed(0.0)
+    assert service.shares(10, now=0.9) == [0, 10]
+    assert service.shares(10, now=1.0) == [10, 0]
+
+
 def test_weights_count_after_the_blackout_and_until_they_expire() -> None:
     """gRFC A58: qps / (utilization + eps / qps); an endpoint without reports has the mean weight."""
     service = Service(3, "weighted")

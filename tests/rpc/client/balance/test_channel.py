@@ -33,6 +33,7 @@ from orbit_lite.rpc import (
 )
 from orbit_lite.rpc.client.balance.backend import Locality
 from orbit_lite.rpc.client.balance.resolve import locality_of
+from orbit_lite.rpc.wire.overload import shed_reply
 from orbit_lite.services import GrpcHealthService, HealthState
 from orbit_lite.services.health import ServingStatus
 
@@ -454,3 +455,18 @@ async def test_closing_fails_waiting_calls_and_leaves_no_task() -> None:
     with pytest.raises(ConnectError, match="closed"):
         await waiting
     assert asyncio.all_tasks() == before
+
+
+async def test_a_server_that_sheds_at_once_does_not_attract_calls(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite.rpc.client.balance.backend._SHED_MEMORY", 600.0)
+    busy, shedding = await start("a"), await start("b")
+    shedding.error = LoadShed("overloaded", metadata=shed_reply(1.0).metadata)
+    busy.gate.clear()
+    async with BalancedChannel([busy.url, shedding.url]) as channel:
+        held = asyncio.create_task(who(channel))
+        await until(lambda: busy.calls)
+        closed, busy.gate = busy.gate, shedding.gate
+        assert await who(channel, 20) == "a" * 20
+        closed.set()
+        await held
+    assert shedding.calls <= 2
