@@ -283,3 +283,26 @@ async def test_channel_and_server_take_a_loop():
 
     async with connected(Health(), loop=asyncio.get_running_loop()) as (channel, _):
         assert (await HealthStub(channel).check(HealthCheckRequest())).status == 1
+
+
+@pytest.mark.parametrize("server", [grpclib.server, rpc])
+async def test_a_codec_refuses_a_request_with_a_status_of_its_own(server):
+    class Strict(Json):
+        def decode(self, data, message_type):
+            raise GRPCError(Status.INVALID_ARGUMENT, "no such colour")
+
+    service = Service(lambda stream: stream.recv_message(), Cardinality.UNARY_UNARY)
+    async with connected(service, rpc, server, codec=Strict()) as (channel, _):
+        with pytest.raises(rpc.InvalidArgument, match="no such colour"):
+            await channel.unary_unary(PATH, ["mauve"], list)
+
+
+async def test_a_status_survives_details_that_its_codec_makes_too_large(caplog):
+    async def handler(stream):
+        raise GRPCError(Status.NOT_FOUND, "gone", "x" * 10_000)
+
+    service = Service(handler, Cardinality.UNARY_UNARY)
+    async with connected(service, codec=Json(), status_details_codec=JsonDetails()) as (channel, _):
+        with pytest.raises(rpc.NotFound, match="gone"):
+            await channel.unary_unary(PATH, [], list)
+    assert "sent without some of its details" in caplog.text

@@ -114,7 +114,11 @@ class Target:
             return known
         if len(self._methods) >= _METHODS:
             self._methods.clear()
-        known = UnaryMethod(method_of(path, UNARY, request_type, reply_type), self.max_request_size, packed=self.packed)
+        method = method_of(path, UNARY, request_type, reply_type)
+        # Calls of `make_call` convert their messages themselves, and a user's codec may take any type.
+        converted = method if self.make_call is None else method_of(path, UNARY, bytes, bytes)
+        known = UnaryMethod(converted, self.max_request_size, packed=self.packed)
+        known.method = method
         self._methods[path] = known
         return known
 

@@ -10,6 +10,7 @@ from grpclib.const import Status as GrpclibStatus
 from grpclib.exceptions import GRPCError
 from multidict import MultiDict
 
+from orbit_lite.errors import SerializationError
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc._extensions import Extensions
 from orbit_lite.rpc.server.call import ServerCall
@@ -92,6 +93,9 @@ class ExtendedCall(ServerCall[Any, Any]):
         )
         self.closing, reply = OK_TRAILERS, reply._replace(metadata=Metadata(metadata).items())
         if (codec := self._extensions.details_codec) is not None and details is not None:
-            self.closing += (details_header(codec.encode(status, message, details)),)
+            try:
+                self.closing += (details_header(codec.encode(status, message, details)),)
+            except SerializationError as error:
+                self._note_loss(error)
             reply = reply._replace(details=())
         self.finish(reply)

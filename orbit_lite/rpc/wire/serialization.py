@@ -12,6 +12,8 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
+from grpclib.exceptions import GRPCError
+
 from orbit_lite.errors import SerializationError
 
 __all__ = ["decoder", "encode", "encoder"]
@@ -27,6 +29,8 @@ class Coded(NamedTuple):
     def convert(self, function: Callable[..., Any], given: object) -> Any:
         try:
             return function(given, *self.arguments)
+        except GRPCError:  # a codec that validates chooses the status
+            raise
         except Exception as error:  # a user's function may raise anything
             raise SerializationError(f"the codec has failed: {type(error).__name__}: {error}") from error
 
