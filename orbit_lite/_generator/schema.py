@@ -81,7 +81,9 @@ class Schema:
             wanted += [other for other in self._files[name].dependency if other in self._files and other not in wanted]
         self.descriptor_set = encode(FileSet([file.serialized for file in self.pool.files if file.name in wanted]))
         # Many files import descriptor.proto, but only to declare options.
-        needed = [name for name in wanted if self._files[name].package != "google.protobuf"]
+        spare = {other for name in wanted for other in self._files[name].dependency}
+        spare |= {symbol.file.name for symbol in map(self.pool.find, PROVIDED) if symbol}
+        needed = [name for name in wanted if self._files[name].package != "google.protobuf" or name not in spare]
         for name in needed:
             needed += [other for other in set(self._files_used_by(name)) if other not in needed]
         for name in sorted(set(needed)):

@@ -189,9 +189,12 @@ def constructor_source(plan: MessagePlan, names: Sequence[str], *, hook: bool) -
     for index, (name, absent) in enumerate(zip(names, absences, strict=True)):
         free[f"n{index}"] = name
         put = f"self.attr{index} = a{index}" if plan.flat else f"d[n{index}] = a{index}"
+        is_given = f"a{index} is not {absent}"
         if (oneof := fields[name].oneof) is not None:
+            if hasattr(plan.cls, "_full_name"):  # betterproto's classes send nothing for `Vote(yes=1, no=None)`
+                is_given += f" and a{index} is not None"
             put += f"; g{plan.oneofs.index(oneof)} = n{index}"
-        lines.append(f"if a{index} is not {absent}: {put}")
+        lines.append(f"if {is_given}: {put}")
     if plan.oneofs:
         chosen = ", ".join(f"k{group}: g{group}" for group in range(len(plan.oneofs)))
         lines.append(f"d['_group_current'] = {{{chosen}}}")

@@ -164,6 +164,8 @@ class Message(betterproto.Message):
     def __eq__(self, other: object) -> bool:
         if type(self) is type(other) and raw_state(self) == raw_state(other):
             return True
+        if type(other) is type(self) and hasattr(self, "_full_name") and self._group_current != other._group_current:
+            return False  # for betterproto and the classes of its generator, `Vote(yes=Yes())` equals `Vote(no=No())`
         return super().__eq__(other)  # defaults, NaN and unknown fields
 
     __hash__ = None  # type: ignore[assignment]  # as betterproto's

@@ -1,5 +1,6 @@
 """Generated messages follow the rules of their syntax, and have working dict methods."""
 
+import itertools
 from datetime import UTC, datetime
 
 import betterproto
@@ -162,7 +163,7 @@ def test_the_dict_methods_take_oneofs_times_structs_and_maps(ours):
     assert note.to_pydict() == plain
     assert note.to_dict() == plain | {"times": ["2030-01-01T12:00:00Z"]}
     snake = note.to_dict(betterproto.Casing.SNAKE, include_default_values=True)
-    assert (snake["card_number"], snake["coupon"], snake["next"]) == ("", None, None)
+    assert (snake["card_number"], "coupon" in snake, snake["next"]) == ("", False, None)
     assert ours.Note.from_dict(snake | {"unknown": 1}) == note
     with pytest.raises(ValueError, match=r"Note\.times: expected a list"):
         ours.Note.from_dict({"times": 1})
@@ -178,3 +179,21 @@ def test_a_subclass_in_another_module_has_the_same_fields(ours):
         pass
 
     assert encode(Mine(next=ours.Note())) == b"\x3a\x00"
+
+
+def test_a_oneof_sends_and_shows_one_member_and_equality_tells_which(make):
+    from google.protobuf.json_format import MessageToDict
+
+    made = make('syntax = "proto3"; message Vote { oneof choice { int32 yes = 1; int32 no = 2; } }')
+    cases = [{"no": None}, {"yes": 0}, {"no": 0}, {"yes": 1, "no": 2}, {"yes": 0, "no": None}, {"yes": None, "no": 0}]
+    pairs = [(made.module().Vote(**case), made.theirs("Vote")(**case)) for case in cases]
+    for vote, theirs in pairs:
+        assert encode(vote) == theirs.SerializeToString()
+        assert vote.to_dict() == vote.to_dict(include_default_values=True) == MessageToDict(theirs)
+    for one, other in itertools.combinations(pairs, 2):
+        assert (one[0] == other[0]) == (one[1] == other[1])
+
+
+def test_a_file_in_the_package_of_the_well_known_types_is_generated_if_asked_for(make):
+    made = make('syntax = "proto3"; package google.protobuf; message Patched { int32 a = 1; }')
+    made.compare("google.protobuf.Patched", 0)

@@ -52,11 +52,13 @@ class Dicts:
         written: dict[str, Any] = {}
         for field in (fields[declared.name] for declared in dataclasses.fields(cls)):
             value = state[field.name]
+            if field.oneof and (value is None or state["_group_current"][field.oneof] != field.name):
+                continue
             if not is_sent(field, value):
                 if not defaults:
                     continue
                 is_endless = field.label is Label.IMPLICIT and field.cls in around
-                value = None if field.oneof or is_endless else getattr(message, field.name)
+                value = None if is_endless else getattr(message, field.name)
             if field.label is Label.MAP:
                 value = {key: single(field, item) for key, item in (value or {}).items()}
             elif field.label is Label.REPEATED:
