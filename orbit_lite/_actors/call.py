@@ -83,6 +83,7 @@ class ActorCall:
     __slots__ = (
         "_cancels",
         "_nested",
+        "afterwards",
         "arguments",
         "attempt",
         "away",
@@ -162,6 +163,8 @@ class ActorCall:
         self.jobs: tuple[Job, ...] = ()
         #: The `MadeCalls` of a method that runs as a workflow's step.
         self.made: Any = None
+        #: What its reply waits for once its changes are durable. Each takes the deadline, and raises nothing.
+        self.afterwards: tuple[Any, ...] = ()
         self._nested: Counter[int] | None = None
         self._cancels = 0
 

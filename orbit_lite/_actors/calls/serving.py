@@ -88,6 +88,8 @@ async def run_saved(
             raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
     if call.commit is not None:
         await call.wait_for(call.commit, Stage.SAVING)
+    for work in call.afterwards:
+        await work(call.deadline)
     return result
 
 

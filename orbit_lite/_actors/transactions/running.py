@@ -91,11 +91,13 @@ async def run_transaction(
         deadline += queued()
         try:
             try:
-                result = await _call(run, id, function, args, deadline)
+                result = await _call(run, scope := Scope(run, id), function, args, deadline)
                 written = _write(result, form) if is_named else "null"
                 outcome = await _end(run.commit(written))
             finally:
                 await run.abandon()
+            for work in [*scope.afterwards]:
+                await work(deadline)
             return result if outcome.result == written else cast(_Result, _read(outcome.result, form))
         except _Again as again:
             attempts, since = attempts + 1, run.since
@@ -191,13 +193,13 @@ class _Again(Exception):
 
 
 async def _call(
-    run: Run, id: str | None, function: Callable[..., Awaitable[_Result]], args: Sequence[object], deadline: float
+    run: Run, scope: Scope, function: Callable[..., Awaitable[_Result]], args: Sequence[object], deadline: float
 ) -> _Result:
     """Run the function once. Raises what it raises, once the attempt is undone, or _Again."""
     limit = asyncio.timeout_at(deadline)
     try:
         async with limit:
-            return await _run_in(Scope(run, id), function, args)
+            return await _run_in(scope, function, args)
     except Exception as error:
         if limit.expired() and isinstance(error, builtins.TimeoutError):
             raise _Again("its function ran out of time") from error

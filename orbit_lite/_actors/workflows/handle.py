@@ -6,22 +6,25 @@ import asyncio
 import builtins
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
 
-from orbit_lite._actors.idempotency import call_digest, keyed_id
+from orbit_lite._actors.call import current_call
+from orbit_lite._actors.idempotency import call_digest, keyed_id, step_of
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite._actors.workflows.runs import ENDED
 from orbit_lite._values.arguments import json_copy, parse_result, split_stamps
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, limit_of
-from orbit_lite.errors import Executed, InvocationFailed, ParseError, TimeoutError, WorkflowCancelled, quote
+from orbit_lite.errors import Executed, InvocationFailed, OrbitError, ParseError, TimeoutError, WorkflowCancelled, quote
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._limits import LONGEST_RUN_ID
 
@@ -68,11 +71,31 @@ async def stop_run(ask: Callable[..., Awaitable[Any]], timeout: float | None) ->
     """Make a call that may cancel a run, and repeat it with True until that has reached all descendants."""
     clock = asyncio.get_running_loop().time
     deadline, view = clock() + (timeout or _SPREADING), await ask()
-    while view.get("is_spreading") and current_turn.get() is None:  # a descendant may need the caller's own actor
+    while view.get("is_spreading") and not _put_off(ask):
         if clock() >= deadline:
             problem = f"run {quote(view['id'])!r} is being stopped, but that has not reached all its children yet"
             raise TimeoutError(problem, executed=Executed.YES)
         view = await ask(True)
+
+
+def _put_off(ask: Callable[..., Awaitable[Any]]) -> bool:
+    """In a method or transaction, leave the wait to its reply, since the descendants may need its actors."""
+
+    async def wait(deadline: float) -> None:
+        if not _put_off(ask):
+            with suppress(OrbitError, builtins.TimeoutError):  # its caller must hear that it has committed
+                async with asyncio.timeout(min((deadline - asyncio.get_running_loop().time()) / 2, _SPREADING)):
+                    await stop_run(lambda *_: ask(True), None)
+
+    scope, call = current_scope.get(), current_call.get()
+    is_step = call is not None and step_of(call.identify())  # its run may be a descendant, which must save it first
+    if scope is not None and not scope.is_released:
+        scope.afterwards += [] if is_step else [wait]
+    elif call is not None and current_turn.get() is not None:
+        call.afterwards += () if is_step else (wait,)
+    else:
+        return False
+    return True
 
 
 class RunStatus(str):

@@ -371,14 +371,18 @@ class Runs:
                 waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
             else:
                 run, waits = await self._find(run_id(id), method), operation == "wait"
+            is_repeat = arguments is True and operation in ("cancel", "terminate") and run.status != "cancelled"
+            if is_repeat and (operation == "terminate" or not await self.rows.is_cancelled(run)):
+                return run.view()  # the first request was rolled back
             if operation in ("cancel", "resume", "retry", "terminate"):
                 await Steering(self).steer(
                     "force" if operation == "retry" and arguments is True else operation,
                     run,
                     is_repeat=arguments is True,
                 )
-                is_own = call.method != f"{method}${operation}"
-                return run.view() if is_own else Steering(self).spread(operation, run.id, run.view())
+                if call.method != f"{method}${operation}" or call.transaction is not None:
+                    return run.view() | {"is_spreading": True}
+                return Steering(self).spread(operation, run.id, run.view())
         if waits and run.status not in ENDED and not self.workflows.is_draining:
             self._add_waiter(call, run.id)
         elif operation == "status" and run.waits_for_children and not run.problem.startswith("the step"):

@@ -63,6 +63,42 @@ async def test_no_descendant_begins_a_step_once_the_call_has_returned(cluster, h
     assert statuses == ["cancelled"] * 6 + ["paused" if (how, parent) == ("cancel", "misfits") else "cancelled"]
 
 
+@pytest.mark.parametrize("place", ["own method", "child's method", "transaction", "transaction in a method"])
+@virtual_time
+async def test_a_method_or_transaction_that_cancels_returns_once_no_descendant_begins_a_step(cluster, place):
+    async def cancel(me):
+        own = me.context.get_run(me.context.actor(cluster.Job, "1").flow, run.id)
+        await (me.context.transact(own.cancel) if "transaction" in place else own.cancel())
+
+    effects = []
+    run = await cluster.start(family(cluster, effects), 2)
+    await asyncio.sleep(3)
+    await cluster.job.tell("go")
+    await asyncio.sleep(0.03)
+    if place == "transaction":
+        await cluster.transact(run.cancel)
+    else:
+        await cluster.actor(cluster.Job, "1" if place == "own method" else "2").call(cluster.script(cancel))
+    work = effects.count("work")
+    await asyncio.sleep(3)
+    assert (effects.count("work"), effects.count("clean"), await run.status()) == (work, 4, "cancelled")
+
+
+@virtual_time
+async def test_a_cancellation_that_is_rolled_back_stays_so(node):
+    async def cancel(me):
+        await me.context.get_run(me.flow, run.id).cancel()
+        raise node.Declined("no")
+
+    async def attempt():
+        with pytest.raises(node.Declined):
+            await node.call(cancel)
+
+    run = await node.start(lambda me: me.context.sleep(60))
+    await node.transact(attempt)
+    assert await run.result() is None
+
+
 @pytest.mark.parametrize(
     "letter", ["\u03b1", '"', pytest.param("\U0001f600", marks=pytest.mark.slow)], ids=["greek", "quote", "emoji"]
 )
