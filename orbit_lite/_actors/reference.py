@@ -221,17 +221,28 @@ class ActorAccess:
         return await self._way().outcome(transaction_id(id))
 
     async def launch(
-        self, workflow: Callable[[*_Args], Awaitable[_Result]], /, *args: *_Args, id: str | UUID | int | None = None
+        self,
+        workflow: Callable[[*_Args], Awaitable[_Result]],
+        /,
+        *args: *_Args,
+        id: str | UUID | int | None = None,
+        queue_key: str | UUID | int | None = None,
+        priority: int | None = None,
     ) -> WorkflowRun[_Result]:
         """Start a run of a workflow, as in `launch(order.fulfil, 500)`, and return its handle once it is saved.
 
         id: a name among the runs of that actor. If it has such a run, that one is returned, and nothing starts. In the
         actor's own method, or in a transaction, the run is saved with their changes or not at all.
+
+        queue_key: whose run it is, for the limits and turns of the workflow's `Queue`. priority: higher goes first.
         """
-        target, name = target_of(workflow), None if id is None else workflows.handle.run_id(id)
+        target = target_of(workflow).placed(queue_key, priority, len(args))
+        name = None if id is None else workflows.handle.run_id(id)
         arguments = arguments_for(target.method, args)
         if (runs := target.own_runs()) is not None:
-            run = await runs.start(target.method.name, name, arguments, key=target.keyed_id(name, arguments))
+            run = await runs.start(
+                target.method.name, name, arguments, key=target.keyed_id(name, arguments), place=target.place
+            )
             return workflows.handle.WorkflowRun(target, run.id)
         return workflows.handle.WorkflowRun(target, (await target.start(name, arguments))["id"])
 
@@ -460,6 +471,8 @@ class ActorContext(ActorAccess):
         retry_if: Callable[[Exception], object] | None = ...,
         backoff: Duration = ...,
         timeout: Duration | None = ...,
+        queue_key: str | UUID | int | None = ...,
+        priority: int | None = ...,
     ) -> Coroutine[Any, Any, _Result]: ...
 
     @overload
@@ -485,6 +498,8 @@ class ActorContext(ActorAccess):
         retry_if: Callable[[Exception], object] | None = None,
         backoff: Duration = 1.0,
         timeout: Duration | None = None,
+        queue_key: str | UUID | int | None = None,
+        priority: int | None = None,
     ) -> Coroutine[Any, Any, Any]:
         """In a workflow, run `function(*args)` and save its result or exception. Once saved, it never runs again.
 
@@ -497,9 +512,19 @@ class ActorContext(ActorAccess):
             retries: further attempts after an exception. backoff: the pause before the first; each next one doubles.
             retry_if: gets the exception as it was raised, and returns whether to use one of the `retries`.
             timeout: for each attempt. By default none, and five minutes for a step that holds actors.
+            queue_key: for a child, as in `launch`. priority: likewise.
         """
         return workflows.requests.step(
-            self, name, function, args, retries=retries, retry_if=retry_if, backoff=backoff, timeout=limit_of(timeout)
+            self,
+            name,
+            function,
+            args,
+            retries=retries,
+            retry_if=retry_if,
+            backoff=backoff,
+            timeout=limit_of(timeout),
+            queue_key=queue_key,
+            priority=priority,
         )
 
     def sleep(self, duration: Duration) -> Coroutine[Any, Any, None]:

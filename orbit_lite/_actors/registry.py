@@ -18,6 +18,7 @@ from typing import Any, TypedDict, TypeVar, Unpack, cast, get_origin
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.collections.discovery import check_collections, construct, declare_collections, empty_state
 from orbit_lite._actors.queries.indexes import Indexes, check_marks
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue, queue_of
 from orbit_lite._actors.scheduled.declared import Schedule
 from orbit_lite._actors.state import StateType, Upgrade, state_type
 from orbit_lite._actors.workflows.declaring import SCHEDULE, adopt_workflows, is_workflow, workflow_calls
@@ -98,6 +99,8 @@ class ActorType:
             make = partial(construct, make)
         if (state := self._state_type(given)) is None:
             return replace(self, methods=methods, make=make, _given=given)
+        if self.name == QUEUE_TYPE:
+            return replace(self, methods=methods, state=state, make=make)
         methods[PREPARE] = _prepare_method(self.name, dict(methods))
         added = {method.name: method for method in workflow_calls(self.name, methods)}
         calls = frozenset([*added, *(name for name, method in methods.items() if is_workflow(method.function))])
@@ -293,6 +296,7 @@ class ActorRegistry:
         #: By type; None for one without a state.
         self._indexes: dict[str, Indexes | None] = {}
         self._schedules: list[Schedule] = []
+        self._queues: dict[str, Queue] = {}
         #: Called after each new type.
         self._watchers: dict[Callable[[], None], None] = {}
 
@@ -324,11 +328,20 @@ class ActorRegistry:
                 for method in known.methods.values()
                 if (declared := getattr(method.function, SCHEDULE, None))
             ]
+            queues = dict(self._queues)
+            for queue in filter(None, map(queue_of, known.methods.values())):
+                if (other := queues.setdefault(queue.name, queue)) != queue:
+                    raise ConfigurationError(f"one queue is declared with different limits: {other} and {queue}")
             if tell is not None:
                 tell(cls, given)
             self._types[actor_type.name] = known
             self._indexes[actor_type.name] = indexes
             self._schedules += schedules
+            self._queues = queues
+            if queues and QUEUE_TYPE not in self._types:
+                from orbit_lite._actors.queues.keeper import Keeper  # noqa: PLC0415  # clients need none of it
+
+                self._register_here(actor(QUEUE_TYPE, key=KeyKind.STRING)(Keeper), {})
             for watcher in list(self._watchers):
                 watcher()
         elif known.cls is not cls:

@@ -200,6 +200,7 @@ class Visibility:
         with suppress(OrbitError, TimeoutError):  # the page must keep working and show that the database is down
             async with asyncio.timeout(_PATIENCE):
                 calls = await self._records.recorded(_MOST_RECORDED)
+                state = replace(state, queues=await self._runs.queues())
         recorded, parked = self._records.count_recorded()
         paused, failed = self._runs.counts()
         return replace(

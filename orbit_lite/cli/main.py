@@ -43,6 +43,7 @@ _VERBS = {
     "invite": ("_cluster.certificates", "Print the command that joins another machine."),
     "invoke": ("_data.invoke", "Call a method of an actor."),
     "nodes": ("_cluster.nodes", "List the members of the cluster."),
+    "queues": ("_data.workflows", "List, pause and resume queues."),
     "raft": ("_cluster.raft", "Inspect Raft, change its members, back up and restore."),
     "rebalance": ("_cluster.rebalance", "Spread actors over nodes that have joined."),
     "restore": ("_backup.restoring", "Create a cluster's first node from a backup."),

@@ -62,7 +62,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "GetIdentity GetStatus ListNodes ListActors GetActor"),
         ("orbit.lite.NodeAdmin", _MEMBERS | _OPERATORS, "FindActors ListTransactions"),
         ("orbit.lite.NodeAdmin", _OPERATORS, "ChangeCall ResolveTransaction Drain"),
-        ("orbit.lite.Runs", _OPERATORS, "ListRuns GetRun ChangeRun RepairRun"),
+        ("orbit.lite.Runs", _OPERATORS, "ListRuns GetRun ChangeRun RepairRun ListQueues ChangeQueue"),
         ("orbit.lite.Runs", _CALLERS | _OPERATORS, "StartRun"),
         ("orbit.lite.Runs", _MEMBERS | _OPERATORS, "CountPausedRuns"),
         ("orbit.lite.Data", _OPERATORS, "Export Import ListAudit"),

@@ -97,6 +97,9 @@ HELP: Mapping[str, str] = {
     "orbit_workflow_runs_started_total": "Runs that have started on this node, by workflow.",
     "orbit_workflow_runs_ended_total": "Runs that have ended on this node, by workflow and status.",
     "orbit_workflow_runs_failed": "Failed runs that are not retried, terminated or expired yet, up to 10,000.",
+    "orbit_queue_depth": "Runs of the cluster that wait in a queue, as of the scrape before.",
+    "orbit_queue_running": "Runs of the cluster that hold a slot of a queue, as of the scrape before.",
+    "orbit_queue_oldest_wait_seconds": "How long the oldest run in a queue has waited, as of the scrape before.",
     "orbit_workflow_runs_paused": "Paused runs of the cluster, up to 10,000. A new one shows in the second scrape.",
     "orbit_workflow_step_duration_seconds": "Duration of each attempt of a step, by workflow and `error_type`.",
     # transactions

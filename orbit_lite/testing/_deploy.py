@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterable
 
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.registry import ActorRegistry, actor_type_of
 
 
@@ -21,6 +22,6 @@ def deployed(before: ActorRegistry, actors: Iterable[type]) -> ActorRegistry:
         takes_all = any(one.kind is one.VAR_KEYWORD for one in taken.values())
         after.register(cls, **{name: value for name, value in old.items() if takes_all or name in taken})
     for name, hosted in before._types.items():
-        if name not in after:
+        if name not in after and name != QUEUE_TYPE:
             after.register(hosted.cls, **given[name])
     return after

@@ -21,6 +21,7 @@ from benchmarks.actors.actors import actors
 from benchmarks.actors.commit import commit, cost, release, stages
 from benchmarks.actors.durable import durable, many, records, state_in_database, transactions
 from benchmarks.actors.live import live
+from benchmarks.actors.queues import queues
 from benchmarks.actors.rows import rows
 from benchmarks.actors.shards import shards
 from benchmarks.actors.workflows import runs, workflows
@@ -83,6 +84,7 @@ SCENARIOS = {
     "live": live,
     "workflows": workflows,
     "runs": runs,
+    "queues": queues,
     "state": state_in_database,
     "failover": failover,
     "foreign": foreign,

@@ -94,6 +94,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
     "workflows": (("calls_per_s", "runs/s", 1), ("p50_us", "p50 µs", 0), ("p99_us", "p99 µs", 0)),
     "runs": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
+    "queues": (("figure", "ratio, or MiB", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "live": (("figure", "ratio", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "rows": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "scaling": (
@@ -138,6 +139,7 @@ ALONE = {
     "page",
     "layers",
     "live",
+    "queues",
     "records",
     "rows",
     "runs",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks.actors import commit, durable, live, rows, shards, workflows
+from benchmarks.actors import commit, durable, live, queues, rows, shards, workflows
 from benchmarks.cluster import failover
 from benchmarks.network import balancing, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
@@ -112,6 +112,10 @@ def _workflow_targets() -> Iterator[Target]:
         for case in (workflows.case(nodes, in_flight) for in_flight in workflows.IN_FLIGHT):
             speed = times(workflows.SPEED, case, theirs=workflows.RESTATE)
             yield Target(f"workflows on {case}, against Restate on one", speed, least, goal)
+    yield Target(queues.MEMORY, value(queues.SCENARIO, queues.MEMORY, "figure"), 30, 5, more=False, unit="MiB")
+    for case in queues.COST.values():
+        yield Target(case, value(queues.SCENARIO, case, "figure"), 2, 1.3, more=False)
+    yield Target(queues.RATE, value(queues.SCENARIO, queues.RATE, "figure"), 2, 10)
     yield Target(workflows.MEMORY, value(workflows.SIZE, workflows.MEMORY, "figure"), 30, 5, more=False, unit="MiB")
     yield Target(workflows.STEP_COST, value(workflows.SIZE, workflows.STEP_COST, "figure"), 1.5, 1.1, more=False)
 

@@ -47,6 +47,7 @@ nav:
           - Transactions: guides/transactions.md
           - Collections: guides/collections.md
           - Find actors by their state: guides/queries.md
+          - Queues and schedules: guides/queues.md
           - Push live updates: guides/live-updates.md
           - Workflows: guides/workflows.md
           - Web applications: guides/web-frameworks.md

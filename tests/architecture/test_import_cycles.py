@@ -23,6 +23,7 @@ BACK_REFERENCES = {
     ("_actors.turns.working_state", "_actors.calls.cell"),
     ("_actors.turns.working_state", "_actors.turns.state_attribute"),
     ("_actors.turns.writers", "_actors.transactions.enlistment"),
+    ("_actors.queues.queueing", "_actors.workflows.service"),
     ("_actors.workflows.attempts", "_actors.workflows.execution"),
     ("_actors.workflows.control.children", "_actors.workflows.service"),
     ("_actors.workflows.control.steering", "_actors.workflows.service"),

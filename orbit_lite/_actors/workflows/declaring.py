@@ -15,6 +15,7 @@ from functools import partial, wraps
 from types import FunctionType
 from typing import Any, TypeVar, cast, overload
 
+from orbit_lite._actors.queues.declaring import QUEUE, Queue
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, seconds_of
@@ -43,26 +44,35 @@ def workflow(function: _Function, /) -> _Function: ...
 
 @overload
 def workflow(
-    *, keep: Duration = ..., every: Duration | None = ..., zone: str | None = ...
+    *, keep: Duration = ..., queue: Queue | None = ..., every: Duration | None = ..., zone: str | None = ...
 ) -> Callable[[_Function], _Function]: ...
 
 
 def workflow(
-    function: Any = None, /, *, keep: Duration = _KEEP, every: Duration | None = None, zone: str | None = None
+    function: Any = None,
+    /,
+    *,
+    keep: Duration = _KEEP,
+    queue: Queue | None = None,
+    every: Duration | None = None,
+    zone: str | None = None,
 ) -> Any:
     """Make an actor's `async def` method a workflow: each run of it survives crashes, and may wait for any time.
 
     Its code runs again from the top after each wait and crash, and gets the saved results of its steps. So it does all
     its work through `self.context.step`, `sleep` and `wait`.
 
+    queue: its runs wait there until the limits let them begin.
     every: the cluster starts a run at each time of this cron rule, or at this interval, and gives it the due time.
     zone: that of the rule, such as "Europe/Berlin"; by default UTC. Both are checked when the class is registered.
     keep: how long an ended run keeps its result and its id. Raises ConfigurationError.
     """
     if not 0 < (seconds := seconds_of(keep, "keep")) < math.inf:
         raise ConfigurationError(f"keep={keep!r}: must be more than 0, and finite")
+    if not isinstance(queue, Queue | None):
+        raise ConfigurationError(f'queue={queue!r}: must be a Queue, such as Queue("mail", concurrency=10)')
     if function is None:
-        return partial(workflow, keep=seconds, every=every, zone=zone)
+        return partial(workflow, keep=seconds, queue=queue, every=every, zone=zone)
     if not inspect.iscoroutinefunction(function) or not inspect.iscoroutinefunction(inspect.unwrap(function)):
         name = getattr(function, "__qualname__", repr(function))
         raise ConfigurationError(f"@workflow takes an `async def` without `yield` or @blocking, and {name} is none")
@@ -77,6 +87,7 @@ def workflow(
         return await function(*args, **named)
 
     setattr(in_workflow, _MARK, seconds)
+    setattr(in_workflow, QUEUE, queue)
     if every is not None or zone is not None:
         setattr(in_workflow, SCHEDULE, (every, zone))
     return in_workflow

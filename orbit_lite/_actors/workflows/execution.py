@@ -216,7 +216,7 @@ class Execution:
     async def _load(self, _: object) -> bool:
         """Read the run. Return True if that needs another turn."""
         rows = self.activation.rows
-        if (run := await rows.run(self._id)) is None or run.status in ENDED:  # its start was rolled back
+        if (run := await rows.run(self._id)) is None or run.status in ("queued", *ENDED):  # its start was rolled back
             self._leave()
             return False
         history = [] if self._is_new else await rows.steps(run)
@@ -452,7 +452,12 @@ class Execution:
         target, id = request.work.target, f"{request.name[:64]}-{self.key_of(request)}"
         key = target.keyed_id(None, request.work.arguments)
         return ChildRun(
-            actor_to_text(target.reference), target.method.name, id, request.signal or self._signal_of(request), key
+            actor_to_text(target.reference),
+            target.method.name,
+            id,
+            request.signal or self._signal_of(request),
+            key,
+            target.place,
         )
 
     async def _look_at_children(self, requests: list[Request]) -> None:

@@ -7,7 +7,7 @@ import builtins
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
@@ -15,8 +15,10 @@ from uuid import UUID
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.idempotency import call_digest, keyed_id, step_of
 from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.queues.declaring import place_of, queue_of
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite._actors.workflows.runs import ENDED
@@ -99,7 +101,7 @@ def _put_off(ask: Callable[..., Awaitable[Any]]) -> bool:
 
 
 class RunStatus(str):
-    """One of "running", "waiting", "paused", "completed", "failed" and "cancelled".
+    """One of "queued", "running", "waiting", "paused", "completed", "failed" and "cancelled".
 
     problem: why the run is paused, has failed, waits to try a step again, or what keeps a child from ending.
     """
@@ -119,6 +121,16 @@ class Target:
     errors: Sequence[type[Exception]] = ()
     timeout: float | None = None
     key: str = ""
+    place: Any = None  # see `place_of`
+
+    def placed(self, key: object, priority: object, given: int) -> Target:
+        """Return the target for a run with `queue_key` and `priority`. given: its arguments. Raises OrbitError."""
+        for name in (place := place_of(key, priority)):
+            if name in dict(self.method.takes[given:]):
+                raise Misuse(f"`{name}=` is for the queue: give the `{name}` of `{self.method.name}` by position")
+            if queue_of(self.method) is None:
+                raise Misuse(f"`{name}=` needs a queue, and `{self.method.name}` has none: see @workflow(queue=…)")
+        return replace(self, place=place) if place else self
 
     def own_runs(self) -> Any:
         """Return the actor's `Runs` if the caller is in one of its turns, where a call would wait for itself."""
@@ -139,7 +151,8 @@ class Target:
         """
         name = f"{self.method.name}$start"
         call_id = self.keyed_id(id, arguments) or call_id
-        args = (id, arguments, True) if waits else (id, arguments)
+        # Release 0.2.0 would refuse a fourth argument. It reads a place as `waits`, which does no harm.
+        args = (id, arguments, self.place or True) if waits or self.place else (id, arguments)
         view = await self.caller.invoke(self.reference, name, args, timeout=self.timeout, keyed_id=call_id)
         return cast("dict[str, Any]", view)
 

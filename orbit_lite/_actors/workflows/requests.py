@@ -179,6 +179,8 @@ def step(
     retry_if: Callable[[Any], object] | None,
     backoff: Duration,
     timeout: float | None,
+    queue_key: object,
+    priority: object,
 ) -> Coroutine[Any, Any, Any]:
     """See `ActorContext.step`."""
     replay, name = running_replay("step"), check_name(name, "step")
@@ -203,9 +205,11 @@ def step(
             raise Misuse(
                 f"step {name!r}: a child run takes only positional arguments; for a limit, use asyncio.timeout"
             )
-        target = target_of(function)
+        target = target_of(function).placed(queue_key, priority, len(args))
         work = Child(target, check_size(arguments_for(target.method, args, is_saved=True), "the arguments of a run"))
         kind, form = "child", target.method.result
+    elif queue_key is not None or priority is not None:
+        raise Misuse(f"step {name!r}: `queue_key` and `priority` are for a workflow with a queue")
     else:
         place = _place_of(context, function)
         if place in (Place.CALL, Place.TRANSACTION) and (timeout or 0) > LONGEST_SHARED_STEP:

@@ -118,7 +118,7 @@ class RunRow(_Row):
 
     Attributes:
         uid: 16 hex digits. They differ from those of an expired run with the same id.
-        status: running, waiting, paused, or one of ENDED.
+        status: queued, running, waiting, paused, or one of ENDED.
         began: when the run was created, or last started over. first: the number of the first step since then.
         since: the inbox's next position when it was created.
         due: when a waiting run goes on by itself, or an ended one expires; 0: never.
@@ -129,7 +129,7 @@ class RunRow(_Row):
         followers: further parents, whose children have the same key.
         children, look: the first children that a waiting run waits for, and when it next looks at all.
         failed_at: 1 + the position from which it has only cleaned up; 0: unknown. has_timed_out: by a time limit.
-        retried: when it was last retried.
+        retried: when it was last retried. ticket: its last `Ticket` for a queue, if any.
         losses: how often in a row it was lost with its node, while `lost_at` was the number of its next step.
         launcher: the URI of the identity that has launched it, or its first ancestor; empty: unknown.
         stamps, stamp: those of its arguments and of its result; see `Form.stamp`.
@@ -138,7 +138,7 @@ class RunRow(_Row):
     """
 
     _texts = ("arguments", "result")
-    _control = ("followers", "children", "look", "failed_at", "has_timed_out", "retried")
+    _control = ("followers", "children", "look", "failed_at", "has_timed_out", "retried", "ticket")
     _added = (*_control, "key", "stamps", "stamp", "launcher", "defaults", "has_order", "was_warned")
 
     id: str
@@ -172,11 +172,16 @@ class RunRow(_Row):
     defaults: dict[str, Any] = field(default_factory=dict)
     has_order: bool = False
     was_warned: bool = False
+    ticket: list[Any] = field(default_factory=list)
 
     @property
     def waits_for_children(self) -> bool:
         """Release 0.2.0 has not saved `children`, but a run must wait for something."""
         return self.status == "waiting" and bool(self.children or not (self.due or self.waits))
+
+    def has_ticket(self, ticket: tuple[Any, ...]) -> bool:
+        """Return whether the run waits in a queue, or holds a slot there, with this ticket."""
+        return self.ticket == [*ticket] and self.status not in ("paused", *ENDED)
 
     def is_launched_by(self, name: str) -> bool:
         """Return whether a caller of this name is known to have launched the run."""

@@ -4,6 +4,7 @@ Each open run that is not waiting for ever has one scheduled call, and so has ea
 
     running     `recover`, in a few seconds. It finds the execution at work, and schedules itself again; or the
                 execution is lost, and it begins another. So a step needs no scheduled call of its own.
+    queued      `wake`, at growing intervals, to see that its queue knows it
     waiting     `wake`, when its time is up
     paused      `resume`, which is parked, so that operators can count such runs without reading any others
     ended       `expire`. A failed run has a second one, by which operators count such runs.
@@ -26,6 +27,9 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.queues.courier import Courier
+from orbit_lite._actors.queues.declaring import Ticket, queue_of
+from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.scheduled.scheduler import take_proposal
 from orbit_lite._actors.turns.writers import Turns, open_runs
@@ -93,6 +97,7 @@ class Workflows:
     def __init__(self, system: Any) -> None:
         self.observer = Telemetry(None)
         self.launchers = Launchers()
+        self.courier = Courier(system)
         #: Whether all members know the receipts of steps.
         self.has_receipts: Callable[[], bool] = lambda: False
         self.is_draining = False
@@ -236,6 +241,7 @@ class Runs:
         self.receipts = Receipts(turns)
         self.spreading: dict[tuple[str, str], list[Callable[[], object]]] = {}  # see `Steering.spread`
         self.tasks = Tasks()
+        self.reports = 0  # under way; see `Queueing.report`
         self._is_called = False  # a turn that empties the inbox will follow
         self._is_saving = False  # `save` runs its function without a turn
 
@@ -366,7 +372,8 @@ class Runs:
                     problem = f"{quote(str(caller))} has not launched run {quote(found.id)!r}, and has `own_runs`"
                     raise AuthenticationError(problem, code=Status.PERMISSION_DENIED)
             if operation == "start":
-                run = await self.start(method, None if id is None else run_id(id), arguments, key=call.id)
+                place, waits = (waits, False) if isinstance(waits, dict) else (None, waits)  # see `Target.start`
+                run = await self.start(method, None if id is None else run_id(id), arguments, key=call.id, place=place)
                 # A repeated call may be on probation, which must end soon.
                 waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
             else:
@@ -401,14 +408,17 @@ class Runs:
                 return Steering(self).spread(operation, id, run.view())
             case "wake" | "recover" | "expire", str(id):
                 await self._when_due(id, was_lost=operation == "recover")
+            case "grant", list(ticket):
+                if news := await Queueing(self).take_slot(Ticket(*ticket)):
+                    return news
             case ("inbox",):
                 await self.distribute()
             case "signal", str(id), str(name), view:
                 await Steering(self).hear_of_child(id, name, view)
             case "child", str(method), str(id), _, list(parent), True | "terminate" as how:
                 return await Steering(self).stop_child(method, id, parent, "cancel" if how is True else how)
-            case "child", str(method), str(id), str(text), list(parent), False | "retry" | "force" as how, *key:
-                await Steering(self).start_child(method, id, text, parent, retry=how or "", key="".join(key))
+            case "child", str(method), str(id), str(text), list(parent), False | "retry" | "force" as how, *more:
+                await Steering(self).start_child(method, id, text, parent, *more, retry=how or "")
             case "children", str(id), str(how), int(first):
                 if (found := await self.rows.run(id)) is not None:
                     await stop_children(self, found, how, first)
@@ -455,7 +465,14 @@ class Runs:
         return _of_method(run, method)
 
     async def start(
-        self, method: str, id: str | None, arguments: str, parent: list[str] | None = None, *, key: str = ""
+        self,
+        method: str,
+        id: str | None,
+        arguments: str,
+        parent: list[str] | None = None,
+        *,
+        key: str = "",
+        place: Any = None,
     ) -> RunRow:
         """Return the run of this id or `keyed_id`, and create it if there is none. Raises OrbitError."""
         activation, reference = self.turns.activation, self.cell.reference
@@ -481,6 +498,10 @@ class Runs:
         run.key = key
         run.stamps = [BLANK if parent and stamp == INPUT else stamp for stamp in called.stamps(values)]
         run.defaults, run.has_order = defaults_of(called, len(values)), True
+        if queue_of(called):
+            await Queueing(self).enter(run, place, is_new=True)
+            self.rows.add(run)
+            return run
         self.guard(run.id, now)
         self.rows.add(run)
         self._begin(run.id, is_new=True)
@@ -495,6 +516,8 @@ class Runs:
             self.record(FAILED_RUN + id)  # its actor was deleted
         elif run.status == "paused":
             pass
+        elif run.status == "queued":
+            await Queueing(self).look(run)
         elif run.status not in ENDED:
             self.wake(id, was_lost=was_lost and run.status == "running")
         elif run.due > self.now() + _INBOX_DELAY or not await self.rows.purge(run):
@@ -578,10 +601,14 @@ class Runs:
         end.add_done_callback(remove, context=Context())
 
     def announce(self, run: RunRow, *, is_durable: bool = True) -> None:
-        """Tell telemetry and waiting callers what `halt` has saved. Until that is durable, callers ask again."""
+        """Tell telemetry, its queue and callers what `halt` has saved. Until that is durable, callers ask again."""
         for end in self.waiters.get(run.id, ()) if run.status in ENDED else ():
             _release(end, run.view() if is_durable else None)
         self.workflows.observer.run_changed(self.cell.reference, run)
+        if run.ticket and is_durable:
+            self.workflows.courier.tell("end", Ticket(*run.ticket))
+        elif run.ticket:
+            Queueing(self).report(Ticket(*run.ticket))
 
     def release_waiters(self) -> None:
         """Have the callers that wait ask again."""
@@ -598,6 +625,7 @@ class Runs:
             self.executions
             or self.waiters
             or self.spreading
+            or self.reports
             or self._is_called
             or self.is_closed
             or cell.life.has_subscribers

@@ -10,13 +10,17 @@ from functools import partial
 from typing import Any, cast
 
 from orbit_lite._actors.queries.query import FindRuns
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
+from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.workflows.control.reading import find_runs, latest_rows, saved_run
 from orbit_lite._actors.workflows.handle import stop_run
 from orbit_lite._actors.workflows.runs import ENDED, STEPS, RunRow, StepRow, steps_range
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._part import Part
+from orbit_lite._runtime.internals import running_loop
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
+from orbit_lite.config import suggestion
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters.presence import fields, optional, required
 from orbit_lite.errors import (
@@ -68,6 +72,8 @@ class Runs(lite.RunsBase):
         self._paused = self._failed = 0
         self._counted_for: object = None
         self._tasks = Tasks()
+        self._queues: Sequence[dict[str, Any]] = ()
+        self._is_listing = False
         self._check_caller = partial(refuse_remote, allow=allow_remote)
         self.part = Part("runs", services=[self], close=self._tasks.cancel, samples=self._samples)
 
@@ -119,7 +125,7 @@ class Runs(lite.RunsBase):
         asked = change_run_request
         actor, id, cancel = _actor(asked), asked.id, asked.cancel
         run, name = await self._find(actor, id), f"run {quote(id)!r} of {quote(str(actor))}"
-        if run.status in ENDED or not (cancel or run.status == "paused" or run.waits_for_children):
+        if run.status in ENDED or not (cancel or run.status in ("paused", "queued") or run.waits_for_children):
             raise ClusterError(f"{name} is {run.status}, so it cannot be {'cancelled' if cancel else 'resumed'}")
         await self._steer(actor, "cancel" if cancel else "resume", id)
         return lite.ChangeRunResponse()
@@ -136,10 +142,8 @@ class Runs(lite.RunsBase):
         return lite.ChangeRunResponse()
 
     async def _steer(self, actor: AddressableReference, operation: str, id: str) -> None:
-        call, what = current_call(), "force a retry of" if operation == "force" else operation
-        operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
-        # Before the call, which may take effect without an answer. No template: the log drops repetitions of one.
-        _log.warning(f"operator {quote(operator)} asks to {what} run {quote(id)!r} of {quote(str(actor))}")
+        what = "force a retry of" if operation == "force" else operation
+        _log_request(f"{what} run {quote(id)!r} of {quote(str(actor))}")
         await stop_run(lambda *again: self._system.invoke(actor, WORKFLOW, [operation, id, *again]), None)
 
     async def start_run(self, start_run_request: lite.StartRunRequest) -> lite.StartRunResponse:
@@ -148,13 +152,57 @@ class Runs(lite.RunsBase):
         actor, name, arguments = _actor(asked), f"{asked.method}$start", asked.arguments or "[]"
         launcher = self._allow and self._allow(actor.addressable_type, name)
         id: Json = [asked.id or None, launcher] if launcher else asked.id or None  # see `check_invocation`
+        place = place_of(asked.queue_key or None, asked.priority or None)
+        hosted = self._system.registry.get(actor.addressable_type)
+        if place and hosted and name in hosted.methods and not queue_of(hosted.methods[asked.method]):
+            raise ParseError(f"`{asked.method}` has no queue, so it takes neither a queue key nor a priority")
         try:
-            view = cast(Any, await self._system.invoke(actor, name, [id, arguments]))
+            view = cast(Any, await self._system.invoke(actor, name, [id, arguments, place]))
         except OrbitError as error:
             if isinstance(error, InvocationFailed) and error.code is Status.UNIMPLEMENTED:
                 raise ParseError(f"{quote(actor.addressable_type)} has no workflow {quote(asked.method)!r}") from error
             raise for_caller(error)  # noqa: B904  # it is the same error
         return lite.StartRunResponse(view["id"], view["status"], view["result"], view["problem"])
+
+    # ------------------------------------------------------------ queues
+
+    async def list_queues(self, list_queues_request: lite.ListQueuesRequest) -> lite.ListQueuesResponse:
+        self._check_caller("see queues")
+        return lite.ListQueuesResponse([lite.RunQueue(**one) for one in await self.queues()])
+
+    async def queues(self) -> Sequence[dict[str, Any]]:
+        """Return the fields of each `RunQueue`. Raises OrbitError."""
+        try:
+            self._queues = await list_queues(self._records, self._system.registry._queues)
+        finally:
+            self._is_listing = False
+        return self._queues
+
+    async def change_queue(self, change_queue_request: lite.ChangeQueueRequest) -> lite.ChangeRunResponse:
+        self._check_caller("change queues")
+        name, pause = change_queue_request.name, change_queue_request.pause
+        if name not in (names := [one["name"] for one in await self.queues()]):
+            raise ClusterError(f"there is no queue {quote(name)!r}{suggestion(name, names)}", code=Status.NOT_FOUND)
+        _log_request(f"{'pause' if pause else 'resume'} the queue {name!r}")
+        queue = AddressableReference.of(QUEUE_TYPE, name)
+        await self._system.invoke(queue, WORKFLOW, ["pause" if pause else "unpause"])
+        return lite.ChangeRunResponse()
+
+    def _queue_samples(self) -> Iterator[Sample]:
+        """Yield the last listing, and renew it."""
+
+        async def renew() -> None:
+            with suppress(OrbitError):
+                await self.queues()
+
+        if self._system.registry._queues and not self._is_listing and running_loop():
+            self._is_listing = True
+            self._tasks.spawn(renew(), "list queues")
+        for one in self._queues:
+            labels = {"queue": one["name"]}
+            yield Sample("orbit_queue_depth", one["depth"], labels)
+            yield Sample("orbit_queue_running", one["running"], labels)
+            yield Sample("orbit_queue_oldest_wait_seconds", one["oldest_wait_ms"] / 1000, labels)
 
     # ------------------------------------------------------------ paused and failed runs
 
@@ -183,7 +231,15 @@ class Runs(lite.RunsBase):
         return min(self._paused, parked), min(self._failed, calls)
 
     def _samples(self) -> Iterator[Sample]:
-        return map(Sample, ("orbit_workflow_runs_paused", "orbit_workflow_runs_failed"), self.counts())
+        yield from map(Sample, ("orbit_workflow_runs_paused", "orbit_workflow_runs_failed"), self.counts())
+        yield from self._queue_samples()
+
+
+def _log_request(what: str) -> None:
+    """Log before the call, which may take effect without an answer. No template: the log drops repetitions of one."""
+    call = current_call()
+    operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
+    _log.warning(f"operator {quote(operator)} asks to {what}")
 
 
 def _actor(message: Any) -> AddressableReference:

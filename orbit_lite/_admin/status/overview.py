@@ -67,6 +67,7 @@ class ClusterState:
     parked_count: int = 0
     paused_runs: int = 0
     failed_runs: int = 0
+    queues: Sequence[Json] = ()
     events: Sequence[Event] = ()
     stalls: Sequence[Stall] = ()
 
@@ -97,6 +98,7 @@ def overview(state: ClusterState) -> dict[str, Json]:
         "parked_count": state.parked_count,
         "paused_runs": state.paused_runs,
         "failed_runs": state.failed_runs,
+        "queues": [*state.queues],
         "events": _events(state),
     }
 

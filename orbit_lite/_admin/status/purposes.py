@@ -18,6 +18,7 @@ _PURPOSES = {
     "receipt": "stands for a step that its run has not saved yet",
     "once": "makes a call with an idempotency key",
     "children": "cancels the children of a run",
+    "tick": "looks for free slots",
     "inbox": "delivers signals",
     "signal": "gets the result of a child run",
     "child": "starts or cancels a child run",

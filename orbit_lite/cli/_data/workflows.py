@@ -1,4 +1,4 @@
-"""The verbs `workflows …`: start and find runs, see their steps, and repair them."""
+"""The verbs `workflows …` and `queues …`: start and find runs, see their steps, and repair them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _T = TypeVar("_T")
 
 _SHOWN = 100
 _MOST = (1 << 32) - 1
-_STATUSES = ("running", "waiting", "paused", "completed", "failed", "cancelled")
+_STATUSES = ("queued", "running", "waiting", "paused", "completed", "failed", "cancelled")
 #: Characters of a value that people get to see. --json has all of it.
 _LONGEST = 200
 
@@ -217,9 +217,22 @@ def _change(done: str, *, actor: AddressableReference, id: str, node: Remote, as
 @key_kind_option
 @click.option("--id", default="", metavar="ID", help="The run's id. If the actor has such a run, nothing starts.")
 @click.option("--keys", type=click.File(), metavar="FILE", help="In place of KEY: one key a line, or - for stdin.")
+@click.option("--queue-key", default="", metavar="KEY", help="Whose run it is, for the workflow's queue.")
+@click.option(
+    "--priority", type=WholeNumber(-(_MOST // 2), _MOST // 2), default=0, help="In the queue, higher goes first."
+)
 @asks_node
 def start(
-    *, actor_type: str, words: tuple[str, ...], key_kind: str, id: str, keys: TextIO | None, node: Remote, as_json: bool
+    *,
+    actor_type: str,
+    words: tuple[str, ...],
+    key_kind: str,
+    id: str,
+    keys: TextIO | None,
+    queue_key: str,
+    priority: int,
+    node: Remote,
+    as_json: bool,
 ) -> None:
     """Start a run of the workflow METHOD of the actor TYPE:KEY, or of many, and do not wait for its end.
 
@@ -235,7 +248,9 @@ def start(
 
     async def send(stub: lite.RunsStub) -> None:
         for actor in actors:
-            run = await stub.start_run(lite.StartRunRequest(_reference(actor), call[0], arguments, id))
+            run = await stub.start_run(
+                lite.StartRunRequest(_reference(actor), call[0], arguments, id, queue_key, priority)
+            )
             runs.append({"actor": str(actor), "id": run.id, "status": run.status})
             if not as_json:
                 print(f"run {quote(run.id)} of {quote(str(actor))} is {run.status}")
@@ -279,7 +294,7 @@ def terminate(**options: Any) -> int:
 
     With --type it takes the open runs. `--status failed` gives up the failed ones.
     """
-    return _repair("terminated", ("running", "waiting", "paused"), **options)
+    return _repair("terminated", ("queued", "running", "waiting", "paused"), **options)
 
 
 def _repair(
@@ -335,3 +350,52 @@ def _repair(
     if refused and not as_json:
         print_table(["actor", "id", "refused"], [tuple(one.values()) for one in refused], empty="")
     return int(bool(refused))
+
+
+# ---------------------------------------------------------------- queues
+
+
+@click.group(short_help="List, pause and resume queues.")
+def queues() -> None:
+    """List, pause and resume the queues of workflows. Any node answers for the whole cluster."""
+
+
+@queues.command("list", short_help="List queues.")
+@asks_node
+def list_queues(*, node: Remote, as_json: bool) -> None:
+    """List the queues, with how many runs wait in each, and for how long."""
+    from orbit_proto.orbit import lite
+
+    found = _ask_runs(node, lambda stub: stub.list_queues(lite.ListQueuesRequest())).queues
+    if as_json:
+        names = "name", "is_paused", "depth", "running", "oldest_wait_ms", "limits"
+        print_json({"queues": [{name: getattr(one, name) for name in names} for one in found]})
+        return
+    rows = []
+    for one in found:
+        wait = duration(one.oldest_wait_ms / 1000) if one.depth else ""
+        rows.append((one.name, "paused" if one.is_paused else "open", one.depth, one.running, wait, one.limits))
+    print_table(["queue", "status", ">depth", ">running", ">oldest wait", "limits"], rows, empty="no queue")
+
+
+@queues.command("pause", short_help="Let no run of a queue begin.")
+@click.argument("name")
+@asks_node
+def pause_queue(**options: Any) -> None:
+    """Pause the queue NAME. It still takes runs, and those that have a slot go on. The node logs who asked."""
+    _change_queue("paused", **options)
+
+
+@queues.command("resume", short_help="Resume a paused queue.")
+@click.argument("name")
+@asks_node
+def resume_queue(**options: Any) -> None:
+    """Let the runs of the queue NAME begin again."""
+    _change_queue("resumed", **options)
+
+
+def _change_queue(done: str, *, name: str, node: Remote, as_json: bool) -> None:
+    from orbit_proto.orbit import lite
+
+    _ask_runs(node, lambda stub: stub.change_queue(lite.ChangeQueueRequest(name, done == "paused")))
+    print_result({done: name}, f"{done} the queue {quote(name)}", as_json=as_json)

@@ -4374,7 +4374,7 @@ class Run(_orbit.Message):
     id: str = _orbit.field(2, 'string')
     method: str = _orbit.field(3, 'string')
     status: str = _orbit.field(4, 'string')
-    """running, waiting, paused, completed, failed or cancelled."""
+    """queued, running, waiting, paused, completed, failed or cancelled."""
 
     created_ms: int = _orbit.field(5, 'uint64')
     ended_ms: int = _orbit.field(6, 'uint64')
@@ -4498,6 +4498,11 @@ class StartRunRequest(_orbit.Message):
     id: str = _orbit.field(4, 'string')
     """If the actor has a run of this id, nothing starts, and the answer describes that one. Empty means a new id."""
 
+    queue_key: str = _orbit.field(5, 'string')
+    """For a workflow with a queue. A higher priority goes first."""
+
+    priority: int = _orbit.field(6, 'sint32')
+
 
 @_orbit.message('orbit.lite.StartRunResponse')
 class StartRunResponse(_orbit.Message):
@@ -4518,6 +4523,38 @@ class CountPausedRunsRequest(_orbit.Message):
 class CountPausedRunsResponse(_orbit.Message):
     count: int = _orbit.field(1, 'uint64')
     failed: int = _orbit.field(2, 'uint64')
+
+
+@_orbit.message('orbit.lite.ListQueuesRequest')
+class ListQueuesRequest(_orbit.Message):
+    pass
+
+
+@_orbit.message('orbit.lite.ListQueuesResponse')
+class ListQueuesResponse(_orbit.Message):
+    queues: 'list[RunQueue]' = _orbit.field(1, 'message')
+
+
+@_orbit.message('orbit.lite.RunQueue')
+class RunQueue(_orbit.Message):
+    name: str = _orbit.field(1, 'string')
+    is_paused: bool = _orbit.field(2, 'bool')
+    depth: int = _orbit.field(3, 'uint64')
+    """Runs that wait."""
+
+    running: int = _orbit.field(4, 'uint64')
+    """Runs that hold a slot."""
+
+    oldest_wait_ms: int = _orbit.field(5, 'uint64')
+    limits: str = _orbit.field(6, 'string')
+    """Such as "concurrency=10 rate=5/1s"."""
+
+
+@_orbit.message('orbit.lite.ChangeQueueRequest')
+class ChangeQueueRequest(_orbit.Message):
+    name: str = _orbit.field(1, 'string')
+    pause: bool = _orbit.field(2, 'bool')
+    """Otherwise it is resumed."""
 
 
 class RunsStub(_orbit.ServiceStub):
@@ -4630,6 +4667,41 @@ class RunsStub(_orbit.ServiceStub):
             metadata=metadata,
         )
 
+    async def list_queues(
+        self,
+        list_queues_request: 'ListQueuesRequest',
+        *,
+        timeout: 'float | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'ListQueuesResponse':
+        return await self._unary_unary(
+            '/orbit.lite.Runs/ListQueues',
+            list_queues_request,
+            ListQueuesResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
+    async def change_queue(
+        self,
+        change_queue_request: 'ChangeQueueRequest',
+        *,
+        timeout: 'float | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'ChangeRunResponse':
+        """Pauses or resumes a queue. A paused one takes runs, and lets none begin."""
+        return await self._unary_unary(
+            '/orbit.lite.Runs/ChangeQueue',
+            change_queue_request,
+            ChangeRunResponse,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
 
 class RunsBase(_orbit.ServiceBase):
     """Lets operators see and repair the runs of workflows. Any node answers for the whole cluster, and reading
@@ -4690,6 +4762,23 @@ class RunsBase(_orbit.ServiceBase):
         response = await self.count_paused_runs(request)
         await stream.send_message(response)
 
+    async def list_queues(self, list_queues_request: 'ListQueuesRequest') -> 'ListQueuesResponse':
+        raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
+
+    async def __rpc_list_queues(self, stream: _typing.Any) -> None:
+        request = await stream.recv_message()
+        response = await self.list_queues(request)
+        await stream.send_message(response)
+
+    async def change_queue(self, change_queue_request: 'ChangeQueueRequest') -> 'ChangeRunResponse':
+        """Pauses or resumes a queue. A paused one takes runs, and lets none begin."""
+        raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
+
+    async def __rpc_change_queue(self, stream: _typing.Any) -> None:
+        request = await stream.recv_message()
+        response = await self.change_queue(request)
+        await stream.send_message(response)
+
     def __mapping__(self) -> 'dict[str, _const.Handler]':
         return {
             '/orbit.lite.Runs/ListRuns': _const.Handler(
@@ -4727,6 +4816,18 @@ class RunsBase(_orbit.ServiceBase):
                 _const.Cardinality.UNARY_UNARY,
                 CountPausedRunsRequest,
                 CountPausedRunsResponse,
+            ),
+            '/orbit.lite.Runs/ListQueues': _const.Handler(
+                self.__rpc_list_queues,
+                _const.Cardinality.UNARY_UNARY,
+                ListQueuesRequest,
+                ListQueuesResponse,
+            ),
+            '/orbit.lite.Runs/ChangeQueue': _const.Handler(
+                self.__rpc_change_queue,
+                _const.Cardinality.UNARY_UNARY,
+                ChangeQueueRequest,
+                ChangeRunResponse,
             ),
         }
 

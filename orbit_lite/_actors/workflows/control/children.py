@@ -43,6 +43,7 @@ class ChildRun(NamedTuple):
     id: str
     signal: str
     key: str
+    place: Any = None  # see `place_of`
 
     def __str__(self) -> str:
         return f"the child run {quote(self.id, 100)!r} of {quote(str(self.reference))}.{self.method}"
@@ -59,8 +60,8 @@ class ChildRun(NamedTuple):
         """Return the arguments of WORKFLOW for "start", "cancel", "terminate", "retry" or "force"."""
         origin: Json = [actor_to_text(runs.cell.reference), parent.id, self.signal]
         how = {"start": False, "cancel": True}.get(operation, operation)  # as release 0.2.0 reads them
-        key = [self.key] if self.key and operation not in ("cancel", "terminate") else []
-        return ["child", self.method, self.id, arguments, origin, how, *key]
+        more = [self.key, self.place] if self.place else [self.key] if self.key else []
+        return ["child", self.method, self.id, arguments, origin, how, *(() if how in (True, "terminate") else more)]
 
     def send(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]") -> None:
         """Schedule that call, in a turn."""

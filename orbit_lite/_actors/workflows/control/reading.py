@@ -22,7 +22,7 @@ from orbit_lite.model._rows import ActorPage, GetActors, GetRows, RowPage, ScanA
 
 #: Attempts to read the rows of an actor that is activated again and again.
 _ATTEMPTS = 10
-_STATUSES = frozenset({"running", "waiting", "paused", *ENDED})
+_STATUSES = frozenset({"queued", "running", "waiting", "paused", *ENDED})
 #: The most runs in an answer, and actors in one read.
 _PAGE = 100
 #: Reads after which a listing answers with what it has.

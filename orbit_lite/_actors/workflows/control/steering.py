@@ -7,6 +7,8 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.queues.declaring import Ticket
+from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.control.children import (
     LOOK,
     RESUME,
@@ -57,16 +59,32 @@ class Steering:
             await self._terminate(run)
         elif run.status in ENDED:
             pass
+        elif run.status == "queued":
+            await self._steer_queued(operation, run)
         elif operation == "resume":
             signal = RESUME if run.status == "waiting" else LOOK
             if run.id not in self._runs.executions:
                 tell_parents(self._runs, run, [run.parent, *run.followers] if run.problem else [])
+                was_paused = run.status == "paused"
                 run.status, run.problem, run.losses = "running", "", 0
+                if was_paused:
+                    await Queueing(self._runs).enter(run)
                 self._runs.rows.save(run)
-            self._runs.wake(run.id, signal=signal)
+            if run.status != "queued":
+                self._runs.wake(run.id, signal=signal)
         elif not (is_repeat and run.status == "paused" and await self._runs.rows.first_signal(run, CANCEL)):
             self._runs.rows.cancel(run, self._runs.now())
             self._runs.wake(run.id, signal=CANCEL)
+
+    async def _steer_queued(self, operation: str, run: RunRow) -> None:
+        if operation == "resume":
+            await Queueing(self._runs).look(run)
+        elif run.ticket and Ticket(*run.ticket).is_new:
+            self._runs.note_cancellation(run, "cancelled before it began")
+            self._runs.halt(run)
+            self._runs.announce(run, is_durable=False)
+        else:  # it cleans up when it has a slot
+            self._runs.rows.cancel(run, self._runs.now())
 
     async def _retry(self, run: RunRow, *, force: bool) -> None:
         if run.due <= self._runs.now() + _LAST_MOMENT:  # some of its steps may be gone
@@ -88,9 +106,11 @@ class Steering:
             self._runs.rows.take_signal(cancel[0])
         run.status, run.problem, run.raised, run.retried = "running", "", "", self._runs.now()
         run.ended = run.due = run.losses = run.failed_at = 0
+        is_queued = await Queueing(self._runs).enter(run)
         self._runs.rows.add(run)
         self._runs.record(FAILED_RUN + run.id)
-        self._runs.wake(run.id)
+        if not is_queued:
+            self._runs.wake(run.id)
 
     async def _terminate(self, run: RunRow) -> None:
         how = "terminated" + await stop_children(self._runs, run, "terminate") if run.status != "completed" else ""
@@ -127,10 +147,11 @@ class Steering:
         waiting.append(lambda: None if end.done() else end.set_result(view))
         return view | {"is_spreading": True}
 
-    async def start_child(self, method: str, id: str, text: str, parent: list[str], *, retry: str, key: str) -> None:
-        """Start or retry a child, and see that its parent hears of its end."""
+    async def start_child(self, method: str, id: str, text: str, parent: list[str], *more: Any, retry: str) -> None:
+        """Start or retry a child, and see that its parent hears of its end. more: see `ChildRun.call`."""
+        key, place, *_ = *more, "", ""
         try:
-            run = await self._runs.start(method, id, text, parent, key=key)
+            run = await self._runs.start(method, id, text, parent, key=key, place=place)
             if retry and run.status in ("failed", "cancelled"):
                 run.arguments = run.arguments or text
                 await self._retry(run, force=retry == "force")

@@ -256,7 +256,11 @@ function waiting(state) {
   const more = state.transactions_in_doubt + (state.waiting_count ?? state.recorded.length) - rows.length;
   if (more > 0) rows.push(`and ${whole.format(more)} more`);
   if (state.waiting_count === null) rows.push(`${count(state.recorded_count, "scheduled call", "scheduled calls")} in all, including one to delete each ended run`);
-  return rows;
+  const queues = (state.queues ?? []).filter(queue => queue.depth || queue.running || queue.is_paused).map(queue => {
+    const oldest = queue.depth ? `, the oldest for ${whole.format(queue.oldest_wait_ms / 1000)} s` : "";
+    return `Queue ${queue.name}${queue.is_paused ? " is paused" : ""}: ${whole.format(queue.running)} running, ${whole.format(queue.depth)} queued${oldest}`;
+  });
+  return [...queues, ...rows];
 }
 
 /* Returns the first items of a list, and shows the note below it if there are more. */

@@ -1,0 +1,108 @@
+"""`Queue`, and what a caller says about a run's place in it."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from orbit_lite._values.arguments import json_copy
+from orbit_lite._values.methods import Method
+from orbit_lite.config import seconds_of
+from orbit_lite.errors import ConfigurationError, ParseError, quote
+from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
+
+#: The type of the queues' actors, whose keys are their names.
+QUEUE_TYPE: Final = "orbit.Queue"
+#: The attribute of a workflow that has its queue.
+QUEUE: Final = "__orbit_queue__"
+HIGHEST_PRIORITY: Final = 2**31 - 1
+
+
+@dataclass(frozen=True)
+class Queue:
+    """Limits the runs of the workflows with `@workflow(queue=…)`, in the whole cluster. Raises ConfigurationError.
+
+    Attributes:
+        concurrency: the most runs that have begun, and have neither ended nor paused.
+        concurrency_per_key: the same for each `queue_key`. Runs without one share a key.
+        rate: the most runs that begin in any period of a length, such as "100/1m".
+        rate_per_key: the same for each `queue_key`.
+    """
+
+    name: str
+    _: KW_ONLY
+    concurrency: int | None = None
+    concurrency_per_key: int | None = None
+    rate: str | None = None
+    rate_per_key: str | None = None
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.name, str) or not 0 < len(self.name) <= LONGEST_NAME or not self.name.isprintable():
+            raise ConfigurationError(f"queue {self.name!r}: its name has 1 to {LONGEST_NAME} printable characters")
+        for name in ("concurrency", "concurrency_per_key"):
+            if (limit := getattr(self, name)) is not None and (type(limit) is not int or limit < 1):
+                raise ConfigurationError(f"queue {self.name!r}: {name}={limit!r} must be a whole number from 1")
+        for rate in (self.rate, self.rate_per_key):
+            if rate is not None:
+                read_rate(rate if isinstance(rate, str) else repr(rate))
+
+
+@lru_cache
+def read_rate(rate: str) -> tuple[int, int]:
+    """Return the runs and the milliseconds of a rate. Raises ConfigurationError."""
+    count, _, period = rate.partition("/")
+    with suppress(ValueError, ConfigurationError):
+        seconds = seconds_of(f"1{period}" if period.isalpha() else period, "rate")
+        if int(count) > 0 and 0 < seconds <= 366 * 86_400:
+            return int(count), math.ceil(seconds * 1000)
+    raise ConfigurationError(f'the rate {rate!r} must be a number of runs and a period of up to a year, as in "100/1m"')
+
+
+class Ticket(NamedTuple):
+    """One stay of a run in a queue; `RunRow.ticket`.
+
+    id: in hex digits, the time, a serial number and the run's uid. lender: the uid of its next ancestor in this queue.
+    is_new: the run has never begun.
+    """
+
+    queue: str
+    id: str
+    actor: str
+    run: str
+    key: str
+    priority: int
+    lender: str
+    is_new: bool
+
+    @property
+    def since(self) -> int:
+        return int(self.id[:12], 16)
+
+    @property
+    def uid(self) -> str:
+        return self.id[-16:]
+
+
+def queue_of(method: Method | None) -> Queue | None:
+    """Return the queue of a workflow, if it has one."""
+    return None if method is None else getattr(method.function, QUEUE, None)
+
+
+def place_of(key: object, priority: object) -> dict[str, Any]:
+    """Return those of `queue_key` and `priority` that are given, as they travel. Raises OrbitError."""
+    place: dict[str, Any] = {}
+    if key is not None:
+        key = str(key) if isinstance(key, UUID) or type(key) is int else key
+        if not isinstance(key, str) or len(key) > LONGEST_KEY:
+            problem = f"must be a UUID, an integer, or text of up to {LONGEST_KEY:,} characters"
+            raise ParseError(f"queue_key={quote(repr(key))}: {problem}")
+        place["queue_key"] = json_copy(key, "queue_key")
+    if priority is not None:
+        if not isinstance(priority, int) or abs(priority) > HIGHEST_PRIORITY:
+            raise ParseError(f"priority={quote(repr(priority))}: must be a whole number within ±{HIGHEST_PRIORITY:,}")
+        place["priority"] = int(priority)
+    return place

@@ -1,0 +1,131 @@
+"""The actor of a queue. It takes news in batches, tells runs of their slots, and checks that these are still in use."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, cast
+
+from orbit_lite._actors.queues.declaring import Ticket
+from orbit_lite._actors.queues.line import Line
+from orbit_lite._actors.queues.table import Table
+from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.control.reading import saved_run
+from orbit_lite._actors.workflows.runs import RunRows
+from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
+from orbit_lite.model import LaterCall
+from orbit_lite.model._actor_text import actor_from_text
+from orbit_lite.model.messages import WORKFLOW
+
+#: Grants that are under way at once.
+_GRANTS = 128
+#: Milliseconds between two checks of the holders: at least, for each holder, at most while runs wait, and at most.
+_FIRST_CHECK, _PER_HOLDER, _URGENT_CHECK, _LAST_CHECK = 2_000, 10, 60_000, 3_600_000
+#: Milliseconds until a turn that has left work is continued.
+_SOON = 20
+
+
+@dataclass
+class Pace:
+    """turns: how many have succeeded. changed: when the last one had news. due: that of the scheduled call."""
+
+    turns: int = 0
+    changed: int = 0
+    due: int = 0
+
+
+class Keeper:
+    """A registry adds this class with its first queue. Its only method is WORKFLOW, which only nodes may call."""
+
+    context: Any
+    state: Pace
+    _line: Line
+
+    def __init__(self) -> None:
+        self._turns = -1  # differs from the state's after a rollback
+        self._granting: set[str] = set()
+        self._next_check = 0.0
+
+    async def _serve(self, operation: str, limits: Any = None, news: Any = ()) -> list[Any]:
+        """Serve "news", "pause", "unpause" or "tick". Return the depth, and the tickets that have got a slot."""
+        state, turns = self.state, cast(Turns, self.context.recorder)
+        is_loaded, self._turns = self._turns == state.turns, -1
+        if not is_loaded:
+            self._line = Line(Table(RunRows(turns)))
+            await self._line.load()
+        line, self._courier = self._line, self.context._caller._workflows.courier
+        line.now, declared = turns.records.now(), self.context._registry._queues.get(self.context.key.value)
+        line.declare(vars(declared) if declared else limits or line.summary.limits)
+        if operation in ("pause", "unpause"):
+            line.summary.is_paused = operation == "pause"
+        takes = {"enter": line.enter, "begin": line.begin, "end": line.end, "drop": line.drop}
+        for what, fields in news:
+            await takes[what](Ticket(*fields))
+        granted, due = await line.grant(_GRANTS - len(self._granting))
+        line.save()
+        if granted or news:
+            state.changed = line.now
+        self._plan(due, is_tick=operation == "tick")
+        checked: list[Ticket] = []
+        if (operation == "tick" or not is_loaded) and line.now >= self._next_check:
+            checked = [*line.holders.values()]
+        if granted or checked:
+            self._courier.spawn(self._after_turn(line, turns.activation.version, granted, checked))
+        self._turns = state.turns = state.turns + 1
+        return [line.summary.depth, [ticket.id for ticket in granted]]
+
+    def _plan(self, due: float, *, is_tick: bool) -> None:
+        """Schedule the next tick, which also brings the queue back after a crash."""
+        state, line = self.state, self._line
+        longest = _URGENT_CHECK if line.summary.depth else _LAST_CHECK
+        if line.holders or (line.summary.depth and not line.summary.is_paused):
+            due = min(due, line.now + min(max((line.now - state.changed) // 4, _FIRST_CHECK), longest))
+        if is_tick or state.due < line.now - _URGENT_CHECK:
+            state.due = 0
+        if due < (state.due or math.inf):
+            state.due = int(due) if due > line.now else line.now + _SOON
+            self.context.recorder.schedule(LaterCall("tick", self.context.reference, WORKFLOW, '["tick"]', state.due))
+
+    async def _after_turn(self, line: Line, version: int, granted: Sequence[Ticket], checked: Sequence[Ticket]) -> None:
+        turns: Turns = self.context.recorder
+        if line is not self._line or turns.activation.version == version:  # it was rolled back
+            return
+        self._granting.update(ticket.id for ticket in granted)
+        await turns.commits.saved()
+        turns.commits.check_alive()
+        for ticket in granted:
+            self._courier.spawn(self._grant(ticket))
+        if checked:
+            self._next_check = line.now + _FIRST_CHECK / 2 + _PER_HOLDER * len(checked)
+        for ticket in checked:
+            if ticket.id in line.holders and ticket.id not in self._granting and turns.commits.is_alive:
+                with suppress(OrbitError):
+                    await self._check(ticket)
+
+    async def _check(self, ticket: Ticket) -> None:
+        """Make up for a lost call, by the run's row."""
+        run = await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), ticket.run)
+        if run is None or not run.has_ticket(ticket):
+            self._courier.tell("end", ticket)
+        elif run.status != "queued":
+            if ticket.id in self._line.starting:
+                self._courier.tell("begin", ticket)
+        elif ticket.id in self._line.holders and ticket.id not in self._granting:
+            self._granting.add(ticket.id)
+            self._courier.spawn(self._grant(ticket))
+
+    async def _grant(self, ticket: Ticket) -> None:
+        try:
+            news = await self.context._caller.invoke(actor_from_text(ticket.actor), WORKFLOW, ["grant", [*ticket]])
+        except (AddressableNotFound, InvocationFailed):  # it cannot run, so others go first until it enters again
+            run = await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), ticket.run)
+            news = "drop" if run is None or run.status == "queued" else "begin"
+        finally:
+            self._granting.discard(ticket.id)
+        if news != "begin" or ticket.id in self._line.starting:
+            self._courier.tell(news or "drop", ticket)
+
+
+setattr(Keeper, WORKFLOW, Keeper._serve)

@@ -1,0 +1,40 @@
+"""Reads the queues from the store. It activates no actor."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, cast
+
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue
+from orbit_lite._actors.queues.line import AGES, SUMMARY, Summary
+from orbit_lite._actors.queues.table import SPACE
+from orbit_lite._actors.workflows.control.reading import latest_rows
+from orbit_lite.model import Records
+from orbit_lite.model._rows import ActorPage, ScanActors, ScanRows
+
+
+async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[dict[str, Any]]:
+    """Return the fields of `RunQueue` for each queue that is saved or declared. Raises OrbitError."""
+    found = {name: (Summary(vars(queue)), 0) for name, queue in declared.items()}
+    last, has_more = None, True
+    while has_more:
+        [page] = cast("list[ActorPage]", await records.read([ScanActors(QUEUE_TYPE, after=last)]))
+        has_more = page.has_more
+        for last in (one.actor for one in page.actors):
+            first = await latest_rows(records, last, partial(ScanRows, space=SPACE, limit=2))
+            groups = {key[:1].decode(): json.loads(data) for key, data in first.rows if data}
+            wait = max(0, records.now() - groups[AGES]) if AGES in groups else 0
+            found[str(last.key.value)] = Summary(**groups.get(SUMMARY, {})), wait
+    return [
+        {
+            "name": name,
+            "is_paused": one.is_paused,
+            "depth": one.depth,
+            "running": one.running,
+            "oldest_wait_ms": wait,
+            "limits": " ".join(f"{key}={value}" for key, value in one.limits.items() if value and key != "name"),
+        }
+        for name, (one, wait) in sorted(found.items())
+    ]

@@ -1,0 +1,145 @@
+"""A run's side of its queue."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextvars import Context
+from threading import get_ident
+from typing import TYPE_CHECKING, Any
+
+from orbit_lite._actors.queues.declaring import Queue, Ticket, place_of, queue_of
+from orbit_lite._actors.workflows.control.reading import saved_run
+from orbit_lite._actors.workflows.runs import RunRow
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.service import Runs
+
+#: Milliseconds until a run enters again, while its queue has not answered.
+_UNANSWERED = 5_000
+#: The same once it has: at least, at most because of its age, and for each run that waits.
+_FIRST_LOOK, _LAST_LOOK, _PER_RUN = 10_000, 3_600_000, 50
+#: Up to this depth a run will begin soon: its actor stays active, and its first look is not put off.
+_SHORT = 100
+
+
+class Queueing:
+    """The public methods run in a turn, and may raise OrbitError."""
+
+    def __init__(self, runs: Runs) -> None:
+        self._runs = runs
+        self._courier = runs.workflows.courier
+
+    def _queue(self, run: RunRow) -> Queue | None:
+        return queue_of(self._runs.cell.actor_type.methods.get(run.method))
+
+    async def enter(self, run: RunRow, place: Mapping[str, Any] | None = None, *, is_new: bool = False) -> bool:
+        """Give a run a new ticket, and return False if it needs none. The caller saves its row."""
+        runs, earlier, run.ticket = self._runs, Ticket(*run.ticket) if run.ticket else None, []
+        if (queue := self._queue(run)) is None:
+            return False
+        place = place_of(place.get("queue_key"), place.get("priority")) if place else {}
+        lender = await self._lender(run, queue)
+        model = earlier or lender
+        self._courier.serial += 1
+        ticket = Ticket(
+            queue.name,
+            f"{runs.now():012x}{self._courier.serial % 2**32:08x}{run.uid}",
+            actor_to_text(runs.cell.reference),
+            run.id,
+            place.get("queue_key", model.key if model else ""),
+            place.get("priority", model.priority if model else 0),
+            lender.uid if lender else "",
+            is_new,
+        )
+        run.status, run.ticket = "queued", [*ticket]
+        runs.schedule_run("wake", run.id, runs.now() + _UNANSWERED)
+        self.report(ticket)
+        return True
+
+    async def _lender(self, run: RunRow, queue: Queue) -> Ticket | None:
+        records, parent = self._runs.turns.records, run.parent
+        while parent and (ancestor := await saved_run(records, actor_from_text(parent[0]), parent[1])):
+            if ancestor.ticket and (ticket := Ticket(*ancestor.ticket)).queue == queue.name:
+                return ticket
+            parent = ancestor.parent
+        return None
+
+    def _is_outdated(self, run: RunRow) -> bool:
+        """Return whether a deploy has changed a run's queue, or an operator its actor's name."""
+        if (queue := self._queue(run)) is None or not run.ticket:
+            return True
+        ticket = Ticket(*run.ticket)
+        return (ticket.queue, ticket.actor) != (queue.name, actor_to_text(self._runs.cell.reference))
+
+    async def look(self, run: RunRow) -> None:
+        """See that a queued run is known to the queue which its workflow has now."""
+        runs, ticket = self._runs, Ticket(*run.ticket) if run.ticket else None
+        if ticket:
+            self.report(ticket)
+        if not self._is_outdated(run):
+            runs.schedule_run("wake", run.id, runs.now() + _FIRST_LOOK)
+        elif await self.enter(run, is_new=(is_new := bool(ticket and ticket.is_new))):
+            runs.rows.save(run)
+        else:
+            self._begin(run, is_new=is_new)
+
+    async def take_slot(self, ticket: Ticket) -> str:
+        """Begin the run of a ticket. Return the news for its queue; empty if the run has no such ticket."""
+        if (run := await self._runs.rows.run(ticket.run)) is None or run.ticket != [*ticket]:
+            return ""
+        if run.status == "queued" and self._is_outdated(run):
+            await self.look(run)
+            return ""
+        if run.status == "queued":
+            self._begin(run, is_new=ticket.is_new)
+        return "begin" if run.has_ticket(ticket) else "end"
+
+    def _begin(self, run: RunRow, *, is_new: bool) -> None:
+        runs, now = self._runs, self._runs.now()
+        run.status, run.began = "running", now if is_new else run.began
+        runs.rows.save(run)
+        if is_new:
+            runs.guard(run.id, now)
+            runs._begin(run.id, is_new=True)
+            runs.workflows.observer.run_changed(runs.cell.reference, run)
+        else:
+            runs.wake(run.id)
+
+    def report(self, ticket: Ticket) -> None:
+        """Tell the queue what has become of a ticket, once the running turn is saved or rolled back."""
+        runs = self._runs
+        if get_ident() != runs.turns.thread:
+            runs.cell.loop.call_soon_threadsafe(self.report, ticket, context=Context())
+        else:
+            runs.reports += 1
+            self._courier.spawn(self._report(ticket))
+
+    async def _report(self, ticket: Ticket) -> None:
+        runs, is_soon = self._runs, False
+        run = runs.rows.accepted_run(ticket.run)
+
+        async def read(_: object) -> None:
+            nonlocal run
+            run = await runs.rows.run(ticket.run)
+
+        async def put_off(_: object) -> None:
+            if (found := await runs.rows.run(ticket.run)) and found.status == "queued" and found.has_ticket(ticket):
+                pause = max(_FIRST_LOOK, min((runs.now() - ticket.since) // 2, _LAST_LOOK), _PER_RUN * (depth or 0))
+                runs.schedule_run("wake", ticket.run, runs.now() + pause)
+
+        try:
+            if run is None or runs.turns.activation.has_changed or run.ticket != [*ticket]:
+                await runs.turn(read)
+            await runs.saved()
+            if run is None or not run.has_ticket(ticket):
+                self._courier.tell("end", ticket)
+            elif run.status == "queued":
+                depth = await self._courier.tell("enter", ticket)
+                is_soon = depth is None or (depth <= _SHORT and runs.now() < ticket.since + _UNANSWERED)
+                if not is_soon:
+                    await runs.turn(put_off)
+        finally:
+            runs.reports -= 1
+        if not is_soon:
+            runs.rest()

@@ -1,0 +1,109 @@
+"""orbit-lite's side of benchmarks/actors/queues.py: the client of a cluster that it starts, or a node of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack
+from typing import Any
+
+from benchmarks import works
+from benchmarks.actors.queues import CONCURRENCY
+from benchmarks.relays import HOST
+from benchmarks.served import serving
+from benchmarks.side import Command, serve, usage
+from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowRun, actor, workflow
+from orbit_lite._runtime.pauses import limit_pauses
+
+IN_FLIGHT, TENANTS = 64, 8
+
+
+async def add_one(value: int) -> int:
+    return value + 1
+
+
+@actor("Job")
+class Job:
+    context: ActorContext
+
+    @workflow
+    async def bare(self) -> int:
+        return await self.context.step("add", add_one, 1)
+
+    @workflow(queue=Queue("jobs", concurrency=CONCURRENCY))
+    async def queued(self) -> int:
+        return await self.context.step("add", add_one, 1)
+
+    @workflow(queue=Queue("blocked", concurrency=1))
+    async def block(self) -> None:
+        await self.context.wait("never")
+
+
+async def for_each(items: Iterator[Any], work: Callable[[Any], Awaitable[object]]) -> None:
+    async def take() -> None:
+        for item in items:
+            await work(item)
+
+    await asyncio.gather(*(take() for _ in range(IN_FLIGHT)))
+
+
+class Side:
+    """Each run has a new actor."""
+
+    def __init__(self, stack: AsyncExitStack) -> None:
+        self._stack = stack
+        self._keys = itertools.count()
+
+    def commands(self) -> dict[str, Command]:
+        return {"start": self.start, "burst": self.burst, "embed": self.embed, "fill": self.fill}
+
+    async def start(self, nodes: int) -> None:
+        enter = self._stack.enter_async_context
+        self._cluster = await enter(serving(count=nodes, actors="benchmarks.actors.queues_side"))
+        await self._cluster.leader()
+        self._client = await enter(await self._cluster.client())
+
+    async def burst(self, method: str, jobs: int) -> dict[str, float]:
+        client, runs = self._client, list[WorkflowRun[int]]()
+
+        async def launch(key: int) -> None:
+            tenant = key % TENANTS if method == "queued" else None
+            runs.append(await client.launch(getattr(client.actor(Job, key), method), queue_key=tenant))
+
+        async def check(run: WorkflowRun[int]) -> None:
+            works.check(await run.result() == 2)
+
+        began, cpu = time.perf_counter(), self._cluster.cpu()
+        await for_each(itertools.islice(self._keys, jobs), launch)
+        await for_each(iter(runs), check)
+        return {"rate": jobs / (time.perf_counter() - began), "cpu_us": (self._cluster.cpu() - cpu) / jobs * 1e6}
+
+    async def embed(self) -> None:
+        folder = self._stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-queues-"))
+        self._node = await self._stack.enter_async_context(OrbitNode(bind=HOST, port=0, data_dir=folder, actors=[Job]))
+
+    async def fill(self, count: int) -> float:
+        """Queue so many more runs, and return the resident bytes."""
+        node = self._node
+
+        async def launch(key: int) -> WorkflowRun[None]:
+            return await node.launch(node.actor(Job, key).block, queue_key=key % TENANTS)
+
+        await for_each(itertools.islice(self._keys, count - 1), launch)
+        last = await launch(next(self._keys))
+        await asyncio.sleep(0.1)
+        works.check(await last.status() == "queued")
+        return (await usage(collect=True))["rss"]
+
+
+async def main() -> None:
+    async with AsyncExitStack() as stack:
+        await serve(Side(stack).commands())
+
+
+if __name__ == "__main__":
+    limit_pauses()  # as `orbit-lite serve` does
+    asyncio.run(main())

@@ -1,0 +1,40 @@
+"""A queue on three processes, of which each is killed once."""
+
+import asyncio
+import os
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from orbit_lite import OrbitClient
+from orbit_lite._demo.cluster import Cluster
+from tests.actors.queues.queued_worker import Worker
+
+JOBS, KEYS, PATIENCE = 30, 3, 120.0
+
+
+@pytest.mark.slow
+@pytest.mark.real_loop
+@pytest.mark.timeout(400)
+async def test_a_queue_keeps_its_limits_and_finishes_every_job(tmp_path):
+    path = os.pathsep.join([str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])])
+    (log := tmp_path / "jobs").touch()
+    async with Cluster(3, "queued_worker", tmp_path, settings={"PYTHONPATH": path}) as cluster:
+        urls, runs = [node.url for node in cluster.nodes], []
+        async with OrbitClient(urls, cluster_file=cluster.cluster_file, request_timeout=PATIENCE) as client:
+            for node in cluster.nodes:
+                runs += await asyncio.gather(
+                    *(
+                        client.launch(client.actor(Worker, job).work, str(log), job, queue_key=job % KEYS)
+                        for job in range(len(runs), len(runs) + JOBS)
+                    )
+                )
+                await runs[-JOBS].result(PATIENCE)
+                await node.kill()
+                await node.start()
+            assert [await run.result(PATIENCE) for run in runs] == [*range(3 * JOBS)]
+    lines = [*map(int, log.read_text().split())]
+    moments = [Counter(job % KEYS for job in {*lines[:at]} & {*lines[at:]}) for at in range(len(lines))]
+    assert max(running.total() for running in moments) == 4
+    assert max(max(running.values(), default=0) for running in moments) == 2

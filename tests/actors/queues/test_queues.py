@@ -1,0 +1,260 @@
+"""Queues, as the steps of their runs see them."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_lite import Queue, actor, workflow
+from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, WorkflowCancelled
+from orbit_lite.testing import MemoryCluster, MemoryNode, clock
+
+
+class Seen:
+    def __init__(self):
+        self.starts, self.active, self.most, self.most_of_key = [], [], 0, 0
+
+    async def work(self, key: str, seconds: float, fails: bool = False) -> None:
+        self.starts.append((asyncio.get_running_loop().time(), key))
+        self.active.append(key)
+        self.most, self.most_of_key = max(self.most, len(self.active)), max(self.most_of_key, self.active.count(key))
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            self.active.remove(key)
+        if fails:
+            raise ValueError(key)
+
+    @property
+    def order(self):
+        return "".join(key for _, key in self.starts)
+
+
+def jobs(queue, seen, step="first"):
+    @actor("Job")
+    class Job:
+        @workflow(queue=queue)
+        async def work(self, key: str, seconds: float = 1, fails: bool = False) -> None:
+            await self.context.step("work", seen.work, key, seconds, fails)
+
+        @workflow(queue=queue)
+        async def wait(self, priority: int = 0) -> int:
+            await self.context.step(step, seen.work, "w", 0)
+            return await self.context.wait("go", timeout="1h")
+
+        @workflow(queue=queue)
+        async def tree(self, is_direct: bool, key: str | None) -> None:
+            step, other = self.context.step, self.context.actor(Job, "other")
+            await asyncio.gather(
+                *(step("a", other.work, "c", queue_key=key) if is_direct else step("b", other.middle) for _ in "123")
+            )
+
+        @workflow
+        async def middle(self) -> None:
+            await self.context.step("child", self.work, "c")
+
+        async def go(self) -> None:
+            self.context.signal("go", 7)
+
+    return Job
+
+
+async def launch(node, cls, keys, seconds=1, **options):
+    return [
+        await node.launch(node.actor(cls, number).work, key, seconds, queue_key=key, **options)
+        for number, key in enumerate(keys)
+    ]
+
+
+async def finish(runs, timeout=600):
+    await asyncio.gather(*(run.result(timeout) for run in runs))
+
+
+async def left_in(system):
+    return sum(one["depth"] + one["running"] for one in await list_queues(system._population.around.records, {}))
+
+
+async def test_priorities_go_first_and_keys_take_turns():
+    cls = jobs(Queue("q", concurrency=1), seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        runs = await launch(node, cls, "-aaaabbc")
+        runs += await launch(node, cls, "z", priority=-1) + await launch(node, cls, "!", priority=1)
+        assert await runs[-1].status() == "queued"
+        assert len([run async for run in node.runs(cls.work, status="queued")]) == 9
+        await finish(runs)
+    assert seen.order == "-!abcabaaz"
+
+
+async def test_a_key_that_waits_for_its_rate_holds_no_slot():
+    cls = jobs(Queue("q", concurrency=1, rate_per_key="1/1m"), seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        await finish(await launch(node, cls, "aaab"))
+    assert [(round(at - seen.starts[0][0]), key) for at, key in seen.starts] == [
+        *zip((0, 1, 60, 120), "abaa", strict=True)
+    ]
+
+
+async def test_a_backlog_beyond_memory_keeps_its_order():
+    cls = jobs(Queue("q", concurrency=1), seen := Seen())
+    keys = [chr(256 + number) for number in range(140)] + ["a"] * 70
+    async with MemoryNode(actors=[cls]) as node:
+        await finish((await launch(node, cls, keys, 0.01))[-1:])
+    assert seen.order == "".join(keys)
+
+
+LIMIT = st.none() | st.integers(1, 3)
+FATES = st.sampled_from(["end", "end", "cancel", "terminate", "retry", "restart"])
+
+
+@given(
+    st.tuples(*[LIMIT] * 4),
+    st.lists(st.tuples(st.sampled_from("ab"), st.integers(0, 2), FATES), min_size=5, max_size=12),
+)
+def test_limits_hold_and_no_slot_leaks(limits, plan):
+    clock.run(check_limits(limits, plan))
+
+
+async def check_limits(limits, plan):
+    total, per_key, *rates = limits
+    rate, rate_per_key = (count and f"{count}/5s" for count in rates)
+    queue = Queue("q", concurrency=total, concurrency_per_key=per_key, rate=rate, rate_per_key=rate_per_key)
+    cls = jobs(queue, seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        runs = [
+            await node.launch(node.actor(cls, n).work, key, n + 1, fate == "retry", queue_key=key, priority=n)
+            for key, n, fate in plan
+        ]
+        for run, (_, pause, fate) in zip(runs, plan, strict=True):
+            await asyncio.sleep(pause * 0.7)
+            if fate == "retry":
+                with pytest.raises(InvocationFailed):
+                    await run.result(600)
+            if fate == "restart" and not any(rates):  # a repeated step would count as a start
+                await node.restart()
+            elif fate not in ("end", "restart"):
+                await getattr(run, fate)()
+        for run, (*_, fate) in zip(runs, plan, strict=True):
+            with suppress(() if fate in ("end", "restart") else InvocationFailed):
+                await run.result(600)
+        await asyncio.sleep(20)
+        assert await left_in(node.system) == 0
+    assert seen.most <= (total or 99)
+    assert seen.most_of_key <= (per_key or 99)
+    for keys, count in (("ab", rates[0]), ("a", rates[1]), ("b", rates[1])):
+        times = [at for at, key in seen.starts if key in keys]
+        assert all(late - early >= 5 for early, late in zip(times, times[count or 99 :], strict=False))
+
+
+@pytest.mark.parametrize(("is_direct", "keys"), [(True, [None, None]), (False, [None, None]), (True, "ba")])
+@pytest.mark.parametrize("limit", [1, 2])
+async def test_descendants_share_the_slot_of_their_ancestor(limit, is_direct, keys):
+    cls = jobs(Queue("q", concurrency=limit, concurrency_per_key=1), seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        pairs = zip("ab", keys, strict=True)
+        await finish(
+            [await node.launch(node.actor(cls, own).tree, is_direct, its, queue_key=own) for own, its in pairs]
+        )
+    assert seen.order == "c" * 6
+    assert seen.most <= limit
+
+
+async def test_a_transaction_queues_only_if_it_commits():
+    cls = jobs(Queue("q", concurrency=1), seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+
+        async def order(key):
+            await launch(node, cls, key)
+            await asyncio.sleep(1)
+            assert await left_in(node.system) == 0
+            if key == "a":
+                raise KeyError
+
+        with pytest.raises(KeyError):
+            await node.transact(order, "a")
+        await node.transact(order, "b")
+        await asyncio.sleep(0.5)
+    assert seen.order == "b"
+
+
+async def test_a_queued_run_keeps_signals_and_its_clock_stands_still():
+    cls = jobs(Queue("q", concurrency=1), seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        first, second, cancelled, last = [await node.launch(node.actor(cls, n).wait) for n in range(4)]
+        await node.actor(cls, 1).go()
+        await cancelled.cancel()
+        with pytest.raises(WorkflowCancelled):
+            await cancelled.result(0)
+        assert (await first.result(), await second.result()) == (None, 7)
+        await asyncio.sleep(3000)
+        assert (await last.status(), seen.order) == ("waiting", "www")
+
+
+async def test_a_paused_run_frees_its_slot_and_queues_again():
+    cls = jobs(queue := Queue("q", concurrency=1), seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        run = await node.launch(node.actor(cls, "w").wait)
+        await asyncio.sleep(1)
+        await node.restart(actors=[jobs(queue, seen, "renamed")])
+        await node.actor(cls, "w").go()
+        await finish(await launch(node, cls, "a"))
+        assert await run.status() == "paused"
+        await node.restart(actors=[cls])
+        await launch(node, cls, "b", 30)
+        await run.resume()
+        await asyncio.sleep(20)
+        assert await run.status() == "queued"
+        assert await run.result(20) == 7
+
+
+@pytest.mark.parametrize("before", [{"concurrency": 1}, {"concurrency_per_key": 1}, {"rate_per_key": "1/1d"}])
+@pytest.mark.parametrize(
+    ("after", "most"), [(Queue("q", concurrency=3), 2), (Queue("new", concurrency=3), 3), (None, 5)]
+)
+async def test_queued_runs_follow_a_deploy(before, after, most):
+    cls = jobs(Queue("q", **before), seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        await node.launch(node.actor(cls, "w").wait, queue_key="a")
+        runs = await launch(node, cls, "aaaaa")
+        await asyncio.sleep(1)
+        await node.restart(actors=[jobs(after, seen)])
+        await finish(runs, 30)
+    assert seen.most == most
+
+
+@pytest.mark.seeds(2, of=20)
+def test_each_job_ends_although_nodes_are_killed(seed):
+    cls = jobs(Queue("q", concurrency=3, rate="5/1s"), Seen())
+    cluster = MemoryCluster(actors=[cls], seed=seed)
+
+    async def play():
+        runs = []
+        for name in ("n1", "n2", "n3"):
+            runs += await launch(cluster, cls, "aabbcc")
+            cluster.restart(name)
+        await finish(runs, 120)
+        await asyncio.sleep(20)
+        assert await left_in(cluster._member("n1").system) == 0
+
+    cluster.play(play())
+
+
+@pytest.mark.parametrize("limits", [{"concurrency": 0}, {"concurrency_per_key": "2"}, {"rate": 5}, {"rate": "0/1s"}])
+def test_wrong_limits_are_refused(limits):
+    with pytest.raises(ConfigurationError):
+        Queue("q", **limits)
+
+
+async def test_a_place_that_would_be_misread_is_refused():
+    cls = jobs(Queue("q"), Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        job = node.actor(cls, 1)
+        with pytest.raises(TypeError, match="by position"):
+            await node.launch(job.wait, priority=1)
+        with pytest.raises(TypeError, match="needs a queue"):
+            await node.launch(job.middle, queue_key="a")
+        with pytest.raises(ParseError, match="whole number"):
+            await node.launch(job.work, "a", priority=0.5)
+        assert await job.wait(priority=1) is None

@@ -1,0 +1,61 @@
+"""Queues on real nodes: what operators see and do."""
+
+import asyncio
+import json
+
+import pytest
+
+from orbit_lite import OrbitNode, Queue, actor, workflow
+
+SLOW = pytest.mark.slow
+
+
+@actor("Mail")
+class Mail:
+    @workflow(queue=Queue("mail", concurrency=1))
+    async def send(self) -> None:
+        await self.context.wait("sent")
+
+
+async def until(condition):
+    while not await condition():  # noqa: ASYNC110
+        await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize("kind", ["raft", pytest.param("shards", marks=SLOW), pytest.param("postgres", marks=SLOW)])
+async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind, orbit, request, tmp_path):
+    settings = (
+        {"state": request.getfixturevalue("database_url")} if kind == "postgres" else {"data_dir": tmp_path / "n"}
+    )
+    if kind == "shards":
+        settings |= {"shards": 2, "shard_carrier": "thread"}
+    async with OrbitNode(port=0, actors=[Mail], **settings) as node:
+
+        async def ask(words):
+            found = await asyncio.to_thread(orbit, *words.split(), "-e", node.url, "--timeout", 50)
+            return found.out + found.err
+
+        async def has(depth, running):
+            [queue] = json.loads(await ask("queues list --json"))["queues"]
+            samples = {one.name: one.value for one in node.samples()}
+            assert queue["depth"] or not queue["oldest_wait_ms"]
+            return (queue["depth"], samples["orbit_queue_depth"], queue["running"]) == (depth, depth, running)
+
+        async def has_begun(key):
+            return await node.get_run(node.actor(Mail, key).send, "1").status() == "waiting"
+
+        assert "no queue 'mial'" in await ask("queues pause mial")
+        assert "paused" in await ask("queues pause mail")
+        assert "is queued" in await ask("workflows start Mail a send --id 1 --priority -1")
+        assert "is queued" in await ask("workflows start Mail b send --id 1 --queue-key x")
+        await until(lambda: has(2, 0))
+        assert (await ask("queues list")).splitlines()[-1].split()[:4] == ["mail", "paused", "2", "0"]
+        assert "error" not in await ask(f"actors export --type Mail {tmp_path}/queued")
+        await ask("queues resume mail")
+        await until(lambda: has_begun("b"))
+        assert "error" not in await ask("actors delete Mail b --yes")
+        await until(lambda: has_begun("a"))
+        await until(lambda: has(0, 1))
+        assert "error" not in await ask("actors delete Mail a --yes")
+        assert "error" not in await ask(f"actors import {tmp_path}/queued")
+        await until(lambda: has(1, 1))
