@@ -245,12 +245,12 @@ class OrbitError(Exception):
         return self.prefix + self.message
 
     def __str__(self) -> str:
-        places = [
-            f"{name} {value}"
-            for name, value in (("peer", self.peer), ("method", self.method), ("attempt", self.attempt))
-            if value is not None
-        ]
-        return f"{self.message} ({', '.join(places)})" if places else self.message
+        return self._with_places(self.message)
+
+    def _with_places(self, text: str) -> str:
+        known = ("peer", self.peer), ("method", self.method), ("attempt", self.attempt)
+        places = [f"{name} {value}" for name, value in known if value is not None]
+        return f"{text} ({', '.join(places)})" if places else text
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Process pools and task queues pickle errors. That must not call `__init__`, whose arguments differ."""

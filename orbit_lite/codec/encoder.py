@@ -58,7 +58,6 @@ def encoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
     Where the value is a FieldPlan, the caller must replace it by the function that writes that field's sub-message.
     """
     names: dict[str, object] = {
-        "as_bytes": _as_bytes,
         "as_list": _as_list,
         "expect": _expect,
         "is_negative_zero": is_negative_zero,
@@ -184,7 +183,7 @@ def _put_value(i: int, field: FieldPlan, names: dict[str, object]) -> str:
     if field.kind == "string":
         return f"b = v.encode()\n{body}"
     if field.kind == "bytes":
-        return f"b = v if type(v) is bytes else as_bytes(v)\n{body}"
+        return f"if type(v) is bytes:\n  b = v\n{_inside(body)}\nelse: o += t{i}, w{i}(v)"
     if not tabled:
         return f"o.append(t{i} + w{i}(v))"
     if field.kind in _WHOLE:
@@ -227,12 +226,6 @@ def wrapper_writer(kind: str | None) -> Callable[[Any], bytes]:
         return tag + body if body != zero else b""
 
     return write
-
-
-def _as_bytes(value: object) -> bytes:
-    if not isinstance(value, bytearray | memoryview | bytes):
-        raise TypeError(f"expected bytes, found {type(value).__name__}")
-    return bytes(value)
 
 
 def _as_list(value: object) -> list[object]:

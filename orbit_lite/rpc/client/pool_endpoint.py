@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import TYPE_CHECKING
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
 from orbit_lite.rpc.client.admission import Admission
@@ -222,7 +223,7 @@ class PoolEndpoint:
     def carry_out(self) -> None:
         """Do what has become due in `assignment`."""
         for waiter in self.assignment.granted:
-            _settle(self._line[waiter], None)
+            settle([self._line[waiter]], None)
         self.assignment.granted.clear()
         for connection in self.assignment.closing:
             self.dialer.end(connection, "the pool no longer needs it")
@@ -264,7 +265,7 @@ class PoolEndpoint:
             # Each waiter needs its own error, to complete and raise.
             failure = ConnectError(problem, peer=self.endpoint.url)
             failure.__cause__ = error
-            _settle(self._line[waiter], failure)
+            settle([self._line[waiter]], failure)
 
     # ------------------------------------------------------------ upkeep
 
@@ -277,13 +278,13 @@ class PoolEndpoint:
         """Fail the calls that wait for a connection. Until there is one again, others wait only for a moment."""
         self._gone = reason
         for waiter in self.assignment.abandon():
-            _settle(self._line[waiter], ConnectError(reason, peer=self.endpoint.url))
+            settle([self._line[waiter]], ConnectError(reason, peer=self.endpoint.url))
 
     async def close(self) -> None:
         """Close every connection and fail the waiting calls. Further calls wait for the same end."""
         self._is_closed = True
         for waiter in self.assignment.abandon():
-            _settle(self._line[waiter], self._closed_error())
+            settle([self._line[waiter]], self._closed_error())
         await self._dialling.cancel()
         self.assignment.slots.clear()
         self.dialer.close("the pool was closed")
@@ -332,14 +333,3 @@ class PoolEndpoint:
             dials=self._dials,
             dial_failures=self._dial_failures,
         )
-
-
-def _settle(future: asyncio.Future[None], failure: OrbitError | None) -> None:
-    """Wake a waiter, unless it has just been cancelled."""
-    if future.done():
-        return
-    if failure is None:
-        future.set_result(None)
-    else:
-        future.set_exception(failure)
-        future.exception()  # avoids a warning if the waiter is cancelled before it reads the error

@@ -92,13 +92,8 @@ class RpcError(OrbitError, _GrpclibError):
         return GrpclibStatus(self.code.value)
 
     def __str__(self) -> str:
-        places = [
-            f"{name} {value}"
-            for name, value in (("peer", self.peer), ("method", self.method), ("attempt", self.attempt))
-            if value is not None
-        ]
         text = f"{self.code.name}: {quote(self.message, _LONGEST_TEXT)}" if self.message else self.code.name
-        return f"{text} ({', '.join(places)})" if places else text
+        return self._with_places(text)
 
 
 class Cancelled(RpcError):
