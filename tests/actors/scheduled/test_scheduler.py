@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from orbit_lite import ConfigurationError, OrbitNode, actor, workflow
+from orbit_lite import ConfigurationError, OrbitNode, Queue, actor, workflow
 from orbit_lite._actors.scheduled import declared
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import KeyKind
@@ -136,6 +136,13 @@ async def test_it_waits_while_a_restore_has_paused_the_cluster():
         assert len(fired) == 1
 
 
+@virtual_time
+async def test_its_runs_wait_in_their_queue():
+    async with MemoryNode(actors=[reports(fired := [], every="1m", queue=Queue("slow", rate="1/200s"))]):
+        await asyncio.sleep(500)
+    assert gaps(fired) == [60, 180]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("order", [("n1", "n2", "n3"), ("n3", "n2", "n1")])
 def test_a_rule_holds_from_the_first_node_that_has_it_to_the_last(order):
@@ -158,6 +165,25 @@ def test_a_rule_holds_from_the_first_node_that_has_it_to_the_last(order):
         fired.clear()
         await asyncio.sleep(40)
         assert fired == []
+
+    cluster.play(scene())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("order", [("n1", "n2"), ("n2", "n1")])
+def test_a_time_is_not_lost_while_the_actors_node_lacks_the_workflow(order):
+    @actor("Reports")
+    class Old:
+        @workflow
+        async def other(self) -> None: ...
+
+    cluster, new = MemoryCluster(2, actors=[Old]), reports(fired := [], every="1m")
+
+    async def scene():
+        for name, seconds in zip(order, (70, 60), strict=True):
+            cluster.restart(name, actors=[new])
+            await asyncio.sleep(seconds)
+        assert gaps(fired) == [60]
 
     cluster.play(scene())
 
