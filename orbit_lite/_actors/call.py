@@ -63,6 +63,7 @@ class Stage(enum.Enum):
 #: For speed: see `mailbox.IDLE`.
 SEEKING: Final = Stage.SEEKING
 RUNNING: Final = Stage.RUNNING
+SAVING: Final = Stage.SAVING
 _FIRST: Final = Attempt.FIRST
 _BEGUN = (Stage.RUNNING, Stage.SAVING)
 
@@ -84,6 +85,7 @@ class ActorCall:
         "_cancels",
         "_nested",
         "afterwards",
+        "answer",
         "arguments",
         "attempt",
         "away",
@@ -148,6 +150,8 @@ class ActorCall:
         self.hold: Callable[[ActorCall], Awaitable[None]] | None = None
         #: The commit for which the reply must wait.
         self.commit: asyncio.Future[None] | None = None
+        #: The text of its result, if that was saved.
+        self.answer: str | None = None
         #: Whether a transaction of the method has committed.
         self.has_counted = False
         #: The start time of the transaction that the method runs.
@@ -188,7 +192,7 @@ class ActorCall:
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
         """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""
         self.arguments = arguments
-        self.refused = self._nested = self.commit = None
+        self.refused = self._nested = self.commit = self.answer = None
         self.stage, self.turn = Stage.WAITING, None
         if self.id:
             self.attempt = max(self.attempt, Attempt.AGAIN)
@@ -215,7 +219,7 @@ class ActorCall:
         """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
         self.enter(stage)
         done = Wakeup(commit.get_loop())  # cheaper than `shield`, and the call goes on in the commit's own callback
-        when_done(commit, lambda _: done.fire())
+        when_done(commit, done.fire)
         try:
             with step("commit"):
                 await done

@@ -10,7 +10,7 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from types import TracebackType
@@ -20,7 +20,6 @@ from orbit_lite import _compat
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.call import Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
-from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._actors.calls.dispatch import Dispatcher
 from orbit_lite._actors.calls.home_loop import HomeLoop
 from orbit_lite._actors.calls.in_flight import InFlight
@@ -137,7 +136,6 @@ class ActorSystem(Dispatcher):
             records,
             Queries(records, registry._indexes),
             self._workflows.serve,
-            None if records is None else Claims(records),
         )
         self._population: Population = Population(around, cells, tasks)
         self._threads = Threads(config.blocking_threads)  # `blocking` finds them through the owner of its call
@@ -149,13 +147,6 @@ class ActorSystem(Dispatcher):
     def ref(self, addressable_type: str, key: Key | str | int | None = None) -> ActorRef:
         """Return a reference to any actor of the cluster; see `Key.of` for plain keys."""
         return ActorRef(self, AddressableReference.of(addressable_type, key))
-
-    def _expect_homes(self, next_home: Callable[[AddressableReference], NodeId | None], *, may_claim: bool) -> None:
-        """Let new actors get their homes in fewer steps; see `Ownership.next_home` and `Claims.may_be_early`."""
-        around = self._population.around
-        around.ownership.next_home = next_home
-        if around.claims is not None:
-            around.claims.may_be_early = may_claim
 
     def _subscribe(self, topic: Topic) -> Attempt:
         """See `ActorCaller`."""
@@ -245,12 +236,11 @@ class ActorSystem(Dispatcher):
             await asyncio.sleep(0.002)
 
     async def _supersede(self, claims: Sequence[tuple[AddressableReference, int | None]]) -> None:
-        """End activations at once that an operator's claims have outdated; see `Cell.supersede`."""
+        """End activations at once that an operator's claims have outdated; see `Lifecycle.supersede`."""
         for reference, epoch in claims:
             if (cell := self._cells.get(reference)) is not None:
                 cell.life.supersede(epoch)
-            if (early := self._population.around.claims) is not None:
-                early.drop(reference)
+            self._ownership.drop_claim(reference)
 
     async def make_room(self) -> int:
         """Deactivate the least recently used idle actors, to make room for others: 1% of the limit."""

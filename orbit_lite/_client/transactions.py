@@ -12,14 +12,14 @@ import logging
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from orbit_lite._actors.transactions.coordinator import CANCELLED, is_abandoned
 from orbit_lite._values.arguments import parse_result, render_arguments
 from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import write_call
-from orbit_lite.converters.participation import OutcomeConverter
-from orbit_lite.converters.presence import build, fields, flag, is_present, uint64
+from orbit_lite.converters.participation import OutcomeConverter, write_attempt_call, write_attempt_end, write_beginning
+from orbit_lite.converters.presence import build, fields, flag, uint64
 from orbit_lite.errors import (
     ConnectError,
     Executed,
@@ -31,7 +31,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, Json, Outcome
-from orbit_lite.rpc import ConnectionPool, Method
+from orbit_lite.rpc import ConnectionPool, Method, PooledChannel
 from orbit_lite.services.transactions.participation import ask_to_nest
 from orbit_proto.orbit import lite
 
@@ -41,6 +41,7 @@ _log = logging.getLogger("orbit_lite.services.attendance")
 
 _Result = TypeVar("_Result")
 
+_INVOKE, _COMMIT = "/orbit.lite.Transactions/Invoke", "/orbit.lite.Transactions/Commit"
 _ATTEND = Method("/orbit.lite.Transactions/Attend", False, True, lite.AttendRequest, lite.AttendResponse)
 
 
@@ -52,6 +53,7 @@ class CoordinatingNode:
     ) -> None:
         state = fields(hello)
         self.stub = stub
+        self.ask = cast(PooledChannel, stub.channel).unary_unary
         self.client = uint64(state, "client")
         self.may_roll_back_late = flag(state, "may_roll_back_late")
         self.numbers = itertools.count(1)
@@ -190,13 +192,12 @@ class ClientRun:
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Json:
         """See `Joined.invoke`. The first call begins the attempt at the actor's home, and the others wait for it."""
-        call = lite.TransactedCall(call=write_call(reference, method, render_arguments(args)))
+        call = write_call(reference, method, render_arguments(args))
         if (beginning := self._beginning) is not None:
             async with beginning:
                 if self._beginning is not None:
                     node, learn_home = await self.choose(reference, self.deadline)
                     self._use(node)
-                    call.id, call.since = self.id, self.since or 0
                     try:
                         return await self._call(call, method, timeout, learn_home)
                     finally:
@@ -205,20 +206,22 @@ class ClientRun:
 
     async def _call(
         self,
-        call: lite.TransactedCall,
+        call: bytes,
         method: str,
         timeout: float | None,
         learn_home: Callable[[str, str], None] | None = None,
     ) -> Json:
         if (node := self._node) is None or self._is_over:
             raise _ended()
-        call.client, call.number = node.client, self._number
+        request = write_attempt_call(call, node.client, self._number)
+        if learn_home is not None:
+            request += write_beginning(self.id, self.since or 0)
         try:
-            reply = await node.stub.invoke(call, timeout=timeout)
+            reply = await node.ask(_INVOKE, request, lite.TransactedResult, timeout=timeout)
         except BaseException as error:
             self._has_abandoned |= is_abandoned(error)
             raise
-        if learn_home is not None and is_present(reply, "home"):
+        if learn_home is not None and "home" in vars(reply):
             learn_home(reply.home.node_id, reply.home.url)
         return parse_result(reply.value, method=method)
 
@@ -249,14 +252,16 @@ class ClientRun:
         if not node.may_roll_back_late:
             self._node = None
         try:
-            reply = await node.stub.commit(lite.CommitRequest(node.client, self._number, result))
+            reply = await node.ask(
+                _COMMIT, write_attempt_end(node.client, self._number, result), lite.TransactionOutcome
+            )
         except (NetworkError, TimeoutError, TransactionInDoubt) as error:
             return await self._learn(error)
         except TransactionAborted:
             self._node = None
             raise
         self._node = None
-        return OutcomeConverter.from_proto(reply)
+        return Outcome(reply.is_committed, reply.result)
 
     async def _learn(self, error: OrbitError) -> Outcome:
         """Ask the other nodes for the outcome, because the coordinator was lost while the transaction committed."""

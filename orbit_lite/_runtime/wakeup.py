@@ -43,7 +43,7 @@ class Wakeup(FutureLike):
         self._context: Context | None = None
         self._cancelled: asyncio.CancelledError | None = None
 
-    def fire(self) -> None:
+    def fire(self, _: object = None) -> None:
         """Continue the task now; do nothing if it already continues. Call this only where no task runs."""
         if not self.is_done:
             self.is_done = True

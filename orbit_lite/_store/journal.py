@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain, islice
@@ -30,7 +30,7 @@ from orbit_lite._runtime.futures import Batched, settle, tell
 from orbit_lite._store.answers import NOTE, RESTORED, UNDONE, Failure
 from orbit_lite._store.commit import PER_ITEM, Commit
 from orbit_lite._store.entry import Draft, name_parts
-from orbit_lite._store.machine import ACTORS, MOVED
+from orbit_lite._store.machine import ACTORS, MOVED, RecordsMachine
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, Result
 from orbit_lite.background import spawn
@@ -51,7 +51,16 @@ from orbit_lite.errors import (
     UniqueViolation,
     quote,
 )
-from orbit_lite.model import AddressableReference, ChangeSet, Life, NodeId, Outcome, RecordedCall, TransactionEnd
+from orbit_lite.model import (
+    AddressableReference,
+    Change,
+    ChangeSet,
+    Life,
+    NodeId,
+    Outcome,
+    RecordedCall,
+    TransactionEnd,
+)
 from orbit_lite.model._formats import allowed_version
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model._rows import Page, Question
@@ -89,11 +98,11 @@ class Log(Protocol):
 
 @dataclass(slots=True)
 class _Question:
-    """Items for the list `kind` of a `Draft`. answer: the outcome of the first abort, or else the entry's index."""
+    """Items for the list `kind` of a `Draft`. waiting: for the first abort's outcome, or else the entry's index."""
 
     kind: str
     items: list[bytes]
-    answer: asyncio.Future[Any]
+    waiting: list[asyncio.Future[Any]]
 
 
 @dataclass(slots=True)
@@ -124,9 +133,9 @@ class _Entry:
         for question in self.questions:
             if question.kind == "aborts":
                 outcome, *_ = islice(outcomes, len(question.items))
-                settle([question.answer], Outcome(outcome.is_committed, outcome.result))
+                settle(question.waiting, Outcome(outcome.is_committed, outcome.result))
             else:
-                settle([question.answer], reply.epoch)
+                settle(question.waiting, reply.epoch)
 
 
 class Journal:
@@ -168,6 +177,8 @@ class Journal:
         self._commits: deque[Commit] = deque()
         self._last: dict[str, Commit] = {}  # by actor: the commit that later changes may join
         self._questions: list[_Question] = []
+        self._homes: dict[bytes, _Question] = {}  # by actor, until they are answered
+        self._early: dict[str, asyncio.Future[int]] = {}  # by actor: see `_claim_early`
         self._sending: asyncio.Task[None] | None = None
         self._arrived = 0  # how many changes and questions have come since the last entry was taken
         self._gathering: float | None = None  # while the journal is busy: the seconds that the last entry took
@@ -256,18 +267,48 @@ class Journal:
 
     async def claim(self, actor: AddressableReference) -> Life:
         name = actor_to_text(actor)
+        if (early := self._early.pop(name, None)) is not None:
+            with suppress(OrbitError):
+                return await self._life(name, await early)
         if (released := self._held.get(name)) is not None:
             await released.wait()
-        epoch = await self._ask("claims", _encoded(name))
+        return await self._life(name, await self._ask("claims", _encoded(name)))
+
+    async def _life(self, name: str, epoch: int) -> Life:
         self._claimed += 1
         if (life := await self._store.read(lambda state: state.life(name, epoch))) is None:
             raise _refusal("another node has claimed the actor since")
         return life
 
-    async def _place(self, actor: AddressableReference, node_id: NodeId) -> None:
-        """Have the next entry ask the directory for a home, if entries are packed. Raises OrbitError."""
-        if self._is_packed:
-            await self._ask("homes", _encoded(actor_to_text(actor), str(node_id)))
+    def _claim_early(self, actor: AddressableReference) -> None:
+        """Claim an actor in the entry that is to give it its home here. `claim` or `_drop_claim` must follow.
+
+        `claim` uses this one only if it is still the latest. If the actor gets another home, it costs that node at
+        worst a refused commit, like the late claim of a node that has lost its lease.
+        """
+        if (name := actor_to_text(actor)) not in self._early and name not in self._held:
+            self._early[name] = self._ask("claims", _encoded(name))
+
+    def _drop_claim(self, actor: AddressableReference) -> None:
+        """Give up the actor's early claim, if it has one. Delete a record that holds only that claim."""
+        early = self._early.pop(name := actor_to_text(actor), None)
+        if early is not None and early.done() and isinstance(self._store, RecordsMachine):
+            with suppress(OrbitError):
+                if (life := self._store.life(name, early.result())) is not None and not life.version:
+                    self.commit(ChangeSet((Change(actor, life.epoch, 0, 1),)))
+
+    def _place(self, actor: AddressableReference, node_id: NodeId) -> asyncio.Future[Any] | None:
+        """Have the next entry ask the directory for a home. Return its end; None: entries are not packed yet."""
+        if not self._is_packed:
+            return None
+        answer, items = asyncio.get_running_loop().create_future(), _encoded(actor_to_text(actor), str(node_id))
+        _check_size(items)
+        if (question := self._homes.get(items[0])) is None:
+            self._homes[items[0]] = question = _Question("homes", items, [])
+            self._questions.append(question)
+        question.waiting.append(answer)
+        self._wake()
+        return answer
 
     async def _claim_all(self, actors: Sequence[str]) -> list[int]:
         """Claim actors for an operator, even held or prepared ones. Return their epochs. Raises OrbitError."""
@@ -285,14 +326,13 @@ class Journal:
         """Note how an attempt to make a scheduled call ended. Raises OrbitError."""
         await self._ask("updates", [bytes(update)])
 
-    async def _ask(self, kind: str, items: list[bytes]) -> Any:
-        if (size := sum(map(len, items))) > _LONGEST_QUESTION:
-            raise ParseError(f"names have {size} bytes, and at most {_LONGEST_QUESTION} are possible")
+    def _ask(self, kind: str, items: list[bytes]) -> asyncio.Future[Any]:
+        _check_size(items)
         answer = asyncio.get_running_loop().create_future()
-        self._questions.append(_Question(kind, items, answer))
-        self._arrived += kind != "homes"  # a home and its claim are no sign of a busy node
+        self._questions.append(_Question(kind, items, [answer]))
+        self._arrived += 1
         self._wake()
-        return await answer
+        return answer
 
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
         done = Batched()
@@ -344,6 +384,8 @@ class Journal:
                 except BaseException:
                     self._lose(entry, StateUnknown("the node was stopped before the cluster answered"))
                     raise
+                for name in entry.draft.homes[::2]:
+                    self._homes.pop(name, None)
                 self._gathering = now() - began if is_shared or self._commits or self._questions else None
                 if (backlog := self._store._backlog()) is not None:
                     await backlog
@@ -503,7 +545,7 @@ class Journal:
         is_unsure = isinstance(error, StateUnknown)
         for commit in entry.commits:
             _end([commit], error if is_unsure else _refusal(error.message, retryable=error.retryable))
-        settle([question.answer for question in entry.questions], error)
+        settle(_waiting(entry.questions), error)
         if entry.partial is not None and entry.partial is self._partial:  # no entry will name its parts
             self._refuse(entry.partial, _refusal(error.message, retryable=is_unsure or error.retryable))
         if is_unsure:
@@ -542,14 +584,18 @@ class Journal:
     def _give_up(self) -> None:
         for commit in self._commits:
             _end([commit], _refusal("the node is shutting down"))
-        settle([question.answer for question in self._questions], DrainingError("the node is shutting down"))
-        for waiting in (self._commits, self._last, self._questions):
+        settle(_waiting(self._questions), DrainingError("the node is shutting down"))
+        for waiting in (self._commits, self._last, self._questions, self._homes):
             waiting.clear()
+
+
+def _waiting(items: Iterable[Commit | _Question]) -> list[Any]:
+    return [*chain(*map(attrgetter("waiting"), items))]
 
 
 def _end(commits: Sequence[Commit], error: OrbitError | None) -> None:
     """End the commits that are still open, and wake the callers of all in one callback."""
-    if waiting := [*chain(*map(attrgetter("waiting"), commits))]:
+    if waiting := _waiting(commits):
         settle(waiting, error)
         waiting[0].get_loop().call_soon(tell, iter(waiting))
 
@@ -559,6 +605,11 @@ def _kept(state: RecordsState, id: str, actor: str = "") -> tuple[Result | None,
     if (result := state.result(id, actor)) is None or result[2] is None:
         return result, False
     return result, state.result(RESTORED, actor, after=result[1]) is not None
+
+
+def _check_size(items: list[bytes]) -> None:
+    if (size := sum(map(len, items))) > _LONGEST_QUESTION:
+        raise ParseError(f"names have {size} bytes, and at most {_LONGEST_QUESTION} are possible")
 
 
 def _encoded(*names: str) -> list[bytes]:

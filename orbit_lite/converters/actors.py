@@ -104,8 +104,8 @@ _decoder_of = lru_cache(codec.decoder_of)
 
 def write_call(reference: AddressableReference, method: str, arguments: JsonText, call_id: str = "") -> bytes:
     """Return an InvokeRequest. Raises SerializationError for text without a UTF-8 form."""
-    if FAST and type(arguments) is str and len(arguments) < 128 and 0 < len(call_id) < 128:
-        fields = f"{_SHORT_ARGUMENTS[len(arguments)]}{arguments}{_SHORT_CALL_ID[len(call_id)]}{call_id}"
+    if FAST and type(arguments) is str and len(arguments) < 128 and len(call_id) < 128:
+        fields = f"{_SHORT_ARGUMENTS[len(arguments)]}{arguments}{call_id and _SHORT_CALL_ID[len(call_id)]}{call_id}"
         if fields.isascii():
             return _named(reference, method) + fields.encode()
     call = _named(reference, method) + _field(_ARGUMENTS, arguments)

@@ -6,9 +6,10 @@ import struct
 from functools import lru_cache
 from io import BytesIO
 
+from orbit_lite.codec.wire import varint
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import Form
-from orbit_lite.converters.actors import read_call, with_attempt, with_forwards, write_call
+from orbit_lite.converters.actors import _field, read_call, with_attempt, with_forwards, write_call
 from orbit_lite.converters.presence import build, domain, fields, octets, optional, required, text
 from orbit_lite.converters.records import (
     END,
@@ -54,10 +55,8 @@ class TransactionContextConverter(Converter[TransactionContext, lite.Transaction
     id = Field(longest=MAX_ID)
 
     @classmethod
-    @lru_cache(1_000)
     def to_proto(cls, value: TransactionContext) -> lite.TransactionContext:
-        """Return the message, which all calls of an attempt share: do not write to it."""
-        return super().to_proto(value)
+        return lite.TransactionContext(value.since, value.id, value.begun, str(value.coordinator), value.number)
 
 
 class TransactedCallConverter:
@@ -68,8 +67,7 @@ class TransactedCallConverter:
         if value.transaction is None:
             raise ValueError("the call belongs to no transaction")
         call = write_call(value.reference, value.method, value.arguments, value.call_id)
-        return build(
-            lite.TransactedCall,
+        return lite.TransactedCall(
             transaction=TransactionContextConverter.to_proto(value.transaction),
             call=with_forwards(with_attempt(call, value.attempt) if value.attempt else call, forwards),
             reads_rows=True,
@@ -92,6 +90,25 @@ class TransactedCallConverter:
         return request, forwards
 
 
+#: A client's name is long, and the same in all of its requests.
+_name_of = lru_cache(256)(varint)
+
+
+def write_attempt_call(call: bytes, client: int, number: int) -> bytes:
+    """Return a client's TransactedCall. call: from `write_call`."""
+    return b"\x12%b%b\x18%b\x20%b" % (varint(len(call)), call, _name_of(client), varint(number))
+
+
+def write_beginning(id: str, since: int) -> bytes:
+    """Return the further fields of an attempt's first TransactedCall."""
+    return _field(b"\x2a", id) + b"\x30" + varint(since)
+
+
+def write_attempt_end(client: int, number: int, result: str) -> bytes:
+    """Return a CommitRequest."""
+    return b"\x08%b\x10%b%b" % (_name_of(client), varint(number), _field(b"\x1a", result))
+
+
 class HeldConverter(Converter[Held, lite.Held]):
     """Held ⇄ lite.Held."""
 
@@ -111,9 +128,9 @@ class TransactedResultConverter:
 
     @staticmethod
     def from_proto(proto: lite.TransactedResult) -> str:
+        if proto.packed_held:
+            return Tentative.of(proto.value, domain("packed_held", _unpack_held, proto.packed_held))
         state = fields(proto)
-        if packed := octets(state, "packed_held"):
-            return Tentative.of(text(state, "value"), domain("packed_held", _unpack_held, packed))
         held = optional(state, "held", HeldConverter.from_proto)
         return text(state, "value") if held is None else Tentative.of(text(state, "value"), held)
 

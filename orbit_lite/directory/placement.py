@@ -10,8 +10,9 @@ moves about twice as many actors as it must.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from hashlib import blake2b
 
 from orbit_lite.model import AddressableReference, NodeId
 
@@ -31,33 +32,31 @@ class Placement:
     reachable, such as those of Orbit-RS.
     """
 
-    __slots__ = ("_buckets", "_explicit", "_node_texts")
+    __slots__ = ("_buckets", "_explicit")
 
     def __init__(self, explicit: Mapping[str, NodeId] | None = None) -> None:
         self._explicit = dict(explicit or {})
-        self._node_texts: dict[NodeId, bytes] = {}
         self._buckets: dict[str, tuple[tuple[NodeId, ...], list[list[NodeId]]]] = {}
 
     def place(self, reference: AddressableReference, hosts: Sequence[NodeId]) -> NodeId | None:
         """Return the actor's node, or None without hosts. The order of the hosts does not matter."""
-        name = str(reference)
         if self._explicit:
-            pinned = self._explicit.get(name) or self._explicit.get(reference.addressable_type)
+            pinned = self._explicit.get(str(reference)) or self._explicit.get(reference.addressable_type)
             if pinned is not None:
                 return pinned
         if len(hosts) < 2:
             return hosts[0] if hosts else None
-        prefix = hashlib.blake2b(name.encode("utf-8", "surrogatepass") + b"\0", digest_size=8)
+        prefix = f"{reference}\0".encode()
         if len(hosts) > _MANY:
-            hosts = self._sample(reference.addressable_type, tuple(hosts), prefix.digest())
-        return max(hosts, key=lambda node: (self._score(prefix, node), node))
+            hosts = self._sample(reference.addressable_type, tuple(hosts), blake2b(prefix, digest_size=8).digest())
+        return max([(blake2b(prefix + _text_of(node), digest_size=8).digest(), node) for node in hosts])[1]
 
     def _sample(self, addressable_type: str, hosts: tuple[NodeId, ...], digest: bytes) -> list[NodeId]:
         known, buckets = self._buckets.get(addressable_type, ((), []))
         if known is not hosts and known != hosts:
-            buckets, empty = [[] for _ in range(_BUCKETS)], hashlib.blake2b(digest_size=1)
+            buckets = [[] for _ in range(_BUCKETS)]
             for node in hosts:
-                buckets[self._score(empty, node)[0]].append(node)
+                buckets[blake2b(_text_of(node), digest_size=1).digest()[0]].append(node)
         self._buckets[addressable_type] = hosts, buckets
         sample: list[NodeId] = []
         index = digest[0]
@@ -66,15 +65,10 @@ class Placement:
             index += digest[1] | 1  # an odd step reaches every bucket
         return sample
 
-    def _score(self, prefix: hashlib.blake2b, node: NodeId) -> bytes:
-        text = self._node_texts.get(node)
-        if text is None:
-            if len(self._node_texts) >= 4096:  # nodes come and go; a dropped text is just encoded again
-                self._node_texts.clear()
-            text = self._node_texts[node] = str(node).encode("utf-8", "surrogatepass")
-        hashed = prefix.copy()
-        hashed.update(text)
-        return hashed.digest()
-
     def __repr__(self) -> str:
         return f"<Placement {len(self._explicit)} explicit, else rendezvous>"
+
+
+@lru_cache(4096)
+def _text_of(node: NodeId) -> bytes:
+    return str(node).encode()

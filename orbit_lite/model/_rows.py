@@ -35,7 +35,7 @@ class Space:
     header: bytes = b""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class SpaceChange:
     """What a change does to one space. Clearing and raising the floor cost the same for any number of rows.
 

@@ -16,7 +16,7 @@ __all__ = ["Held", "Resolution", "Tentative", "Trail", "TransactionContext", "Tr
 STEP_CALL = "~step "
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # see `InvocationRequest`
 class TransactionContext:
     """One attempt to run a transaction, as the calls of the attempt carry it.
 

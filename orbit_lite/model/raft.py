@@ -88,7 +88,7 @@ KIND: Final = r"[A-Za-z0-9_.-]{1,64}"
 is_kind = re.compile(KIND).fullmatch
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class LiteCommand:
     """Our own kind of entry: opaque data from a client session.
 
@@ -111,7 +111,7 @@ class LiteCommand:
 RaftCommand: TypeAlias = HeartBeat | ElectLeader | CoordinatorAssignment | NodeJoin | NodeLeave | LiteCommand
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class LogEntry:
     """One entry of the replicated log. timestamp_ms: Unix milliseconds, int64."""
 
@@ -152,7 +152,7 @@ class VoteResponse:
         _check_uint64(term=self.term)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class AppendEntriesRequest:
     """AppendEntries (Raft §5.3); without entries it is a heartbeat."""
 
@@ -169,7 +169,7 @@ class AppendEntriesRequest:
             _check_uint64(prev_log_term=self.prev_log_term, leader_commit=self.leader_commit)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class AppendEntriesResponse:
     """The answer to AppendEntries. last_log_index: the end of the follower's log."""
 

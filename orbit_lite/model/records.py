@@ -54,7 +54,7 @@ def delivery_of(call_id: str) -> tuple[int, int] | None:
     return None if match is None else (int(match[1]), int(match[2]))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class LaterCall:
     """A call that an actor has scheduled, to be made when it is due.
 

@@ -70,10 +70,12 @@ class Wiring(Generic[_Hosting]):
         )
         node.actors, node.peers = self.hosting.actors, self.hosting.peers
         if isinstance(directory, ReplicatedDirectory):
-            is_one_log = isinstance(storage, RaftStorage) and self.hosting.count == 1  # only shard 0 applies it
-            node.actors._expect_homes(directory._next_home, may_claim=is_one_log)
+            ownership = node.actors._ownership
+            ownership.next_home = directory._next_home
             if isinstance(storage, RaftStorage):
                 directory._carry = records._place
+                if self.hosting.count == 1:  # only shard 0 applies the log
+                    ownership.claim_early, ownership.drop_claim = records._claim_early, records._drop_claim
         #: The parts that start before the node's actors, and stop after them.
         self.foundation = [*([] if raft is None else [raft.part]), *membership.foundation, storage.part]
         if raft is not None and fallback is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextvars import Context
+from typing import Any
 
 from orbit_lite._runtime.futures import settle
 from orbit_lite.errors import Executed, OrbitError
@@ -26,17 +27,17 @@ class Deadlines:
     """The deadlines of many futures on one timer: nearly none is reached, and a timer for each would cost more."""
 
     def __init__(self) -> None:
-        self._deadlines: dict[Proposal, float] = {}
+        self._deadlines: dict[asyncio.Future[Any], float] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._due = math.inf
 
-    def add(self, proposal: Proposal, deadline: float) -> None:
+    def add(self, proposal: asyncio.Future[Any], deadline: float) -> None:
         """Fail the proposal with Overdue at a time of the event loop, unless it is removed first."""
         self._deadlines[proposal] = deadline
         if deadline < self._due:
             self._arm(deadline)
 
-    def remove(self, proposal: Proposal) -> None:
+    def remove(self, proposal: asyncio.Future[Any]) -> None:
         del self._deadlines[proposal]
 
     def _arm(self, due: float) -> None:

@@ -37,7 +37,6 @@ SHELLS = {
     "orbit_lite._actors.calls.at_once",
     "orbit_lite._actors.call",
     "orbit_lite._actors.calls.cell",
-    "orbit_lite._actors.calls.claims",
     "orbit_lite._actors.calls.lifecycle",
     "orbit_lite._actors.calls.serving",
     "orbit_lite._actors.calls.dispatch",

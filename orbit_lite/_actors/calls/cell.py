@@ -14,7 +14,6 @@ from typing import Any
 
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.call import ActorCall, Stage
-from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._actors.calls.in_flight import InFlight
 from orbit_lite._actors.calls.lifecycle import Lifecycle
 from orbit_lite._actors.calls.mailbox import BUSY, Mailbox, MailboxState
@@ -42,7 +41,7 @@ class Surroundings:
 
     spawn: runs a coroutine as a task, and logs its failure. on_gone: is called once for each cell, when it has closed:
     forget the cell, and let no call enter it. ownership: says which actors may run here. locks: knows which of them
-    transactions hold. deadlocks: checks waiting calls for deadlocks. records, claims: None if no actor here has a
+    transactions hold. deadlocks: checks waiting calls for deadlocks. records: None if no actor here has a
     `state`.
     """
 
@@ -60,7 +59,6 @@ class Surroundings:
     records: Records | None
     queries: Queries
     serve_workflow: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
-    claims: Claims | None = None
 
 
 class Cell:

@@ -110,11 +110,11 @@ class Lifecycle:
 
     async def _activate(self, opener: ActorCall | None) -> None:
         actor_type, around, claimed = self._type, self._around, None
-        if actor_type.state is not None and around.records is not None and around.claims is not None:
+        if actor_type.state is not None and around.records is not None:
             try:
                 while claimed is None or self.is_outdated:
                     self.is_outdated = False
-                    claimed = actor_type.state, await around.claims.claim(self._cell.reference), around.records
+                    claimed = actor_type.state, await around.records.claim(self._cell.reference), around.records
             except OrbitError as error:
                 self._close(error)
                 return
@@ -154,7 +154,8 @@ class Lifecycle:
             self._close(_leaving())  # it was cancelled, perhaps before its first step
 
     def _activated(self) -> None:
-        _log.debug("= %s active", quote(str(self._cell.reference)))
+        if _log.isEnabledFor(logging.DEBUG):
+            _log.debug("= %s active", quote(str(self._cell.reference)))
         if self._cell.durable is not None:
             self._cell.durable.turns.strays.watch()
         self._cell.last_used = self._cell.loop.time()

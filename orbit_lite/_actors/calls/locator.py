@@ -12,7 +12,6 @@ from contextlib import contextmanager, nullcontext
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
-from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.routing import Forward, route
 from orbit_lite._actors.registry import ActorType, check_names
@@ -58,7 +57,7 @@ class Locator:
             call.deadline = now + (deadline - now) * _SEEKING
             self._around.in_flight.take_back(call)
         call.enter(Stage.SEEKING)
-        claims = self._claim_early(call, actor_type) if is_here and known is None else None
+        is_claimed = is_here and known is None and self._claim_early(call, actor_type)
         try:
             with nullcontext() if call.transaction is None else self._cut_at_failover(call):
                 return await self._find_place(call, actor_type, forwards)
@@ -73,18 +72,17 @@ class Locator:
             raise ending from error
         finally:
             call.deadline = deadline
-            if claims is not None and call.reference not in self._population.cells:
-                claims.drop(call.reference)
+            if is_claimed and call.reference not in self._population.cells:
+                self._ownership.drop_claim(call.reference)
 
-    def _claim_early(self, call: ActorCall, actor_type: ActorType | None) -> Claims | None:
-        """Claim the call's actor, which is about to get its home here, if it is durable. Return who keeps the claim."""
-        claims, reference = self._around.claims, call.reference
-        if claims is None or not claims.may_be_early or actor_type is None or actor_type.state is None:
-            return None
-        if call.method not in actor_type.methods or reference in self._population.cells:
-            return None
-        claims.begin_early(reference)
-        return claims
+    def _claim_early(self, call: ActorCall, actor_type: ActorType | None) -> bool:
+        """Claim the call's actor, which is about to get its home here, if it is durable. Return whether it is."""
+        if actor_type is None or actor_type.state is None:
+            return False
+        if call.method not in actor_type.methods or call.reference in self._population.cells:
+            return False
+        self._ownership.claim_early(call.reference)
+        return True
 
     @contextmanager
     def _cut_at_failover(self, call: ActorCall) -> Iterator[None]:

@@ -29,6 +29,9 @@ class Ownership:
         #: Returns the node that an actor without a home would get now, or None. Its calls go there, and that node asks
         #: for the home: it must apply the entry anyway before it runs them.
         self.next_home: Callable[[AddressableReference], NodeId | None] = lambda _: None
+        #: Set if one log has both the homes and the records; see `Journal._claim_early`.
+        self.claim_early: Callable[[AddressableReference], None] = lambda _: None
+        self.drop_claim = self.claim_early
         self._used_up: dict[AddressableReference, int] = {}
 
     def epoch_of(self, reference: AddressableReference) -> int | None:

@@ -104,8 +104,7 @@ class Population:
         del self.cells[cell.reference]
         self.by_type[cell.reference.addressable_type] -= 1
         move = self.moving.pop(cell, None)
-        if self.around.claims is not None:
-            self.around.claims.drop(cell.reference)
+        self._ownership.drop_claim(cell.reference)
         # A node that drains gives all its homes back together.
         if cell.epoch and not self.keeps_homes and self._ownership.give_up(cell.reference, cell.epoch):
             release = self._tasks.spawn(self._release(cell.reference), f"release {cell.reference}")

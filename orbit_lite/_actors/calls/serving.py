@@ -14,13 +14,13 @@ from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
 
-from orbit_lite._actors.call import RUNNING, ActorCall, Stage, current_call
+from orbit_lite._actors.call import RUNNING, SAVING, ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import lease_over, method_failed
 from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.registry import Method
-from orbit_lite._values.arguments import parse_arguments, parsed_size
+from orbit_lite._values.arguments import parse_arguments, parsed_size, render_json
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite.errors import (
     Executed,
@@ -78,7 +78,7 @@ async def run_saved(
                 raise InvocationFailed.of(call.method, cell.actor_type.name, reason) from error
             if not (is_aborted and error.retryable) or sink is not None:
                 if call.commit is not None and call.stage is RUNNING and call.ending is None:
-                    await call.wait_for(call.commit, Stage.SAVING)
+                    await call.wait_for(call.commit, SAVING)
                 raise
         call.rewind(arguments)  # calls that wait for the actor go first
         await asyncio.sleep(_PAUSE * random.random())
@@ -87,7 +87,7 @@ async def run_saved(
         if cell.mailbox.state is MailboxState.CLOSED:
             raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
     if call.commit is not None:
-        await call.wait_for(call.commit, Stage.SAVING)
+        await call.wait_for(call.commit, SAVING)
     for work in call.afterwards:
         await work(call.deadline)
     return result
@@ -132,7 +132,11 @@ async def run_turn(
             call.was_cut()  # the method returned anyway
         if cell.epoch and not cell.may_run():
             raise _lease_over(cell, call, Executed.MAYBE)
-        return _result(cell, call, result, give) if sink is None else give(None, "the result")
+        if sink is not None:
+            return give(None, "the result")
+        if give is render_json and call.answer is not None:
+            return call.answer  # type: ignore[return-value]  # it is what `give` returns
+        return _result(cell, call, result, give)
     finally:
         current_call.reset(token)
         cell.calls += 1

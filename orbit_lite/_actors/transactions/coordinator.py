@@ -33,7 +33,7 @@ def is_abandoned(error: BaseException) -> bool:
     return not isinstance(error, Exception)
 
 
-class State(enum.Enum):
+class State(enum.StrEnum):
     """The state of an attempt."""
 
     RUNNING = "running"
@@ -43,7 +43,7 @@ class State(enum.Enum):
     ABORTED = "aborted"
 
 
-class Signal(enum.Enum):
+class Signal(enum.StrEnum):
     """What can happen to an attempt."""
 
     WOUND = "wound"

@@ -20,6 +20,8 @@ from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, 
 from orbit_lite._actors.transactions.locks import Locks
 from orbit_lite._actors.transactions.running import Run, run_transaction
 from orbit_lite._actors.turns.scope import Scope, current_scope
+from orbit_lite._runtime.futures import when_done
+from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import parse_result, render_arguments
 from orbit_lite.background import create_task
 from orbit_lite.errors import (
@@ -466,7 +468,7 @@ class LocalRun:
             return await self._end_reading(result)
         else:
             proposal = asyncio.ensure_future((self.save or self._transactions.records.commit)(changes))
-        proposal.add_done_callback(self._decided)
+        when_done(proposal, self._decided)
         return await self._learn(proposal, changes)
 
     async def _commit_outside(self, changes: ChangeSet) -> None:
@@ -497,7 +499,10 @@ class LocalRun:
     async def _learn(self, proposal: asyncio.Future[None], changes: ChangeSet) -> Outcome:
         name = changes.transaction
         try:
-            await asyncio.shield(proposal)  # the caller may leave; the proposal continues
+            done = Wakeup(proposal.get_loop())  # the caller may leave; the proposal continues
+            when_done(proposal, done.fire)
+            await done
+            proposal.result()
         except CommitRefused as error:
             with suppress(OrbitError):  # the next attempt asks again
                 if self._is_named and (known := await self._transactions.recall(name)) is not None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from typing import Any
 
 from orbit_lite._actors.turns.declared import Misuse
@@ -30,7 +29,7 @@ class StateAttribute:
     @classmethod
     def of(cls, actor: type) -> StateAttribute:
         """Return the attribute of an actor class, and install it if the class has none yet."""
-        found = inspect.getattr_static(actor, "state", _ABSENT)
+        found = next((vars(base)["state"] for base in actor.__mro__ if "state" in vars(base)), _ABSENT)
         if not isinstance(found, cls):
             actor.state = found = cls(found)  # type: ignore[attr-defined]
         return found

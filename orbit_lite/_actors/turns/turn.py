@@ -299,9 +299,7 @@ class DurableTurn:
             usage.check()
         if turn.is_read_only and turn.method is not None and self._state.codec.is_safe_from(turn.method):
             turn.is_pure = True
-            if (
-                len(turns.running) == 1 and not turns.strays.has_threads()
-            ):  # else it may have seen another reader's change
+            if len(turns.running) == 1 and not turns.strays.has_threads():  # else it may have seen another's change
                 return activation.state
         state = self._state.written()
         if turn.is_read_only and (state != activation.state or activation.has_written()):
@@ -339,7 +337,7 @@ class DurableTurn:
             activation.keep(state)
             self.turns.commit_turn(self._prepared(turn, self._change(call, _answer(turn, result))))
         elif has_changed or (call and call.id and (call.has_counted or _is_always_kept(call))):
-            answer = _answer(turn, result)
+            answer = turn.call.answer = _answer(turn, result)
             has_record = has_changed or activation.version or not (is_from_key(turn.call.id) or is_chosen(turn.call.id))
             activation.keep(state if has_record else None)
             self.turns.commit_turn(self._change(call, answer))

@@ -66,6 +66,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, LiteKind, NodeId, NodeInfo, NodeStatus, NodeView
 from orbit_lite.raft import RaftConsensus
+from orbit_lite.raft.proposals import Deadlines, Overdue
 
 __all__ = ["NodeSuperseded", "PlacementUnavailable", "ReplicatedDirectory", "ReplicatedLog"]
 
@@ -164,7 +165,8 @@ class ReplicatedDirectory:
         self._log = log
         self._stand_in: Callable[..., Coroutine[Any, Any, bytes]] | None = None
         #: Puts a `Place` into an entry that it shares with others and with claims, if it can; see `Journal._place`.
-        self._carry: Callable[[AddressableReference, NodeId], Coroutine[Any, Any, None]] | None = None
+        self._carry: Callable[[AddressableReference, NodeId], asyncio.Future[Any] | None] | None = None
+        self._deadlines = Deadlines()
         self._registration = Registration(
             self._ask,
             machine,
@@ -231,6 +233,7 @@ class ReplicatedDirectory:
                 await self.leave(timeout)
         finally:
             self._registration.lease.end()
+            self._deadlines.stop()
             if self._unlisten is not None:
                 self._unlisten()
                 self._unlisten = None
@@ -441,9 +444,7 @@ class ReplicatedDirectory:
         none has room, DrainingError when this directory is stopped meanwhile, PlacementUnavailable when the cluster
         stops answering.
         """
-        if (home := self.known_home(addressable)) is not None:
-            return home
-        return await self._placing.ask(addressable)
+        return self.known_home(addressable) or await self._carried(addressable) or await self._placing.ask(addressable)
 
     def awaited(self, addressable_type: str) -> str | None:
         """Return what this node waits for before it knows where such actors live, or None."""
@@ -481,7 +482,7 @@ class ReplicatedDirectory:
         except (AddressableNotFound, OverloadedError, ParseError):
             raise
         except (ClusterError, NetworkError, TimeoutError, StorageError, InternalError) as error:
-            raise PlacementUnavailable(f"{reference} has no home that the cluster agreed on: {error}") from error
+            raise _unavailable(reference, error) from error
 
     async def _find_room(self, reference: AddressableReference) -> NodeId:
         refused: Refused | None = None
@@ -496,7 +497,7 @@ class ReplicatedDirectory:
                 break
             if home not in hosts:
                 return home  # pinned to a node that does not register
-            reply = await self._carried(reference, home) or await self._ask(Place(reference, home))
+            reply = await self._ask(Place(reference, home))
             if isinstance(reply, ActorPlacement):
                 return reply.node_id
             if isinstance(reply, Refused):
@@ -506,18 +507,22 @@ class ReplicatedDirectory:
             raise OverloadedError(f"{reference} has no home: {refused.message}")
         raise AddressableNotFound(str(reference))
 
-    async def _carried(self, reference: AddressableReference, home: NodeId) -> ActorPlacement | None:
-        """Return the actor's placement after a shared entry. If it has none, a command of its own learns why."""
-        if self._carry is None:
+    async def _carried(self, reference: AddressableReference) -> NodeId | None:
+        """Return the actor's home after a shared entry. If it has none, a command of its own learns why."""
+        if self._carry is None or (home := self._next_home(reference)) is None:
             return None
         try:
-            async with asyncio.timeout(self._request_timeout):
-                await self._carry(reference, home)
+            if (entry := self._carry(reference, home)) is not None:
+                self._deadlines.add(entry, entry.get_loop().time() + self._request_timeout)
+                try:
+                    await entry
+                finally:
+                    self._deadlines.remove(entry)
         except OrbitError:
             return None
-        except builtins.TimeoutError:
-            raise TimeoutError(f"no majority has answered within {self._request_timeout:g} s") from None
-        return self.machine.actors.get(reference)
+        except Overdue:
+            raise _unavailable(reference, f"no majority has answered within {self._request_timeout:g} s") from None
+        return self.known_home(reference)
 
     async def _await_hosts(self, addressable_type: str) -> list[NodeId]:
         """Return the hosts of a type. Return none only when that is certain."""
@@ -530,7 +535,7 @@ class ReplicatedDirectory:
 
     def _follow(self, change: Change) -> None:
         self._registration.follow(change)
-        if isinstance(change, NodeChange | Resync):
+        if isinstance(change, (NodeChange, Resync)):
             if self._heartbeats is not None:
                 self._heartbeats.follow(change)
             self._find_held()
@@ -596,6 +601,10 @@ class ReplicatedDirectory:
         info = self._registration.info
         name = info.id if info is not None else "an asker"
         return f"<ReplicatedDirectory of {name}, {'with' if self.has_lease else 'without'} lease, {self.machine!r}>"
+
+
+def _unavailable(reference: AddressableReference, reason: object) -> PlacementUnavailable:
+    return PlacementUnavailable(f"{reference} has no home that the cluster agreed on: {reason}")
 
 
 def _needs_clock(record: NodeRecord) -> bool:

@@ -72,6 +72,7 @@ class Fallback:
         self._released: set[AddressableReference] = set()
         self._has_left = self._is_closed = False
         self._urls: dict[NodeId, str] = {}
+        self._member_of: object = None  # the last configuration in which the node has found itself
         self._tasks = Tasks()
         raft.consensus.on_failed(self._failed)
 
@@ -122,7 +123,10 @@ class Fallback:
         consensus = self._raft.consensus
         if consensus.failure is not None:
             return not isinstance(consensus.failure, ClusterError)  # a node that its cluster refuses has none to ask
-        if not consensus.is_running or consensus.core.configuration.member(consensus.node_id) is not None:
+        if not consensus.is_running or consensus.core.configuration is self._member_of:
+            return False
+        if consensus.core.configuration.member(consensus.node_id) is not None:
+            self._member_of = consensus.core.configuration
             return False
         # A node that joins replays configurations without itself, too, but all of them before it registers.
         record = self._raft.directory.nodes.get(consensus.node_id)
@@ -263,6 +267,10 @@ class FallbackJournal(HoldingJournal):
 
     async def claim(self, actor: AddressableReference) -> Life:
         return await self._only_here(super().claim, actor)
+
+    def _claim_early(self, actor: AddressableReference) -> None:
+        if not self._fallback.is_on:
+            super()._claim_early(actor)
 
     async def answer(self, actor: AddressableReference, call: str) -> str | None:
         return await self._only_here(super().answer, actor, call)

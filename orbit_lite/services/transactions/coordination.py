@@ -16,7 +16,7 @@ from orbit_lite.converters.participation import (
     TransactedCallConverter,
     TransactionContextConverter,
 )
-from orbit_lite.converters.presence import Fields, fields, flag, octets, required, text, uint64
+from orbit_lite.converters.presence import fields, flag, required, text, uint64
 from orbit_lite.errors import (
     ClusterError,
     ConversionError,
@@ -152,8 +152,8 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             for run in client.runs.values():
                 await run.abandon()
 
-    def _client(self, state: Fields) -> _Client:
-        client = self._clients.get(uint64(state, "client"))
+    def _client(self, name: int) -> _Client:
+        client = self._clients.get(name)
         if client is None:
             raise TransactionAborted("the node has lost the client meanwhile", retryable=True)
         return client
@@ -164,16 +164,24 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         if (client := self._clients.get(uint64(state, "client"))) is None:
             raise ClusterError("the node has lost the client meanwhile", retryable=True)
         with _telling_aborts():
-            run = await self._begin(client, text(state, "id", MAX_ID), state, is_named=True, first=begin_request.first)
+            run = await self._begin(
+                client, text(state, "id", MAX_ID), begin_request, is_named=True, first=begin_request.first
+            )
         if isinstance(run, Outcome):
             return OutcomeConverter.to_proto(run)
         return lite.TransactionOutcome(begun=run.attempt.begun)
 
     async def _begin(
-        self, client: _Client, name: str, state: Fields, *, is_named: bool, first: int | None = None
+        self,
+        client: _Client,
+        name: str,
+        request: lite.BeginRequest | lite.TransactedCall,
+        *,
+        is_named: bool,
+        first: int | None = None,
     ) -> LocalRun | Outcome:
         self._refuse_if_draining()
-        number, since = uint64(state, "number"), uint64(state, "since")
+        number, since = request.number, request.since
         ids = Ids(name, *self._caller())
         id = await ids.committed(self._transactions) or ids.saved[0] if is_named else None
         run = await self._transactions.begin(id, since or None, name=ids.saved[-1], first=first)
@@ -185,7 +193,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                 if await ids.committed(self._transactions) or (await run.nest(ids.own, None)).is_committed:
                     raise ClusterError(f"transaction {quote(name)} has committed meanwhile", retryable=True)
                 run._aliases = [ids.own]
-            self._client(state).check(number)  # only now: the client may have left during the record lookup
+            self._client(request.client).check(number)  # only now: the client may have left during the record lookup
         except BaseException:
             await run.abandon()
             raise
@@ -197,10 +205,9 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         """Call an actor within an attempt of a client, or within one that an actor of another node belongs to."""
         deadline = current_deadline()
         timeout = None if deadline is None else deadline.remaining()
-        state = fields(transacted_call)
         try:
-            if uint64(state, "client"):
-                result = await self._call_for_client(state, timeout)
+            if transacted_call.client:
+                result = await self._call_for_client(transacted_call, timeout)
             else:
                 check_node(current_call())
                 request, _ = TransactedCallConverter.from_proto(transacted_call)
@@ -216,11 +223,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                 reply.home = lite.ActorHome(str(home[0]), home[1])
         return reply
 
-    async def _call_for_client(self, state: Fields, timeout: float | None) -> JsonText:
-        client, number, name = self._client(state), uint64(state, "number"), text(state, "id", MAX_ID)
-        call, _ = read_call(octets(state, "call"))
+    async def _call_for_client(self, sent: lite.TransactedCall, timeout: float | None) -> JsonText:
+        client, number, name = self._client(sent.client), sent.number, sent.id and text(fields(sent), "id", MAX_ID)
+        call, _ = read_call(sent.call)
         call = check_invocation(call, self._allow)
-        run = await self._begin(client, name, state, is_named=flag(state, "is_named")) if name else client.find(number)
+        run = await self._begin(client, name, sent, is_named=sent.is_named) if name else client.find(number)
         if isinstance(run, Outcome):
             raise TransactionAborted(f"transaction {quote(name)} has committed before", retryable=True)
         client.keep(number, timeout)
@@ -236,7 +243,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         state = fields(nest_request)
         with _telling_aborts():
             if uint64(state, "client"):
-                run = self._client(state).find(uint64(state, "number"))
+                run = self._client(nest_request.client).find(nest_request.number)
             else:
                 check_node(current_call())
                 run = self._transactions.find(required(state, "transaction", TransactionContextConverter.from_proto))
@@ -257,19 +264,18 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def commit(self, commit_request: lite.CommitRequest) -> lite.TransactionOutcome:
         """Commit what an attempt has done."""
-        state = fields(commit_request)
         with _telling_aborts():
-            client, number = self._client(state), uint64(state, "number")
+            client, number = self._client(commit_request.client), commit_request.number
             try:
-                return OutcomeConverter.to_proto(await client.find(number).commit(text(state, "result")))
+                outcome = await client.find(number).commit(commit_request.result)
+                return lite.TransactionOutcome(outcome.is_committed, outcome.result)
             finally:
                 await self._end(client, number)
 
     async def roll_back(self, roll_back_request: lite.RollBackRequest) -> lite.RollBackResponse:
         """Undo what an attempt has done."""
-        state = fields(roll_back_request)
         with _telling_aborts():
-            client, number = self._client(state), uint64(state, "number")
+            client, number = self._client(roll_back_request.client), roll_back_request.number
             try:
                 if (run := client.runs.get(number)) is not None:
                     await run.roll_back()

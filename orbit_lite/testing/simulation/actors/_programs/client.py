@@ -23,6 +23,7 @@ from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import World
 from orbit_lite.testing.simulation.actors.member import Member, call_actor, stream_actor
 from orbit_lite.testing.simulation.actors.network import Network
+from orbit_proto.orbit import lite
 
 #: Seconds for a request without a limit of its own, and for one that stays open.
 _REQUEST_TIMEOUT, _FOREVER = 10.0, 1e6
@@ -102,7 +103,9 @@ class _Line:
             async for value in values:
                 yield write_result(value)
 
-    async def unary_unary(self, route: str, request: Any, _: type, *, timeout: float | None, **__: object) -> Any:
+    async def unary_unary(
+        self, route: str, request: Any, _: type, *, timeout: float | None = None, **__: object
+    ) -> Any:
         """Call a method of `orbit.lite.Transactions` or `orbit.lite.Queries`."""
 
         def service(member: Member) -> object:
@@ -110,6 +113,8 @@ class _Line:
             return QueriesService(member.system, lambda _: None) if is_query else self._clients.service(member)
 
         method = re.sub(r"\B(?=[A-Z])", "_", route.rpartition("/")[2]).lower()
+        if isinstance(request, bytes):
+            request = (lite.CommitRequest if method == "commit" else lite.TransactedCall).FromString(request)
         return await self._call(lambda member: getattr(service(member), method)(request), timeout)
 
     @asynccontextmanager

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-from orbit_lite._actors.calls.claims import Claims
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.machine import LoneLog, RecordsMachine
 from orbit_lite.converters.records import actor_to_text
@@ -24,17 +23,16 @@ async def save(records: Journal, state: bytes) -> None:
     await records.commit(ChangeSet((Change(ACTOR, life.epoch, life.version, life.version + 1, state),)))
 
 
-async def claimed_early(records: Journal) -> Claims:
-    claims = Claims(records)
-    claims.begin_early(ACTOR)
+async def claimed_early(records: Journal) -> Journal:
+    records._claim_early(ACTOR)
     await asyncio.sleep(1)
-    return claims
+    return records
 
 
 async def test_all_calls_of_a_new_actor_share_one_claim() -> None:
     machine, here, _ = two_nodes()
     claims = await claimed_early(here)
-    claims.begin_early(ACTOR)
+    claims._claim_early(ACTOR)
     life = await claims.claim(ACTOR)
     assert (life.epoch, machine.applied_index) == (1, 1)
     assert (await claims.claim(ACTOR)).epoch == 2, "the next life has its own"
@@ -51,7 +49,7 @@ async def test_an_actor_that_lived_elsewhere_in_between_is_claimed_again() -> No
 
 async def test_an_unused_claim_leaves_no_record() -> None:
     machine, here, _ = two_nodes()
-    (await claimed_early(here)).drop(ACTOR)
+    (await claimed_early(here))._drop_claim(ACTOR)
     await here.drain(10)
     assert machine.state.record(actor_to_text(ACTOR)) is None
 
@@ -60,7 +58,7 @@ async def test_an_unused_claim_deletes_no_state() -> None:
     _, here, there = two_nodes()
     claims = await claimed_early(here)
     await save(there, b"after the claim")
-    claims.drop(ACTOR)
-    (await claimed_early(here)).drop(ACTOR)
+    claims._drop_claim(ACTOR)
+    (await claimed_early(here))._drop_claim(ACTOR)
     await here.drain(10)
     assert (await there.claim(ACTOR)).state == b"after the claim"
