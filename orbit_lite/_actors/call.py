@@ -189,6 +189,11 @@ class ActorCall:
                 self.attempt = Attempt.AGAIN
         return self.id
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the call is in a mailbox of this node."""
+        return self.turn is not None and not self.turn.done()
+
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
         """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""
         self.arguments = arguments

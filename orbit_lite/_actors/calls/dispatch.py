@@ -18,6 +18,7 @@ from functools import cached_property, partial
 from time import monotonic
 from typing import Any, TypeVar
 
+from orbit_lite._actors.backlog.waits import current_waits
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
@@ -99,7 +100,7 @@ class Dispatcher:
         #: The calls that were served here, as `Type.method`.
         self.stats = CallStats()
         self._cells, self._in_flight, self._ownership = population.cells, around.in_flight, around.ownership
-        self._queries = around.queries
+        self._queries, self._deadlocks = around.queries, around.deadlocks
         self._transactions = transactions
         self._invoker = invoker
         self._backoff = backoff
@@ -309,6 +310,8 @@ class Dispatcher:
         if caller is not None and not caller.is_over:
             call.caller = caller
         self._in_flight.add(call)
+        if (waits := current_waits.get()) is not None and timeout > 0.9 * self._time_limit(reference):
+            waits.watch(call, timeout, self._deadlocks)  # a shorter limit is its caller's choice, and stands
         return call
 
     async def _dispatch(

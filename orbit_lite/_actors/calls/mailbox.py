@@ -25,12 +25,18 @@ from __future__ import annotations
 
 import enum
 import sys
+from bisect import bisect_left, insort
 from collections import OrderedDict
+from collections.abc import Iterator
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
+from orbit_lite._actors.idempotency import step_of
 from orbit_lite.errors import InternalError, OverloadedError, quote
 from orbit_lite.model import TransactionContext
+from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.participation import STEP_CALL
+from orbit_lite.model.records import is_scheduled
 
 if TYPE_CHECKING:
     from orbit_lite._actors.call import ActorCall
@@ -72,6 +78,7 @@ class Mailbox:
         "_capacity",
         "_capacity_bytes",
         "_joining",
+        "_rivals",
         "_waiting",
         "current",
         "holder",
@@ -91,6 +98,7 @@ class Mailbox:
         self._capacity_bytes = capacity_bytes
         self._bytes = 0
         self._waiting: OrderedDict[ActorCall, None] = OrderedDict()
+        self._rivals: list[ActorCall] = []  # those of them that are in transactions, the oldest first
 
     @property
     def depth(self) -> int:
@@ -115,7 +123,7 @@ class Mailbox:
     def admit(self, call: ActorCall) -> bool:
         """Take a call. Return True if it has its turn, and `finish` must follow; False if it waits.
 
-        Raises OverloadedError, and changes nothing, when the mailbox is full.
+        Raises OverloadedError, and changes nothing, when the mailbox is full. Only its bytes limit accepted work.
         """
         if self.state is IDLE:
             self.state = BUSY
@@ -135,19 +143,21 @@ class Mailbox:
         waiting = len(self._waiting)
         has_turn = self.state is BUSY or self.state is MailboxState.LOCKED
         room = self._capacity if has_turn else self._capacity + 1  # one of them runs next
-        if waiting >= room or (waiting and self._bytes + call.size > self._capacity_bytes):
+        if (waiting >= room and _is_new(call)) or (waiting and self._bytes + call.size > self._capacity_bytes):
             what = f"mailbox of {quote(str(call.reference))} is full"
             raise OverloadedError(f"{what}: {waiting} calls wait, with {self._bytes} bytes")
         self._waiting[call] = None
         self._bytes += call.size
         self._joining += is_joining
+        if call.transaction is not None:
+            insort(self._rivals, call, key=_age)
         return False
 
     def withdraw(self, call: ActorCall) -> bool:
         """Remove a waiting call. Return False if it was not waiting."""
-        if self._waiting.pop(call, self) is not None:
+        if call not in self._waiting:
             return False
-        self._bytes -= call.size
+        self._remove(call)
         self._joining -= self.holder is not None and call.transaction == self.holder
         return True
 
@@ -156,12 +166,12 @@ class Mailbox:
         """Whether any running or waiting call is outside a transaction, or of one that older ones cannot wound."""
         if self.current is not None if self.holder is None else self.holder.id.startswith(STEP_CALL):
             return True
-        return any(call.transaction is None for call in self._waiting)
+        return len(self._waiting) > len(self._rivals)
 
     @property
     def has_waiting_transactions(self) -> bool:
         """Whether any waiting call is inside a transaction."""
-        return any(call.transaction is not None for call in self._waiting)
+        return bool(self._rivals)
 
     @property
     def is_wanted(self) -> bool:
@@ -172,10 +182,10 @@ class Mailbox:
         holder = self.holder
         if holder is None or not self._waiting or self.runs_hook or holder.id.startswith(STEP_CALL):
             return False
-        return any(
-            call.transaction is not None and call.transaction.age <= holder.age and call.transaction != holder
-            for call in self._waiting
-        )
+        return any(call.transaction != holder for call in self._rivals_up_to(holder.age))
+
+    def _rivals_up_to(self, age: tuple[int, str]) -> Iterator[ActorCall]:
+        return takewhile(lambda call: _age(call) <= age, self._rivals)
 
     def begin(self) -> None:
         """Note that activation has begun; `activated` or `close` must follow."""
@@ -209,8 +219,7 @@ class Mailbox:
         """Give a waiting call its turn beside the running one, which waits for it. Return False if it does not wait."""
         if self.state is not BUSY or self.holder is not None or call not in self._waiting:
             return False
-        del self._waiting[call]
-        self._bytes -= call.size
+        self._remove(call)
         self._beside |= {call}
         return True
 
@@ -278,6 +287,7 @@ class Mailbox:
         self.state, self.holder = MailboxState.CLOSED, None
         calls = list(self._waiting)
         self._waiting.clear()
+        self._rivals.clear()
         self._bytes = 0
         return calls
 
@@ -288,24 +298,28 @@ class Mailbox:
             return None
         following = next(iter(self._waiting))
         if following.transaction is not None:
-            rivals = [call for call in self._waiting if call.transaction is not None]
-            following = min(rivals, key=_age)
+            following = self._rivals[0]
             self.holder = following.transaction
-            self._joining = sum(call.transaction == self.holder for call in rivals) - 1
+            self._joining = sum(call.transaction == self.holder for call in self._rivals_up_to(_age(following))) - 1
         return self._run(following)
 
     def _join(self) -> ActorCall | None:
         """Give the turn to the next call of the transaction that holds the actor."""
         if self._joining:
             self._joining -= 1
-            return self._run(next(call for call in self._waiting if call.transaction == self.holder))
+            return self._run(next(call for call in self._rivals if call.transaction == self.holder))
         self.current = None
         self.state = MailboxState.LOCKED
         return None
 
-    def _run(self, call: ActorCall) -> ActorCall:
+    def _remove(self, call: ActorCall) -> None:
         del self._waiting[call]
         self._bytes -= call.size
+        if call.transaction is not None:
+            del self._rivals[self._rivals.index(call, bisect_left(self._rivals, _age(call), key=_age))]
+
+    def _run(self, call: ActorCall) -> ActorCall:
+        self._remove(call)
         self.current = call
         self.state = BUSY
         return call
@@ -315,6 +329,13 @@ class Mailbox:
 
     def __repr__(self) -> str:
         return f"<Mailbox {self.state.value}, {self.depth} waiting>"
+
+
+def _is_new(call: ActorCall) -> bool:
+    """Return whether a call is new work: it neither comes from a run or a scheduled call, nor awaits or ends a run."""
+    if call.method == WORKFLOW or call.method.endswith(("$wait", "$cancel", "$terminate")):
+        return False
+    return not (step_of(id := call.identify()) or is_scheduled(id))
 
 
 def _age(call: ActorCall) -> tuple[int, str]:

@@ -43,7 +43,8 @@ _Result = TypeVar("_Result")
 
 #: Seconds to wait for a verdict, in which a supervisor restarts the node, and between two questions.
 _PATIENCE, _PAUSE = 20.0, 0.25
-#: Open marks in a row after which a call is refused whatever the verdicts say: a task of it may be to blame.
+#: Other lives with open marks in a row after which a call is refused whatever the verdicts say: a task of it may be to
+#: blame. An open mark of this life is that of an attempt which still waits or runs.
 _MOST_OPEN = 3
 #: Seconds of one step from which its call is to blame if the lease has ended meanwhile.
 _LONG_STEP = 0.5
@@ -157,18 +158,18 @@ class Probation:
             raise
 
     async def _admit(self, call: ActorCall, key: str) -> _Mark:
-        number = open_marks = 0
+        number, lives = 0, set[str]()  # those of the last open marks
         last_id, last = "", dict[str, str]()
         attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a scheduled call has a new id
         while True:
             mark = _Mark(key, number, self._records.index)
             if (known := await self._records.recall(mark.id)) is not None:
                 last_id, last, number = mark.id, json.loads(known.result or "{}"), number + 1
-                open_marks = open_marks + 1 if "life" in last else 0
+                lives = lives | {last["life"]} if "life" in last else set()
             elif last.get("refused") == attempt and not await self._is_answered(call):
                 _log.error("%s: %s", call, (refusal := _refusal(call, last["reason"])).reason)
                 raise refusal
-            elif open_marks and (reason := await self._objection(call, last, last_id, open_marks)):
+            elif lives and (reason := await self._objection(call, last, last_id, len(lives - {self._life}))):
                 await self._take(mark, {"refused": attempt, "reason": reason})  # a late answer may still precede it
             else:
                 self._write()  # so that the next life knows this one
@@ -195,7 +196,7 @@ class Probation:
         """Return whether an attempt has taken effect after all, so that the call only fetches its answer."""
         return call.transaction is None and await self._records.answer(call.reference, call.id) is not None
 
-    async def _objection(self, call: ActorCall, last: dict[str, str], mark: str, open_marks: int) -> str:
+    async def _objection(self, call: ActorCall, last: dict[str, str], mark: str, losses: int) -> str:
         """Return why the call must not run after an attempt that has left its mark open; empty: it may."""
         if await self._is_answered(call):
             return ""
@@ -214,7 +215,7 @@ class Probation:
             return f"after one attempt was lost, the next has blocked or ended node {node}"
         if is_guilty is None:
             return f"two attempts were lost, and node {node} cannot tell whether the call was the cause"
-        return f"{open_marks + 1} attempts were lost with their nodes" if open_marks >= _MOST_OPEN else ""
+        return f"{losses + 1} attempts were lost with their nodes" if losses >= _MOST_OPEN else ""
 
     # ------------------------------------------------------------ during and after an attempt
 

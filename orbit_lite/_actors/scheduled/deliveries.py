@@ -15,13 +15,15 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+from orbit_lite._actors.backlog.admission import Admission
+from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.scheduled.schedule import next_time
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, StoredCall
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
-from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
+from orbit_lite.errors import AddressableNotFound, Executed, InvocationFailed, OrbitError, OverloadedError, TimeoutError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
 from orbit_lite.model._retries import GIVEN_UP, scheduled_pause
 from orbit_lite.model.messages import WORKFLOW
@@ -32,11 +34,17 @@ __all__ = ["Deliveries", "is_paused_run"]
 
 _log = logging.getLogger("orbit_lite.records")
 
-#: Maximum concurrent calls. Calls that take longer than `_SLOW` seconds do not count, up to `_MOST` in all: else a few
-#: receivers that hang would keep everybody waiting.
-_AT_ONCE: Final = 64
-_SLOW: Final = 2.0
-_MOST: Final = 1_000
+#: Maximum concurrent calls. Slow ones do not count, up to `_MOST` in all, and so many of them let one more begin: else
+#: slow receivers would keep everybody waiting.
+_AT_ONCE, _MOST, _SLOW_PER_EXTRA = 64, 20_000, 4
+#: A call is slow after so many seconds, plus so many times the lag of the event loop: a busy node needs no more calls.
+_SLOW, _LAGS = 0.05, 10
+#: So many calls under way add `_GATHER` to the time between two scans, since a scan passes over them.
+_PER_GATHER: Final = 500
+#: Overdue calls that are taken for those which a lost node had begun.
+_DOUBTS: Final = 1_000
+#: Milliseconds until a call that has found no room is made again, at least and at most: half of its delay.
+_SOONEST_MS, _LATEST_MS = 1_000, 60_000
 #: Seconds between polls of the tables without a notification: the clock may have been changed.
 _LONGEST_PAUSE: Final = 60.0
 #: Seconds between a follower's checks of whether it has become leader.
@@ -91,9 +99,12 @@ class Deliveries:
         self._under_way: dict[int, asyncio.Task[None]] = {}
         self._quick: dict[int, float] = {}  # recently started calls, oldest first
         self._tasks = Tasks()
-        # Calls that turn up although they were due before this time were another node's, which had `_MOST` at most.
+        # Calls that turn up although they were due before this time were another node's.
         self._missed: int | None = None
-        self._doubts = _MOST
+        self._doubts = _DOUBTS
+        self._lag = 0.0
+        # The calls that drive and cancel runs are short, and do not queue behind the others.
+        self._for_methods, self._for_runs = Admission(1, _AT_ONCE), Admission(_AT_ONCE, _AT_ONCE)
         self._begun = 0  # attempts so far
 
     def start(self, calls: InvocationHandler) -> None:
@@ -130,26 +141,30 @@ class Deliveries:
                 await self._news.wait()
             finally:
                 timer.cancel()
-            if max(vain, len(self._quick)) >= _BUSY:
-                await asyncio.sleep(min(pause, _GATHER) - (loop.time() - scanned))
+            if max(vain, len(self._quick), len(self._under_way) // _AT_ONCE) >= _BUSY:
+                gather = min(pause, _GATHER) + len(self._under_way) // _PER_GATHER * _GATHER
+                end = max(loop.time(), scanned + gather)
+                await asyncio.sleep(end - loop.time())
+                self._lag = max(0.0, loop.time() - end)
 
     async def _begin_due(self, calls: InvocationHandler) -> float:
         """Begin the calls that are due. Return the seconds until the next one."""
         if self._missed is None and self._check_clock is not None:
             await self._check_clock()
         now, moment = self._now(), asyncio.get_running_loop().time()
-        while self._quick and moment - next(iter(self._quick.values())) >= _SLOW:
+        while self._quick and moment - next(iter(self._quick.values())) >= _SLOW + _LAGS * self._lag:
             del self._quick[next(iter(self._quick))]
-        free = min(_AT_ONCE - len(self._quick), _MOST - len(self._under_way))
+        extra = (len(self._under_way) - len(self._quick)) // _SLOW_PER_EXTRA
+        free = min(_AT_ONCE + extra - len(self._quick), _MOST - len(self._under_way))
         if (held := self._last_held()) is None:
             due = await self._store.take_due(now, max(0, free), self._under_way)
         else:
             due = (await self._store.read(partial(self._of_new_runs, held)))[: max(0, free)]
         if self._missed is None:
-            self._missed, self._doubts = now - _TAKEOVER_MS, _MOST
+            self._missed, self._doubts = now - _TAKEOVER_MS, _DOUBTS
         missed = self._missed
         if sum(call.at_ms <= now for _, call in due) < free:
-            self._missed, self._doubts = now - _LAG_MS, _MOST
+            self._missed, self._doubts = now - _LAG_MS, _DOUBTS
         for actor, call in due:
             if call.at_ms > now:
                 return min(self._longest_pause, (call.at_ms - now) / 1000)
@@ -180,11 +195,17 @@ class Deliveries:
     async def _deliver(self, calls: InvocationHandler, actor: str, call: lite.RecordedCall, *, was_lost: bool) -> None:
         """Make a call once, and note in the log how that ended. was_lost: an attempt may have ended with a node."""
         update = lite.RecordedCallUpdate(number=call.number, due_ms=call.due_ms, next_ms=call.next_ms)
+        admission = self._for_runs if _drives_run(call) else self._for_methods
+        current_waits.set(waits := Waits())
         try:
             if is_paused_run(call) and not call.attempts:
                 update.attempts, update.problem = 1, "the run is paused"  # an operator's retry is then delivered
                 await self._journal.update(update)
                 return
+            if not admission.try_enter(call.target, waits):
+                await admission.enter(call.target, waits, call.due_ms)
+                if not self._leads() or await self._is_gone(call):
+                    return
             if call.every and call.next_ms <= self._now():
                 # All replicas must agree on the next time, so it is in the log before the receiver's answer is.
                 update.next_ms = next_time(call.every, call.due_ms, self._now())
@@ -200,13 +221,24 @@ class Deliveries:
             await calls.handle(request, source=None)
             update.is_done = True
         except OrbitError as error:
-            self._put_off(actor, call, update, error)
+            is_refused = isinstance(error, OverloadedError) and error.executed is Executed.NO
+            if is_refused or (isinstance(error, TimeoutError) and waits.has_run_out()):  # that was no attempt
+                pause = min(max((self._now() - call.due_ms) // 2, _SOONEST_MS), _LATEST_MS)
+                update.at_ms, update.attempts, update.problem = self._now() + pause, call.attempts, call.problem
+            else:
+                self._put_off(actor, call, update, error)
+        finally:
+            waits.close()
+            admission.leave(call.target, waits)
         try:
-            if not await self._store.read(lambda state: state.is_delivered(call.number, call.due_ms)):
+            if not await self._is_gone(call):
                 await self._journal.update(update)
         except OrbitError as error:
             _log.warning("the call %r that %s scheduled is made again: %s", call.name, actor, error)
             await asyncio.sleep(_TURN)
+
+    async def _is_gone(self, call: lite.RecordedCall) -> bool:
+        return await self._store.read(lambda state: state.is_delivered(call.number, call.due_ms))
 
     def _put_off(self, actor: str, call: lite.RecordedCall, update: lite.RecordedCallUpdate, error: OrbitError) -> None:
         update.attempts = call.attempts + 1

@@ -37,6 +37,8 @@ _log = logging.getLogger("orbit_lite.actors")
 #: be stuck. The interval between further searches doubles, up to `_MOST_LOOKS` checks.
 _LOOK = 0.05
 _MOST_LOOKS = 20
+#: Least seconds between checks for each call of the node, since a search passes over all of them.
+_PER_CALL = 2e-5
 #: Maximum waits that a search follows.
 _LONGEST = 32
 
@@ -93,8 +95,9 @@ class DeadlockDetector:
                 self._look_later()
 
     def _look_later(self) -> None:
+        pause = max(_LOOK, len(self.in_flight) * _PER_CALL)
         # Use an empty context, so that the timer does not keep the current call alive.
-        self._timer = asyncio.get_running_loop().call_later(_LOOK, self._look, context=contextvars.Context())
+        self._timer = asyncio.get_running_loop().call_later(pause, self._look, context=contextvars.Context())
 
     def _look(self) -> None:
         self._timer = None
@@ -206,6 +209,16 @@ class DeadlockDetector:
         if (cycle := await self._after(transaction, trail)) is not None:
             self.end_victim(cycle)
         return cycle
+
+    async def waits_elsewhere(self, call: ActorCall) -> bool:
+        """Return whether another node says that a call waits in its mailbox. To it, that is the end of a search."""
+        if call.away is None or not call.id:
+            return False
+        decoy = Wait(call.reference, time.time() + 86_400, self.node_id, 0, None)  # the victim, so that no call is
+        try:
+            return await self._follow(call, Trail(call.reference, (decoy,))) is not None
+        except OrbitError:
+            return False
 
     def close(self) -> None:
         """Stop checking."""

@@ -333,6 +333,9 @@ class LocalRun:
         self.save: Callable[[ChangeSet], Awaitable[None]] | None = None
         self._transactions = transactions
         self._is_named = is_named
+        #: Is asked before each call. If it says no, the attempt yields.
+        self.may_call: Callable[[AddressableReference], bool] | None = None
+        self.has_yielded = False
         #: The ids of nested transactions that end with the attempt, and have its result.
         self._aliases: list[str] = []
         self._coordinator = Coordinator(attempt, transactions.tally)
@@ -374,6 +377,8 @@ class LocalRun:
         """Make a call of the attempt, and return its result. Raises OrbitError."""
         if self._enlisted is not None:
             self._enlisted.before_call(request.reference)
+        if self.may_call is not None and self._coordinator.is_running and not self.may_call(request.reference):
+            self.wound()
         self._coordinator.begin_call()
         held, flaw = None, CANCELLED
         try:
@@ -427,6 +432,7 @@ class LocalRun:
     def wound(self) -> None:
         """End the attempt for an older transaction, unless its commit is proposed. Its function runs again."""
         if self._coordinator.wound():
+            self.has_yielded = True
             self._cut_calls()
             self._undo()
 

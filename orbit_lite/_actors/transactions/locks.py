@@ -27,8 +27,8 @@ __all__ = ["Locks"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Seconds between checks of all locks.
-_LOOK = 0.05
+#: Seconds between checks of all locks, and at least for each transaction that has any.
+_LOOK, _PER_HOLDER = 0.05, 1e-4
 #: An older transaction gives a younger one this multiple of the usual duration to finish, within these limits in
 #: seconds. That is nearly always enough: only a cycle of waiting transactions has to be broken.
 _PATIENCE, _LEAST, _MOST = 4.0, 0.05, 1.0
@@ -166,8 +166,9 @@ class Locks:
             self._spawn(self._follow_up(attempt, holding, False), f"ask for {attempt.id}")
 
     def _look_later(self) -> None:
+        pause = max(_LOOK, len(self._held) * _PER_HOLDER)
         # Use an empty context, so that the timer does not keep the current call alive.
-        self._timer = asyncio.get_running_loop().call_later(_LOOK, self._look, context=contextvars.Context())
+        self._timer = asyncio.get_running_loop().call_later(pause, self._look, context=contextvars.Context())
 
     def _look(self) -> None:
         self._timer = None

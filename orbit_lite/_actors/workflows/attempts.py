@@ -11,10 +11,13 @@ import builtins
 import inspect
 import logging
 import random
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, cast
 
+from orbit_lite._actors.backlog.slots import Slots
+from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.idempotency import is_from_key, step_of
 from orbit_lite._actors.threads import Job, Lane, step_limit
@@ -33,8 +36,10 @@ from orbit_lite.errors import (
     AddressableNotFound,
     InvocationFailed,
     OrbitError,
+    OverloadedError,
     SerializationError,
     TimeoutError,
+    TransactionAborted,
     TransactionInDoubt,
     UniqueViolation,
     quote,
@@ -54,6 +59,12 @@ _log = logging.getLogger("orbit_lite.actors")
 
 #: Milliseconds before a step runs again that the cluster could not serve, at least and at most.
 _SHORTEST_PAUSE, _LONGEST_PAUSE = 100, 60_000
+#: And at least for one that waits on disk, because too many wait in memory.
+_ON_DISK = 10_000
+#: Seconds for which a transaction keeps another actor's slot while its own actor is busy.
+_OWN_TURN = 1.0
+#: Seconds between two looks whether a run has got its cancellation.
+_FOR_CANCEL = 0.005
 #: Seconds between two attempts at most, unless `backoff` itself is longer.
 _LONGEST_BACKOFF = 3_600.0
 #: Retries of a transaction that has met the default time limit: a node may have hung.
@@ -98,8 +109,15 @@ class _Unsaved(SerializationError):
     """The step has run, and its result cannot be saved. Another attempt would only repeat its effect."""
 
 
+class _NoSlot(Exception):
+    """The step's transaction has yielded; see `Slots`."""
+
+
 class StepAttempt:
     """`run` needs a task of its own."""
+
+    _waits: Waits
+    _slots: Slots
 
     def __init__(self, owner: Execution, request: Request) -> None:
         self._owner = owner
@@ -112,6 +130,8 @@ class StepAttempt:
         self._entries = 0  # how often its transaction has begun
         self._raised: BaseException | None = None  # in its turn
         self._calls = [] if request.row is None else request.row.calls
+        self._is_put_off = self._has_run_out = False
+        self._transaction: LocalRun | None = None  # its last one
         self._made: MadeCalls | None = None
         self._receipt: LocalRun | None = None  # the transaction that commits one
         self._has_receipts = self._step.place is Place.CALL and self._activation.workflows.has_receipts()
@@ -129,16 +149,14 @@ class StepAttempt:
         activation.workflows.launchers.enter(owner.run.launcher)
         current_workflow.set(activation.turns)
         limit = asyncio.timeout(None)
+        self._waits = Waits(limit, step.timeout)
+        current_waits.set(self._waits)
         try:
             with owner.observer.attempt(activation.cell.reference, owner.run, self._request.name):
                 if step.place is Place.OUTSIDE:
                     return await self._outside(call, limit)
-                if step.place is Place.CALL:
-                    async with limit:
-                        await self._beside_turn(limit)
-                else:
-                    async with limit:
-                        await activation.turn(lambda turn: self._in_turn(turn, limit), is_durable=True)
+                async with limit:
+                    await self._in_cluster(limit)
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:
@@ -147,11 +165,13 @@ class StepAttempt:
             if self._receipt is not None and isinstance(error, TransactionInDoubt):
                 raise
             failure = self._late() if limit.expired() and isinstance(error, builtins.TimeoutError) else error
+            self._has_run_out = isinstance(error, OrbitError) and self._waits.has_run_out()
             await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired()))
         else:
             if self._receipt is not None:
                 await activation.save(self._redeem)
         finally:
+            self._waits.close()
             call.end()
         return self._row
 
@@ -161,10 +181,14 @@ class StepAttempt:
         call.id = f"{self._key}/{self._number + (0 if row is None else row.spent)}"
         call.attempt = Attempt.AGAIN if self._request in self._owner.doubtful else Attempt.FIRST
 
+    @property
+    def _has_yielded(self) -> bool:
+        return self._transaction is not None and self._transaction.has_yielded
+
     def _start(self, limit: asyncio.Timeout) -> None:
         self._entries += 1
         step_limit.set(limit)
-        if limit.when() is None:
+        if limit.when() is None or (self._has_yielded and not limit.expired()):
             limit.reschedule(self._activation.cell.loop.time() + (self._step.timeout or LONGEST_SHARED_STEP))
 
     def _text_of(self, result: object) -> str:
@@ -207,11 +231,57 @@ class StepAttempt:
         result = job.result()
         return await result if inspect.isawaitable(result) else result
 
+    async def _in_cluster(self, limit: asyncio.Timeout) -> None:
+        """Run a step that needs actors, once they have room. If the node drains by then, leave it to another."""
+        activation, step, workflows = self._activation, self._step, self._activation.workflows
+        cell, timer = activation.cell, None
+        slots = self._slots = Slots(workflows.turns, workflows.locks, cell.reference, self._request.began, step.callee)
+
+        async def in_turn(call: ActorCall) -> None:
+            if timer is not None:
+                timer.cancel()
+            await self._in_turn(call, limit)
+
+        try:
+            while await self._admit():
+                if step.place is Place.CALL:
+                    await self._beside_turn(limit)
+                    return
+                if self._entries:
+                    timer = cell.loop.call_later(_OWN_TURN, slots.leave_callees)
+                with suppress(_NoSlot):
+                    await activation.turn(in_turn, is_durable=True)
+                    return
+        finally:
+            slots.leave()
+
+    async def _admit(self) -> bool:
+        """Wait for the next slot, and return whether the step may begin. Raises OverloadedError."""
+        try:
+            await self._slots.enter()
+        except OverloadedError:
+            self._is_put_off = True
+            raise
+        while not self._activation.workflows.is_draining:
+            # A run takes its cancellation only between two outcomes, so a line of its steps must leave a gap.
+            if not self._owner.has_unread_cancel:
+                return True
+            self._slots.leave_callees()
+            await asyncio.sleep(_FOR_CANCEL)
+        return False
+
     async def _in_turn(self, call: ActorCall, limit: asyncio.Timeout) -> None:
         try:
             if self._step.place is Place.TRANSACTION:
                 self._identify(call)
-                await self._transact(limit, self._save_in_transaction)
+                try:
+                    await self._transact(limit, self._save_in_transaction)
+                except TransactionAborted:
+                    if self._has_yielded and not limit.expired():
+                        limit.reschedule(None)
+                    if self._slots.wanted is not None:
+                        raise _NoSlot from None
+                    raise
                 return
             self._start(limit)
             self._row = None  # an earlier run of this turn was rolled back
@@ -225,6 +295,8 @@ class StepAttempt:
             self._raised = call.refused = error  # the workflow gets it as it is
             raise
         finally:
+            if self._step.place is Place.TURN:  # the next one need not wait for this one's commit
+                self._slots.leave()
             call.id, call.attempt, call.made = "", Attempt.FIRST, None  # the row is its answer
 
     async def _beside_turn(self, limit: asyncio.Timeout) -> None:
@@ -232,7 +304,7 @@ class StepAttempt:
         token = f"{self._key}/{activation.turns.activation.epoch}/{id(self)}"
 
         async def save(result: str) -> None:
-            transaction, mailbox = cast(LocalRun, cast(Scope, current_scope.get()).run), activation.cell.mailbox
+            transaction, mailbox = cast(LocalRun, self._transaction), activation.cell.mailbox
             if self._has_receipts and not mailbox.is_idle and mailbox.holder != transaction.attempt:
                 if not limit.expired():
                     limit.reschedule(None)  # no lock makes anybody wait for this commit, so its end must be seen
@@ -263,6 +335,9 @@ class StepAttempt:
     async def _transact(self, limit: asyncio.Timeout, save: Any) -> None:
         async def step() -> None:
             self._start(limit)
+            self._transaction = cast(LocalRun, cast(Scope, current_scope.get()).run)
+            if self._step.place is Place.TRANSACTION:
+                self._transaction.may_call = self._slots.may_call
             self._owner.settle(self._request, None)
             self._row = None
             self._forget_receipt()
@@ -281,7 +356,7 @@ class StepAttempt:
         """Return whether the step has failed, and not its actor or node."""
         if self._step.place in (Place.OUTSIDE, Place.CALL) or error is self._raised or limit.expired():
             return True
-        return isinstance(error, InvocationFailed | UniqueViolation)
+        return self._is_put_off or isinstance(error, InvocationFailed | UniqueViolation)
 
     def _late(self) -> TimeoutError:
         problem = f"the {self._request} did not end in {self._step.timeout or LONGEST_SHARED_STEP:g} s"
@@ -316,8 +391,10 @@ class StepAttempt:
         self._calls, is_applied = calls or [], calls is None or self._row is not None or isinstance(error, _Unsaved)
         if is_late and step.timeout is None and step.place is not Place.TURN:
             retries = max(retries, _AFTER_SILENCE)
-        if is_passing := self._is_passing(error, is_late=is_late):
-            pause = min(max((now - request.began) // 2, _SHORTEST_PAUSE), _LONGEST_PAUSE)
+        has_only_waited = self._is_put_off or (self._has_run_out and not is_applied and step.place is not Place.OUTSIDE)
+        if is_passing := has_only_waited or self._is_passing(error, is_late=is_late):
+            least = _ON_DISK if self._is_put_off else _SHORTEST_PAUSE
+            pause = min(max((now - request.began) // 2, least), _LONGEST_PAUSE)
         elif self._number <= retries and not is_applied and self._is_worth_retry(error):
             pauses = Backoff(step.backoff, max(step.backoff, _LONGEST_BACKOFF), growth=2.0)
             pause = int(1000 * pauses.after(self._number, random.random()))

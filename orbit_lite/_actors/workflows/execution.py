@@ -169,6 +169,11 @@ class Execution:
         """Whether the code has got the run's cancellation, if any, and what it has dropped is saved."""
         return CANCEL not in self._unread and not self._unsaved
 
+    @property
+    def has_unread_cancel(self) -> bool:
+        """Whether the run may have a cancellation that it has not looked at."""
+        return CANCEL in self._unread
+
     def poke(self, signal: str | None = None) -> None:
         """Have the execution look at the time, and for a signal of this name."""
         if signal is not None:

@@ -68,6 +68,7 @@ class Step:
     backoff: float
     timeout: float | None
     retry_if: Callable[[Any], object] | None
+    callee: AddressableReference | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,12 +212,13 @@ def step(
     elif queue_key is not None or priority is not None:
         raise Misuse(f"step {name!r}: `queue_key` and `priority` are for a workflow with a queue")
     else:
-        place = _place_of(context, function)
+        place, callee = _place_of(context, function), None
         if place in (Place.CALL, Place.TRANSACTION) and (timeout or 0) > LONGEST_SHARED_STEP:
             raise Misuse(f"step {name!r} is a transaction, whose `timeout` is at most {LONGEST_SHARED_STEP:g} s")
         kind, form = "step", _form_of_step(name, args[0] if place is Place.TRANSACTION and args else function)
         if place is Place.CALL:
             owner = copy(function.__self__)
+            callee = getattr(owner, "_reference", None) or owner.reference
             owner._caller = _StepCaller(owner._caller)
             function = getattr(owner, function.__name__)
         call = partial(function, *args)
@@ -226,7 +228,7 @@ def step(
             shared = {id(one): one for one in own.values()}
             call = partial(_call_with_copies, function, _copy((tuple(args), named), dict(shared)), shared)
         pause = max(0.0, seconds_of(backoff, "backoff"))
-        work = Step(place, call, is_async, retries, pause, timeout, retry_if)
+        work = Step(place, call, is_async, retries, pause, timeout, retry_if, callee)
     request = replay.make(kind, name)
     request.form, request.work = form, work
     with suppress(AttributeError, KeyError, NameError):

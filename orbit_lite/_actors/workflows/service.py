@@ -21,6 +21,7 @@ from hashlib import sha256
 from threading import get_ident
 from typing import Any, TypeVar, cast
 
+from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.call import RUNNING, ActorCall, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
@@ -87,6 +88,8 @@ _MOST_WOKEN = 200
 _PATIENCE, _LONGEST_WAIT = 1.0, 43_200.0
 #: Milliseconds until a running run is looked at, at first and at most: half of the time that it has been running.
 _FIRST_LOOK, _LONGEST_LOOK = 2_000, 15_000
+#: Least milliseconds until then for each step that waits on this node, so that a backlog causes no more looks.
+_PER_WAITING = 5
 #: Seconds before a turn asks again for a place in a full mailbox.
 _PAUSE = 0.05
 
@@ -101,6 +104,8 @@ class Workflows:
         #: Whether all members know the receipts of steps.
         self.has_receipts: Callable[[], bool] = lambda: False
         self.is_draining = False
+        #: For the steps that need a turn of their own actor, and for those that lock another one.
+        self.turns, self.locks = Admission(1, 1), Admission(4, 8)
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
         self._system = system
@@ -334,7 +339,8 @@ class Runs:
     def guard(self, id: str, since: int) -> None:
         """Schedule the recovery of a run. since: when it began to run."""
         now = self.now()
-        self.schedule_run("recover", id, now + min(max((now - since) // 2, _FIRST_LOOK), _LONGEST_LOOK))
+        backlog = (self.workflows.turns.waiting + self.workflows.locks.waiting) * _PER_WAITING
+        self.schedule_run("recover", id, now + max(min((now - since) // 2, _LONGEST_LOOK), _FIRST_LOOK, backlog))
 
     def halt(self, run: RunRow) -> None:
         """Save that an open run has paused or ended, as its status says. Nothing else may. `announce` must follow."""

@@ -268,6 +268,7 @@ async def test_receivers_that_hang_do_not_keep_the_others_waiting(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deliveries_module, "_SLOW", 0.0)
+    monkeypatch.setattr(deliveries_module, "_LAGS", 0)
     monkeypatch.setattr(deliveries_module, "_MOST", 100)
 
     async def hang(request: InvocationRequest, **_: Any) -> str:
@@ -275,7 +276,8 @@ async def test_receivers_that_hang_do_not_keep_the_others_waiting(
         return str(await asyncio.Event().wait())
 
     monkeypatch.setattr(world, "handle", hang)
-    await world.commit(*(later(f"c-{number}", world.now + DAY) for number in range(150)))
+    receivers = [AddressableReference.of("Account", number) for number in range(150)]
+    await world.commit(*(LaterCall(str(one), one, "hang", "[]", world.now + DAY) for one in receivers))
     made = await world.at(world.now + DAY)
     assert (len(made + await world.at(world.now)), len(world.made)) == (100, 0)
 

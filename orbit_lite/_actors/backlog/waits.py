@@ -1,0 +1,90 @@
+"""Gives a step or a scheduled call back the time that its calls spend in mailboxes, here or on other nodes.
+
+Only the actor's node knows whether a call waits or runs. So calls that last are looked at now and then, and quick ones
+cost no message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from contextvars import Context, ContextVar
+
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
+
+#: Those of the step or scheduled call to which the running code belongs.
+current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default=None)
+
+#: Looks within a time limit, and the most seconds between two.
+_LOOKS, _LONGEST_PAUSE = 10, 5.0
+
+
+class Waits:
+    """The calls of one attempt. limit, seconds: its own time limit, if any. `close` must follow."""
+
+    __slots__ = ("_calls", "_has_waited", "_is_closed", "_limit", "_pause", "_timer", "_waited")
+
+    def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
+        self._limit = limit
+        self._pause = _LONGEST_PAUSE if seconds is None else min(seconds / _LOOKS, _LONGEST_PAUSE)
+        self._calls: list[ActorCall] = []
+        self._waited: ActorCall | None = None  # the last one that was seen waiting on another node
+        self._timer: asyncio.TimerHandle | None = None
+        self._has_waited = self._is_closed = False
+
+    def watch(self, call: ActorCall, seconds: float, detector: DeadlockDetector) -> None:
+        """Note a new call, with its time limit."""
+        if not self._is_closed and not call.method.endswith("$wait"):
+            self._calls.append(call)
+            self._pause = min(self._pause, seconds / _LOOKS)
+            if self._timer is None:
+                self._look_later(detector, asyncio.get_running_loop().time())
+
+    def has_run_out(self) -> bool:
+        """Return whether a call's time has just ended after a wait on another node, where it cannot be extended."""
+        now = asyncio.get_running_loop().time()
+        return self._waited is not None and abs(now - self._waited.deadline) < self._pause
+
+    def _look_later(self, detector: DeadlockDetector, since: float) -> None:
+        def look() -> None:
+            self._extend([call for call in self._calls if call.is_waiting], loop.time() - since)
+            detector.spawn(self._ask(detector, since), "look at waiting calls")
+
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_at(since + self._pause, look, context=Context())
+
+    async def _ask(self, detector: DeadlockDetector, since: float) -> None:
+        now = asyncio.get_running_loop().time()
+        calls = [call for call in self._calls if not call.is_over]
+        if not any(call.is_waiting for call in calls):
+            for call in calls:
+                if await detector.waits_elsewhere(call):
+                    self._waited = call
+                    self._extend([call], now - since)
+                    break
+        self._calls, self._timer = [call for call in self._calls if not call.is_over], None
+        if self._calls:
+            self._look_later(detector, now)
+
+    def _extend(self, waiting: list[ActorCall], seconds: float) -> None:
+        """Extend the limits of the attempt, of these calls, and of the watched calls that wait for them."""
+        if not waiting:
+            return
+        if not self._has_waited:  # for the rest of the wait after the last look
+            self._has_waited, seconds = True, seconds + self._pause
+        delayed = {*waiting}
+        for call in reversed(self._calls):
+            if call in delayed:
+                call.deadline += seconds if call.away is None else 0
+                delayed.add(call.parent or call)
+        if self._limit is not None and (end := self._limit.when()) is not None:
+            with suppress(RuntimeError, AssertionError):  # it has expired
+                self._limit.reschedule(end + seconds)
+
+    def close(self) -> None:
+        """Note the end of the attempt. Tasks that it has left behind get no more time."""
+        self._is_closed, self._limit = True, None
+        self._calls.clear()
+        if self._timer is not None:
+            self._timer.cancel()
