@@ -17,6 +17,8 @@ from orbit_lite.errors import IoError, OrbitError
 def make_directory(path: Path, *, mode: int = 0o777) -> None:
     """Create the directory and its missing parents, durably. mode: not applied to the parents. Raises OSError."""
     if not path.is_dir():
+        if path.is_symlink() and not path.exists():  # its disk may not be mounted
+            raise FileNotFoundError(errno.ENOENT, f"the link {path} leads to {path.readlink()}, which does not exist")
         make_directory(path.parent)
         path.mkdir(mode, exist_ok=True)
         sync_directory(path.parent)

@@ -252,7 +252,9 @@ class ArchiveWriter(Archive):
                 self._first, self._newest = first, path.name
             if self.tip is not None:
                 os.truncate(path, self._size)
+                self._sizes[path.name] = self._size  # the backup fetches the rest again, or warns of a gap
                 break
+            self._sizes.pop(path.name, None)
             path.unlink()
         self.save()
 
@@ -262,14 +264,14 @@ class ArchiveWriter(Archive):
         _save(folder, cluster, [], "", {})
 
     def save(self, *, without: Collection[Path] = ()) -> None:
-        """Write `members` and the sizes of the files to the archive. without: files that are about to be deleted."""
+        """Write `members`, and the largest size that each file has had. without: files that have expired."""
         with self._changing:
-            sizes = {}
             for path in [base.path for base in self.bases()] + [path for _, path in self.segments()]:
-                if path not in without:
-                    with suppress(FileNotFoundError):  # somebody makes room
-                        sizes[path.name] = path.stat().st_size
-            _save(self.folder, self.cluster, self.members, self._newest, sizes)
+                with suppress(FileNotFoundError):
+                    self._sizes[path.name] = max(path.stat().st_size, self._sizes.get(path.name, 0))
+            for path in without:
+                self._sizes.pop(path.name, None)
+            _save(self.folder, self.cluster, self.members, self._newest, self._sizes)
 
     def append(self, batch: Batch, data: bytes, *, begins_segment: bool = False) -> None:
         """Add a batch and its entries, durably. After an error, open the archive again."""
@@ -282,6 +284,8 @@ class ArchiveWriter(Archive):
             if is_new:
                 self._first, self._size, self._newest = batch.after + 1, 0, f"changes-{batch.after + 1:020}"
             with open(os.open(self.folder / self._newest, flags, 0o600), "ab") as file:
+                if file.tell() < self._size:
+                    raise OSError(f"{self._newest} was cut short")
                 self._size += file.write(header + _checksum(header, self._key) + data)
                 file.flush()
                 sync(file.fileno())
@@ -309,7 +313,8 @@ class ArchiveWriter(Archive):
         expired = [path for (_, path), (following, _) in pairwise(self.segments()) if following <= oldest.through + 1]
         expired += [base.path for base in bases[: bases.index(oldest)]]
         with self._changing:
-            self.save(without=expired)
+            lost = [self.folder / name for name in self._sizes if int(name.rpartition("-")[2]) <= oldest.through]
+            self.save(without=expired + [path for path in lost if not path.exists()])
             for path in expired:
                 path.unlink()
 

@@ -11,6 +11,10 @@ from typing import Final, NamedTuple
 NOTE: Final = "@@"
 #: Says that an operator has replaced the actor by an earlier copy; as the id of a transaction, some actor.
 RESTORED: Final = f"{NOTE}restored"
+#: Followed by the id of a transaction: the actors that it had, as a JSON array. It is an answer of the actor NOTE.
+ACTORS_OF: Final = f"{NOTE}actors "
+#: Followed by the id of a call without a key: its method, and the stamp of its answer.
+METHOD_OF: Final = f"{NOTE}method "
 #: Why the answers and outcomes from before that confirm nothing.
 UNDONE: Final = "it ran before an operator's restore, which may have undone it: check, and repeat it under a new id"
 #: Begins the text of a failure, and no JSON text.

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import json
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -27,7 +28,7 @@ from operator import attrgetter
 from typing import Any, Final, Protocol
 
 from orbit_lite._runtime.futures import Batched, settle, tell
-from orbit_lite._store.answers import NOTE, RESTORED, UNDONE, Failure
+from orbit_lite._store.answers import ACTORS_OF, NOTE, RESTORED, UNDONE, Failure
 from orbit_lite._store.commit import PER_ITEM, Commit
 from orbit_lite._store.entry import Draft, name_parts
 from orbit_lite._store.machine import ACTORS, MOVED, RecordsMachine
@@ -604,7 +605,11 @@ def _kept(state: RecordsState, id: str, actor: str = "") -> tuple[Result | None,
     """Return the result of a call or transaction, and whether a restore may have undone it since."""
     if (result := state.result(id, actor)) is None or result[2] is None:
         return result, False
-    return result, state.result(RESTORED, actor, after=result[1]) is not None
+    is_undone = state.result(RESTORED, actor, after=result[1]) is not None
+    note = state.result(ACTORS_OF + id, NOTE, after=result[1] - 1) if is_undone and not actor else None
+    if note is not None and note[2] and note[2].startswith("["):  # else it was erased
+        is_undone = any(state.result(RESTORED, name, after=result[1]) for name in json.loads(note[2]))
+    return result, is_undone
 
 
 def _check_size(items: list[bytes]) -> None:

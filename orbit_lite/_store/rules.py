@@ -14,7 +14,9 @@
 
 from __future__ import annotations
 
+import json
 import math
+import re
 from collections.abc import Container, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -22,7 +24,7 @@ from heapq import merge
 from operator import attrgetter
 from typing import Final
 
-from orbit_lite._store.answers import failure_in
+from orbit_lite._store.answers import ACTORS_OF, NOTE, failure_in
 from orbit_lite._store.entry import Entry, StoredCommit, read_commit
 from orbit_lite._store.index_entries import IndexEntries
 from orbit_lite._store.layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
@@ -47,6 +49,8 @@ __all__ = [
     "Tables",
 ]
 
+#: How an id ends that nobody repeats. Such a transaction saves no `ACTORS_OF`, so any restore puts it in doubt.
+_GENERATED: Final = re.compile(r"[^0-9a-f]?[0-9a-f]{24}").fullmatch
 #: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
@@ -296,6 +300,8 @@ class RecordsState(Layers):
             self._remember(inner.id, inner.result)
         if transaction:
             self._remember(transaction, result)
+            if changes and not _GENERATED(transaction[-25:]):
+                self._keep_answers(NOTE, {ACTORS_OF + transaction: json.dumps([*map(_ACTOR, changes)])})
         return None
 
     def _problem_with(self, transaction: str, begun: int) -> str:

@@ -13,7 +13,7 @@ import click
 
 from orbit_lite._text import path_of, trim
 from orbit_lite.cli.output import is_terminal
-from orbit_lite.errors import IoError, ParseError, quote
+from orbit_lite.errors import IoError, OrbitError, ParseError, quote
 
 #: Stands for stdin or stdout.
 STANDARD = Path("-")
@@ -50,6 +50,15 @@ class DataDir(UserPath):
         if ctx is not None and not ctx.resilient_parsing:
             ctx.with_resource(keeping_owner(folder))
         return folder
+
+
+def warn_of_data_dir() -> None:
+    """Say that a verb asks whichever node runs here, although the environment names a folder."""
+    from orbit_lite.cli._telling import warn
+
+    is_default = click.get_current_context().get_parameter_source("endpoint") is click.core.ParameterSource.DEFAULT
+    if is_default and (folder := os.environ.get("ORBIT_DATA_DIR")):
+        warn(f"this asks a running node, despite ORBIT_DATA_DIR: name it with --endpoint, or add --data-dir {folder}")
 
 
 def is_stdout(file: Path) -> bool:
@@ -109,6 +118,12 @@ def seekable(file: Path, *, is_output: bool = False) -> Iterator[Path]:
         if not is_output:
             with opened(file) as source, copy.open("wb") as out:
                 shutil.copyfileobj(source, out)
-        yield copy
+        try:
+            yield copy
+        except OrbitError as error:
+            if not is_output:
+                error.message = error.message.replace(str(copy), "stdin" if file == STANDARD else str(file))
+                error.args = (error.message,)
+            raise
         if is_output:
             shutil.copyfileobj(stack.enter_context(copy.open("rb")), stack.enter_context(writing(file)))

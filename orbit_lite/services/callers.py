@@ -72,8 +72,9 @@ def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> Inv
 
         id, *others = parse_arguments(request.arguments) or [None]
         call_id = request.call_id
-        if (mark := key_mark(call_id)) is not None:  # or another caller's key would give that caller's answer
-            call_id = f"{mark}:{call_digest(call_id, render_arguments([launcher]))}"
+        if call_id:  # or another caller's key or id would give that caller's answer
+            mark, digest = key_mark(call_id), call_digest(call_id, render_arguments([launcher]))
+            call_id = f"{mark}:{digest}" if mark else f"{call_id}.{digest}"
         return replace(request, arguments=render_arguments([[id, launcher], *others]), call_id=call_id)
     return request
 

@@ -195,3 +195,26 @@ def test_a_damaged_manifest_costs_no_segment(tmp_path):
     with pytest.raises(StoreCorrupt):
         ArchiveWriter(tmp_path)
     assert all(path.exists() for _, path in segments)
+
+
+@pytest.mark.parametrize("harm", [Path.unlink, lambda path: path.write_bytes(b"")])
+def test_a_backup_that_goes_on_remembers_damage_until_it_expires(tmp_path, harm):
+    def damage():
+        (archive := Archive(tmp_path)).check_sizes()
+        return len(archive.damage)
+
+    writer = filled(tmp_path)
+    harm(writer.segments()[1][1])
+    poll(writer, 8000, 7500)
+    writer = ArchiveWriter(tmp_path)
+    assert damage() == 1
+    add_base(writer, 71, 8000)
+    writer.prune(9000, lambda _: True)
+    assert damage() == 0
+
+
+def test_nothing_is_appended_to_a_segment_that_was_cut(tmp_path):
+    writer = filled(tmp_path)
+    writer.segments()[-1][1].write_bytes(b"")
+    with pytest.raises(OSError, match="was cut short"):
+        poll(writer, 8000, 7500)

@@ -79,3 +79,18 @@ def test_a_link_that_another_user_has_planted_is_not_followed(orbit):
     os.lchown("shared/link", SERVICE, SERVICE)
     assert "another user's link" in orbit("actors", "export", "shared/link", "--data-dir", "data").err
     assert not Path("shared/theirs").exists()
+
+
+@pytest.mark.parametrize("command", WRITERS[:2])
+def test_orbit_data_dir_is_not_passed_over_in_silence(orbit, monkeypatch, command):
+    monkeypatch.setenv("ORBIT_DATA_DIR", "data")
+    assert "add --data-dir data" in orbit(*command, "out", "--cluster-file", "data/raft/mark").err  # it dials nothing
+
+
+def test_errors_name_a_dangling_link_and_stdin(orbit):
+    orbit("backup", "b", "--data-dir", "data")
+    Path("link").symlink_to("unmounted")
+    assert "leads to unmounted, which does not exist" in orbit("restore", "b", "--data-dir", "link").err
+    command = [sys.executable, "-m", "orbit_lite", "restore", "-"]
+    told = subprocess.run(command, input=Path("b").read_bytes()[:-9], capture_output=True, check=False)
+    assert b"error: stdin" in told.stderr

@@ -236,6 +236,10 @@ async def test_a_run_knows_its_launcher_and_is_kept_from_others_through_another_
         assert first.id == again.id
         with pytest.raises(OrbitError, match="key was used before"):
             await bob.launch(bob.actor(Loan, "keyed", idempotency_key="k").grant)
+        chosen = call("grant$start", '["3", "[]"]')
+        chosen.call_id = "chosen"
+        await send(own, CALLS[0], chosen)
+        await denial(send(raw, CALLS[0], chosen))
 
 
 async def test_only_those_who_may_query_learn_who_holds_a_value(tmp_path):

@@ -205,7 +205,7 @@ class Editor:
             changes = ChangeSet([_change(*one) for one in zip(edits, claimed, found, strict=True)])
             if problem := transaction_problem(changes):
                 raise ParseError(f"nothing has changed: {problem}")
-            if any(edit.is_restore for edit in edits):  # the store does not know which actors a transaction had
+            if any(edit.is_restore for edit in edits):  # for the transactions whose actors are not known
                 await self.journal.settle(RESTORED)
             await self.journal.commit(changes)
         except OrbitError:

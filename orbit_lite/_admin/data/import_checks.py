@@ -12,7 +12,7 @@ from orbit_lite._actors.scheduled.schedule import without_key
 from orbit_lite._actors.state import StateCodec, StateType
 from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.runs import INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
+from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.dump import Part
@@ -36,8 +36,7 @@ class Checks:
     """is_forced: classes may refuse what the file has. unchecked: the types for which the node has no class.
 
     A name that the code does not know is a slip in a line that a person wrote, and a leftover of earlier code in a
-    backup, where it only gives `warnings`. An export may have both: there, a name close to a known one is a slip,
-    unless it is that of a type, whose actors replace no others.
+    backup, where it only gives `warnings`. An export may have both: there, a name close to a known one is a slip.
     """
 
     def __init__(self, editor: Editor, *, is_forced: bool, is_backup: bool) -> None:
@@ -122,7 +121,7 @@ class Checks:
         for one in sorted({name, *(call.target.addressable_type for call in part.calls)} - self._types):
             problem, is_close = _unknown("no node has the type", one, self._types)
             if is_close or name in self._types:
-                yield problem, False  # an export has the types of all deploys
+                yield problem, is_close
         if (hosted := registry.get(name)) is not None and hosted.state is not None:
             yield from _unknown_fields(hosted.state, [part.state])
             for space_name, space in part.spaces.items():
@@ -130,6 +129,8 @@ class Checks:
                     yield from _unknown_fields(declared.values, space.rows.values())
                 elif is_collection(space_name):
                     yield _unknown(f"{name} has no collection", space_name, self._declared[name])
+                elif space_name == RUNS:
+                    yield from _unknown_workflows(hosted, space)
         for call in part.calls:
             if 0 < call.due < _EARLIEST_MS:
                 yield f'"due_ms": {call.due} is {moment(call.due)}: write milliseconds since 1970, or 0 for now', True
@@ -152,6 +153,13 @@ def _unknown_fields(states: StateType, records: Iterable[bytes | None]) -> Itera
         yield from (
             _unknown(f"{gap.cls} has no field", name, gap.missing) for gap in codec.gaps for name in gap.unknown
         )
+
+
+def _unknown_workflows(hosted: ActorType, space: SpaceChange) -> Iterator[tuple[str, bool]]:
+    known = [name for name, method in hosted.methods.items() if is_workflow(method.function)]
+    for run in map(RunRow.read, filter(None, space.rows.values())):
+        if run.status not in ENDED and run.method not in known:
+            yield _unknown(f"an open run cannot go on: {hosted.name} has no workflow", run.method, known)
 
 
 def _check_limits(part: Part, *, has_state: bool) -> None:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from orbit_lite.config import suggestion
 
@@ -21,6 +21,7 @@ _URL: Final = re.compile(
     r"postgres(?:ql)?://(?:(?P<user>[^:@/?]*)(?::(?P<password>[^@/]*))?@)?(?P<hosts>[^@/?]*)"
     r"(?:/(?P<dbname>[^@?]*))?(?:\?(?P<query>.*))?"
 )
+_SETTING: Final = re.compile(r"\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|(?!')((?:[^\s\\]|\\.)*))\s*")
 _HOST: Final = re.compile(r"(?:\[([^\[\]]+)\]|([^:\[\]]*))(?::([0-9]*))?")
 #: The URL's parameters, and the environment variables that they fall back to.
 _VARIABLES: Final = {
@@ -137,7 +138,7 @@ class Address:
             name: value for name, variable in _VARIABLES.items() if (value := environ.get(variable, "").rstrip("\r\n"))
         }
         default_ports = said.pop("port", "")
-        said |= _parameters(url)
+        said |= _parameters(_url_of(url) if only_reads else url)
         for name, choices in {**_CHOICES, **({"target_session_attrs": _FOR_READING} if only_reads else {})}.items():
             if name in said and said[name] not in choices:
                 wanted = f"whose {name} is one of {', '.join(choices)}"
@@ -160,6 +161,15 @@ class Address:
 
     def __str__(self) -> str:
         return f"{','.join(f'{host}:{port}' for host, port in self.hosts)}/{self.dbname or self.user}"
+
+
+def _url_of(conninfo: str) -> str:
+    """Return the URL for libpq's other form, `host=db user='a b'`. Any other text stays."""
+    pairs, at = [], 0
+    while found := _SETTING.match(conninfo, at):
+        value, at = re.sub(r"\\(.)", r"\1", found[2] or found[3] or ""), found.end()
+        pairs.append(f"{found[1]}={quote(value, safe='')}")
+    return f"postgresql://?{'&'.join(pairs)}" if pairs and at == len(conninfo) else conninfo
 
 
 def _parameters(url: str) -> dict[str, str]:

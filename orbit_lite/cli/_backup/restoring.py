@@ -230,8 +230,8 @@ def _restore_actors(
             is_confirmed = is_confirmed or confirm("Change the running cluster?")
         imported = run(send()).imported if is_confirmed else 0
     if as_json:
-        counts = {"actors": plan.actors, "existing": plan.existing}
-        print_json({"time": time, **counts, "absent": [*map(str, absent)], "imported": imported})
+        counts = {"actors": plan.actors, "existing": plan.existing, "imported": imported}
+        print_json({"time": time, **counts, "absent": [*map(str, absent)], "warnings": plan.warnings})
     elif is_confirmed:
         print(f"\nrestored {imported:,} of {plan.actors:,}")
     return 0 if is_confirmed else Problem("nothing was changed", hint="--yes does it").show(as_json=as_json)

@@ -18,7 +18,7 @@ from orbit_lite._text import moment
 from orbit_lite.background import create_task
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli._backup.shared import key_sources, members_document, names, read_passphrase, span
-from orbit_lite.cli._paths import DataDir, UserPath, is_stdout, is_stream, seekable
+from orbit_lite.cli._paths import DataDir, UserPath, is_stdout, is_stream, seekable, warn_of_data_dir
 from orbit_lite.cli._telling import Meter, warn
 from orbit_lite.cli.options import ended_by_sigterm, run
 from orbit_lite.cli.output import print_json, print_pairs
@@ -104,6 +104,8 @@ def backup(
         with keeping_owner(file) if is_archive(file) else nullcontext():
             run(_follow(file, place, DEFAULT_KEEP if keep is None else keep, node, as_json=as_json))
         return 0
+    if data_dir is None:
+        warn_of_data_dir()
     return take(data_dir or node, file, place, replace=replace, everything=everything, as_json=as_json)
 
 

@@ -14,7 +14,7 @@ import click
 
 from orbit_lite._text import moment
 from orbit_lite.cli._asking import asks_node, unknown_types
-from orbit_lite.cli._paths import STANDARD, DataDir, UserPath, is_stdout, opened, writing
+from orbit_lite.cli._paths import STANDARD, DataDir, UserPath, is_stdout, opened, warn_of_data_dir, writing
 from orbit_lite.cli._telling import Meter, counted, print_result, warn
 from orbit_lite.cli.options import WholeNumber, actor_of, ended_by_sigterm, key_kind_option, run
 from orbit_lite.cli.output import print_json, print_table, unescaped
@@ -75,6 +75,7 @@ def export(
             progress(f"exported {counted(count, 'actor')} so far")
 
         if data_dir is None and state is None:
+            warn_of_data_dir()
             run(client.download(node, types, names, take))
             problems = [f"{text}, and nothing is saved of it" for text in unknown_types(node, sorted(unseen))]
         else:

@@ -12,10 +12,12 @@ import sys
 import threading
 from contextlib import contextmanager
 from dataclasses import dataclass
+from urllib.parse import urlsplit
 
 import pytest
 
 from orbit_lite import BlockingClient, DurableDict, OrbitError, OrbitNode, actor
+from orbit_lite._actors.workflows.runs import RUNS, RunRow
 from orbit_lite._store.keys import untyped_key
 from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data import transfer as _transfer
@@ -238,7 +240,9 @@ def test_no_kept_answer_confirms_what_a_replacement_has_undone(orbit, tmp_path, 
         add("a")
         orbit("actors", "export", tmp_path / "out.jsonl", endpoint)
         assert [add("a", "1"), add("b", "1"), client.transact(add, "a", id="1")] == [2, 1, 3]
+        assert client.transact(add, "c", id="elsewhere") == 1
         orbit("actors", "import", tmp_path / "out.jsonl", "--replace", endpoint)
+        assert client.transact(add, "c", id="elsewhere") == 1
         for repeat in (lambda: add("a", "1"), lambda: client.transact(add, "a", id="1"), lambda: client.outcome("1")):
             with pytest.raises(OrbitError, match="may have undone it"):
                 repeat()
@@ -263,6 +267,8 @@ def test_a_reader_exports_a_standby_whole_or_not_at_all(orbit, file):
             assert file.read_text(encoding="utf-8") == LINES
             server.sql(statement.format(off))
         assert "is no standby" in orbit("actors", "export", "--state", f"{url}?target_session_attrs=standby").err
+        conninfo = f"host=127.0.0.1 port = {urlsplit(url).port} user='reader' dbname=postgres"
+        assert actors_in(orbit("actors", "export", "--state", conninfo).out) == actors_in(LINES)
         server.sql("CHECKPOINT")
         server.kill()
         (server.folder / "data" / "standby.signal").touch()
@@ -299,10 +305,12 @@ def test_a_slip_is_refused_and_a_leftover_of_earlier_code_is_named(orbit, file, 
         "addd": {"calls": [call | {"method": "addd"}]},
         "write milliseconds": {"calls": [call | {"due_ms": 1_800_000_000}]},
         "did you mean value?": {"state": {"Value": 1}},
-    }
-    leftovers = {
         "did you mean Counter?": {"type": "counter"},
         "'Countre'": {"calls": [call | {"target": {"type": "Countre", "key": "a"}}]},
+    }
+    run = {"key": "r", "data_text": RunRow("r", "ship", "0" * 16, "[]").to_bytes().decode()}
+    leftovers = {
+        "has no workflow 'ship'": {"collections": {RUNS: {"header_text": "1", "rows": [run]}}},
         "no field 'total'": {"state": {"total": 1}},
         "would fail": {"calls": [call | {"arguments": [1]}]},
     }
