@@ -25,7 +25,7 @@ from typing import Any, get_origin
 
 from orbit_lite._values.base import STATE, Gap, Run, placed, refused
 from orbit_lite._values.build import Conversion, conversion_of
-from orbit_lite._values.changes.stamps import BLANK, WARY
+from orbit_lite._values.changes.stamps import on_doubt
 from orbit_lite._values.changes.unknown import inherit
 from orbit_lite._values.changes.upgrades import objects_in
 from orbit_lite._values.defaults import computed_fields, makes_constant
@@ -150,7 +150,7 @@ class StateCodec:
         self._run.gaps.clear()
         return state, written if is_lasting else None
 
-    def read(self, record: bytes | None, *, with_doubts: bool = False) -> Any:
+    def read(self, record: bytes | None) -> Any:
         """Return the state that these bytes stand for; None stands for a new one.
 
         Raises SerializationError, or ClusterError if a newer class wrote them. After `begin` it is a rollback, which
@@ -171,8 +171,6 @@ class StateCodec:
             fields = self._fields(record)
         except Misfit as error:
             raise BadState(refused(self._type.name, error).message) from error
-        if with_doubts:
-            run.stamp = f"{run.stamp or BLANK}-{WARY}"
         try:
             return self._load(form, fields)
         except Exception as error:  # the constructors of users' classes may raise anything
@@ -186,6 +184,8 @@ class StateCodec:
             run.upgraded = fields if self._type.upgraded is None else fields.get("value")
         state = form.load(fields, run)
         run.state = run.upgraded = run.as_saved = None
+        for doubt in run.doubts:
+            on_doubt.get()(doubt)
         if run.unknown:
             self._has_unknown_notes = run.has_notes and any(detach(kept) for _, kept in run.unknown.values())
             self._previous = form.dump(state, run)

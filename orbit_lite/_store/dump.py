@@ -69,8 +69,11 @@ class Snapshot(Protocol):
 
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]: ...
 
-    def answers(self) -> Iterator[tuple[str, str, str]]:
-        """Yield the actor, id and text of what is kept for idempotency keys. A key's mark comes before its answer."""
+    def answers(self) -> Iterator[tuple[str, str, str, str]]:
+        """Yield the actor, id, text and mark of each kept answer that has a mark."""
+
+    def outcomes(self) -> Iterator[tuple[str, str]]:
+        """Yield the id and result of each kept transaction whose result may hide a stamp."""
 
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]: ...
 

@@ -33,6 +33,8 @@ __all__ = [
 _WRAPPER = frozenset({"value", "type_name"})
 _TYPE_NAME = "dynamic"
 _NOTES = "dynamic;notes="
+#: The same for a number, whose notes release 0.2.0 would refuse.
+_NUMBER_NOTES = f"number;{_NOTES}"
 
 MAX_DEPTH = DEEPEST_VALUE
 
@@ -62,10 +64,10 @@ def parse_arguments(text: JsonText) -> list[Json]:
 
 
 def _unwrapped(wrapper: dict[str, Any]) -> Any:
-    if not wrapper["type_name"].startswith(_NOTES):
+    if not wrapper["type_name"].startswith((_NOTES, _NUMBER_NOTES)):
         return wrapper["value"]
     try:
-        return attach(wrapper["value"], parse_strictly(wrapper["type_name"].removeprefix(_NOTES)), Run(ARGUMENT))
+        return attach(wrapper["value"], parse_strictly(wrapper["type_name"].partition(_NOTES)[2]), Run(ARGUMENT))
     except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
         raise SerializationError("the notes in the `type_name` of an argument do not fit its value") from error
 
@@ -103,7 +105,8 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
     for position, arg in enumerate(args, 1):
         value = json_copy(arg, f"argument {position}")
         if note_of(arg):
-            value = {"value": value, "type_name": _NOTES + write_json(detach(arg))}
+            kind = _NUMBER_NOTES if isinstance(value, int | float) else _NOTES
+            value = {"value": value, "type_name": kind + write_json(detach(arg))}
         elif wrapped or _is_wrapper(value):
             value = {"value": value, "type_name": _TYPE_NAME}
         values.append(value)
@@ -111,10 +114,10 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
 
 
 def with_stamps(args: Sequence[Json], stamps: Sequence[str]) -> str:
-    """Return the text of arguments with their stamps as notes. An empty stamp removes one, and a number takes none."""
+    """Return the text of arguments with their stamps as notes. An empty stamp removes one."""
     values = list(args)
     for position, (arg, stamp) in enumerate(zip(args, stamps, strict=False)):
-        if isinstance(arg, str | list | dict) and (stamp or "stamp" in note_of(arg)):
+        if not isinstance(arg, bool | None) and (stamp or "stamp" in note_of(arg)):
             note = {name: item for name, item in note_of(arg).items() if name != "stamp"}
             values[position] = noted(arg, note | {"stamp": stamp} if stamp else note, Run(ARGUMENT))
     return render_arguments(values)

@@ -61,6 +61,7 @@ class Run:
     upgraded: object = None
     as_saved: dict[int, tuple[object, str]] | None = None
     is_checking = is_read_back = False
+    doubts: tuple[str, ...] = ()
 
     def __init__(self, use: Use, is_verbatim: bool = False) -> None:
         self.use = use
@@ -72,16 +73,17 @@ class Run:
         self.gaps: list[Gap] = []
 
     @cached_property
-    def doubts(self) -> list[str]:
-        return []
-
-    @cached_property
     def violations(self) -> set[tuple[str, str]]:
         return set()
 
     @cached_property
     def trials(self) -> dict[tuple[Load, int], Trial]:
         return {}
+
+    @property
+    def is_saved(self) -> bool:
+        """Whether an earlier class may have written the value."""
+        return (self.stamp is not None or self.use is STATE) and not self.is_read_back
 
     def loss(self) -> str:
         """Return how an object has lost a field while another took its default, as after a rename; empty: none has."""
@@ -118,7 +120,7 @@ class Trial(NamedTuple):
         """Read the value, but only once: trials within trials would take exponential time."""
         if (key := (load, id(value))) not in run.trials:
             own = copy(run)
-            own.unknown, own.gaps, own.doubts, own.violations = {}, [], [], run.violations
+            own.unknown, own.gaps, own.doubts, own.violations = {}, [], (), run.violations
             try:
                 run.trials[key] = cls(value, own, load(value, own))
             except Exception as error:  # noqa: BLE001  # `accept` raises it

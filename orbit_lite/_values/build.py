@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, Literal, LiteralString, NewType, TypeV
 
 from orbit_lite._values.base import Converter, Load, Run
 from orbit_lite._values.changes.members import narrowing
-from orbit_lite._values.changes.stamps import BLANK, word_for
+from orbit_lite._values.changes.stamps import BLANK, cut, word_for
 from orbit_lite._values.changes.upgrades import Owners, owners_of, upgrading
 from orbit_lite._values.classes import of_class, of_message, of_named_tuple, of_typed_dict
 from orbit_lite._values.containers import ANY, ARRAYS, MAPS, of_array, of_map
@@ -28,8 +28,8 @@ from orbit_lite._values.unions import of_union, tag_of
 from orbit_lite.errors import ConfigurationError
 
 _Default = Callable[[], Any] | None
-#: Words of a stamp for the types of fields, outermost first.
-_MOST_WORDS = 40
+#: Characters of a stamp for the types of fields, outermost first.
+_LONGEST_STAMP = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
         raise ConfigurationError(f"{name_of(annotation)} contains itself with ever new type arguments") from error
     owners, load_unchanged = tuple(builder.owners), converter.load
     words = [word for word in sorted(builder.words, key=builder.words.__getitem__) if word not in builder.tagged]
-    types = "-".join(words[kind == "state" : _MOST_WORDS])
+    types = cut("-".join(words[kind == "state" :]), _LONGEST_STAMP)
     own = owners[0] if kind != "value" and is_record(converter.cls) else None
 
     def stamp() -> str:
@@ -75,6 +75,16 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
     def adapting() -> Load:
         return Builder(is_adapting=True).build(annotation).load
 
+    def is_unchanged(run: Run) -> bool:
+        if run.stamp is not None and run.stamp != BLANK:
+            return f"{stamp()}-".startswith(f"{run.stamp}-")
+        if not run.is_saved:
+            return True
+        for table in owners:
+            if len(table) > (table is own) and any(table.values()):
+                return False
+        return not builder.is_mixed
+
     def may_adapt(run: Run) -> bool:
         may_have_tag = builder.has_maps or any(len(gap.unknown) == 1 for gap in run.gaps)
         return may_have_tag or any(any(table.values()) for table in owners)
@@ -82,7 +92,7 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
     def load(value: Any, run: Run) -> Any:
         """Most values were written by today's classes. Only the others pay for the converters that adapt them."""
         try:
-            if run.stamp is None or run.stamp == BLANK or f"{stamp()}-".startswith(f"{run.stamp}-"):
+            if is_unchanged(run):
                 made = load_unchanged(value, run)
                 if not (run.gaps and may_adapt(run)):
                     return made
@@ -105,12 +115,12 @@ class Builder:
     """Makes the converters of an annotation's parts. is_adapting: they also read what earlier classes wrote.
 
     has_hooks, owners, is_exact: see Conversion. field: the one that is being built. words: for a stamp, with
-    their depth. tagged: those of them whose values carry a tag.
+    their depth. tagged: those of them whose values carry a tag. is_mixed: a union also has members without one.
     """
 
     def __init__(self, *, is_adapting: bool = False) -> None:
         self.is_adapting, self.is_exact = is_adapting, True
-        self.has_hooks = self.has_maps = self._is_pydantic = False
+        self.has_hooks = self.has_maps = self.is_mixed = self._is_pydantic = False
         self.owners: list[Owners] = []
         self.field, self._depth = "", 0
         self.words: dict[str, int] = {}
@@ -176,8 +186,11 @@ class Builder:
 
     def _union(self, annotation: Any, default: _Default) -> Converter:
         members = list(dict.fromkeys(_members(annotation, self._value_of)))
-        if len({*members} - {NoneType}) > 1:
-            self.tagged.update(word_for(self.field, tag) for tag in map(tag_of, members) if tag)
+        if len(tags := [tag_of(member) for member in members if member is not NoneType]) > 1:
+            self.tagged.update(word_for(self.field, tag) for tag in tags if tag)
+            if any(tags) and not all(tags):  # its plain values need a stamp, to show that they have lost no tag
+                self.is_mixed = True
+                self.words.setdefault(word_for(self.field, "|"), self._depth)
         return of_union(annotation, members, self.build, default, self.field if self.is_adapting else None)
 
     def _once(self, annotation: Any, origin: Any, make: Callable[[], Converter]) -> Converter:

@@ -12,7 +12,7 @@ from typing import Any
 from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.base import ARGUMENT, RESULT, Run, placed, refused
 from orbit_lite._values.build import Conversion, conversion_of
-from orbit_lite._values.changes.stamps import BLANK, INPUT
+from orbit_lite._values.changes.stamps import INPUT, UNDECIDED, on_doubt
 from orbit_lite._values.hints import prepared
 from orbit_lite._values.notes import difference, note_of, noted
 from orbit_lite._values.plain import ANYTHING, Misfit, Plain, plain_of
@@ -66,8 +66,13 @@ class Form:
             run = Run(ARGUMENT) if is_argument else Run(RESULT, is_verbatim=True)
             run.stamp, run.is_checking = None if stamp == INPUT else stamp, is_argument or stamp == INPUT
             made = self.conversion.load(value, run)
-            if run.stamp is not None and (problem := run.loss() or "; ".join(run.doubts[:1])):
-                raise Misfit(problem)
+            if run.stamp is not None:
+                if problem := run.loss():
+                    raise Misfit(problem)
+                for doubt in run.doubts:
+                    if doubt.endswith(UNDECIDED):
+                        raise Misfit(doubt)
+                    on_doubt.get()(doubt)
         except Exception as error:  # the constructors of users' classes may raise anything
             raise refused(name, error) from error
         return made
@@ -79,7 +84,7 @@ class Form:
     def stamp_input(self, value: Json, stamp: str = "", *, is_argument: bool = False) -> str:
         """Return what to save beside JSON from a caller, who may have another class or none. stamp: the caller's."""
         try:
-            self.load(value, "", is_argument=is_argument, stamp=stamp or BLANK)
+            self.load(value, "", is_argument=is_argument, stamp=stamp or self.stamp())
             if not (is_argument or self.conversion.is_exact):
                 self.load(value, "", stamp=INPUT)
         except SerializationError:

@@ -12,6 +12,7 @@ from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any, TypeVar, get_args, get_type_hints
 
 from orbit_lite import _compat
+from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite._values.notes import note_of
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, SerializationError, Status, quote
@@ -151,7 +152,8 @@ class Method:
         try:
             for arg, (name, form) in zip(args, forms, strict=True):
                 stamp = note_of(arg).get("stamp", next(saved, ""))
-                taken.append(arg if form is None else form.load(arg, name, is_argument=True, stamp=stamp))
+                value = json_copy(arg, name) if stamp and isinstance(arg, int | float) else arg  # without its note
+                taken.append(value if form is None else form.load(value, name, is_argument=True, stamp=stamp))
         except SerializationError as error:
             raise refusal(self.name, self.owner, error.message, Status.INVALID_ARGUMENT) from error
         if len(self.fitting) < _REMEMBERED and all(form is None or form.is_known_by_type for _, form in forms):

@@ -31,7 +31,15 @@ class _Dict(dict[str, Any]):
     pass
 
 
-_NOTED: dict[type, type] = {str: _Text, list: _List, dict: _Dict}
+class _Int(int):
+    pass
+
+
+class _Float(float):
+    pass
+
+
+_NOTED: dict[type, type] = {int: _Int, float: _Float, str: _Text, list: _List, dict: _Dict}
 
 
 def noted(value: Any, note: _Note, run: Run) -> Any:
@@ -49,7 +57,7 @@ def note_of(value: object) -> _Note:
 
 
 def parts_of(value: Any, *, skip_plain: bool = False) -> Iterator[tuple[Path, Any]]:
-    """Yield a JSON value and all that is in it, with their paths. skip_plain: no numbers, and only texts with notes."""
+    """Yield a JSON value and all that is in it, with their paths. skip_plain: only scalars with notes."""
     skipped = _PLAIN if skip_plain else ()
     waiting: list[tuple[Path, Any]] = [((), value)]
     for path, part in waiting:

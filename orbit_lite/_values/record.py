@@ -24,7 +24,7 @@ Upgrade = Callable[[dict[str, Any]], Mapping[str, Any] | None]
 UPGRADES = "$upgrades"
 _START = f'{{"{UPGRADES}":'
 _ANNOTATED = f"{_START}{{".encode()
-_FIRST_NAME = re.compile(rb'(?:\{"\$upgrades":)?\{("[^"]*":)')
+_FIRST_NAME = re.compile(rb'(?:\{"\$upgrades":|\[*)\{("[^"\\]*":)')
 _STAMPED = re.compile(_FIRST_NAME.pattern + rb'"\$([\w-]+)",(?=\1)')
 
 
@@ -43,7 +43,7 @@ def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
 
 
 def with_stamp(data: bytes, stamp: str) -> bytes:
-    """Return the bytes from `pack` with this stamp, unless it is empty."""
+    """Return JSON with this stamp hidden in the object with which it begins, if there are both."""
     if not (stamp and (found := _FIRST_NAME.match(data))):
         return data
     return b'%b"$%b",%b' % (found[0], stamp.encode(), data[found.start(1) :])
@@ -54,6 +54,11 @@ def split_stamp(data: bytes) -> tuple[bytes, str]:
     if not (found := _STAMPED.match(data)):
         return data, ""
     return data[: found.start(1)] + data[found.end() :], found[2].decode()
+
+
+def hidden_stamp(text: str | bytes) -> str:
+    """Return only the stamp. A parser passes over it."""
+    return split_stamp(text.encode() if isinstance(text, str) else text)[1]
 
 
 def _unwritable(fields: dict[str, Any]) -> str:

@@ -1,8 +1,10 @@
 """One rule holds for every saved value when its class changes, and `actors check` foretells the outcome."""
 
 import asyncio
+import json
 from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
+from enum import Enum
 from types import SimpleNamespace
 from typing import Annotated, Any
 
@@ -10,12 +12,13 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from orbit_lite import DurableList, Indexed, OrbitError, actor, workflow
+from orbit_lite import DurableList, Indexed, OrbitClient, OrbitError, OrbitNode, actor, workflow
 from orbit_lite._actors import state
 from orbit_lite._admin.data.checking import Check
 from orbit_lite._admin.data.exporting import kept_answers
 from orbit_lite._admin.data.repair import with_fields
 from orbit_lite._admin.data.saved import scan
+from orbit_lite._values.changes.stamps import _log_doubt
 from orbit_lite._values.forms import Form
 from orbit_lite.converters.records import change_from_proto
 from orbit_lite.testing import MemoryNode
@@ -30,6 +33,7 @@ PLACES = {
     "event": "events",
     "later": "scheduled call 'later'",
     "answer": "kept answer of `answer`",
+    "outcome": "its outcome",
     "result": "run 'result'",
     **{name: f"run '{name}'" for name in RUNS},
     "untaken": "signal 'untaken'",
@@ -89,11 +93,21 @@ def release(cls, hint, upgrades, value, seen):
     return Shop, Owner
 
 
+def returning(value, hint):
+    async def function() -> hint:
+        return value
+
+    return function
+
+
 async def findings_of(node, classes):
     found = []
     check, storage = (
         Check(classes, (), found.append),
-        SimpleNamespace(journal=node.records, store=node._wiring.storage.store),
+        SimpleNamespace(
+            journal=node.records if isinstance(node, MemoryNode) else node.actors.transactions.records,
+            store=node._wiring.storage.store,
+        ),
     )
     async for parts in scan(storage):
         for part in parts:
@@ -118,7 +132,7 @@ class Change:
     is_lossy: bool = False
 
 
-async def deploy(change, *, has_stamps=True, is_warning=False):
+async def deploy(change, *, has_stamps=True, is_warning=False, resumes=False):
     """Return what each place holds after the change, and the places in which a check has found a problem."""
     seen, one, other = {}, type(change.old), type(change.new)
     old, owner = release(one, one | (change.before or one), change.had, change.old, seen)
@@ -135,6 +149,8 @@ async def deploy(change, *, has_stamps=True, is_warning=False):
                 await node.actor(old, place).save(place)
             await node.launch(node.actor(old, "result").result, id="result")
             await node.actor(old, "answer", idempotency_key="key").answer()
+            await node.transact(returning(change.old, one | (change.before or one)), id="id")
+            assert "$" not in (await node.outcome("id")).result
             await asyncio.sleep(5)
             await node.restart()
 
@@ -142,6 +158,10 @@ async def deploy(change, *, has_stamps=True, is_warning=False):
         subjects = {found.subject for found in await findings_of(node, classes) if found.is_warning == is_warning}
         await node.restart(actors=classes)
         await asyncio.sleep(60)
+
+        for place in RUNS * resumes:
+            await node.get_run(node.actor(new, place).flow, place).resume()
+            await asyncio.sleep(1)
 
         async def event():
             async with node.events(node.actor(new, "event")) as events:
@@ -151,6 +171,7 @@ async def deploy(change, *, has_stamps=True, is_warning=False):
             "state": node.actor(new, "state").read("state"),
             "item": node.actor(new, "item").read("item"),
             "event": event(),
+            "outcome": node.transact(returning(None, (change.after or other) | other), id="id"),
             "answer": node.actor(new, "answer", idempotency_key="key").answer(),
             "result": node.get_run(node.actor(new, "result").result, "result").result(),
         }.items():
@@ -201,7 +222,8 @@ def test_a_value_keeps_its_meaning_in_every_place_or_the_check_says_so(change, h
     seen, reported = run(deploy(change, has_stamps=has_stamps))
     if change.is_lossy:  # a state or item keeps the old field, so an upgrade can still follow
         assert seen == dict.fromkeys(PLACES, REFUSED) | {"state": change.new, "item": change.new}
-        assert reported == PLACES.keys() - (set() if has_stamps else {"untaken"})
+        unnamed = ({"outcome"} if change.before else set()) if has_stamps else {"untaken", "outcome"}
+        assert reported == PLACES.keys() - unnamed
     else:
         assert (seen, reported) == (dict.fromkeys(PLACES, change.new), set())
 
@@ -209,7 +231,7 @@ def test_a_value_keeps_its_meaning_in_every_place_or_the_check_says_so(change, h
 async def test_a_member_that_has_left_its_union_is_never_read_as_another():
     seen, reported = await deploy(Change(sale("cents", name="Refund")(5), CENTS(), before=CENTS))
     del seen["untaken"], seen["taken"]  # a signal has no tag, and any class with its fields may take it
-    assert (set(seen.values()), reported) == ({REFUSED}, seen.keys())
+    assert (set(seen.values()), reported) == ({REFUSED}, seen.keys() - {"outcome"})
 
 
 async def test_of_two_members_with_the_same_fields_the_stamp_names_one_and_nothing_else_does():
@@ -220,12 +242,14 @@ async def test_of_two_members_with_the_same_fields_the_stamp_names_one_and_nothi
 
 
 @pytest.mark.parametrize("price", [Decimal("1.5"), "1.5"])
-async def test_a_field_that_joins_a_union_with_text_keeps_its_type(price):
+async def test_a_field_that_joins_a_union_with_text_keeps_its_type(price, caplog):
+    _log_doubt.cache_clear()
     old, new = (make_dataclass("Sale", [("price", hint | None, None)]) for hint in (type(price), Decimal | str))
     change = Change(old(price), new(price), upgrades=(lambda _: None,))
     assert await deploy(change) == (dict.fromkeys(PLACES, change.new), set())
     _, warned = await deploy(change, has_stamps=False, is_warning=True)
-    assert warned >= PLACES.keys() - {*RUNS}
+    assert warned >= PLACES.keys() - {"outcome"}
+    assert "stays plain JSON in Sale.price" in caplog.text
 
 
 async def test_an_upgrade_that_keeps_the_names_applies_once_or_pauses_the_run():
@@ -233,8 +257,50 @@ async def test_an_upgrade_that_keeps_the_names_applies_once_or_pauses_the_run():
     change = Change(CENTS(5), CENTS(500), upgrades, had=upgrades)
     assert await deploy(change, is_warning=True) == (dict.fromkeys(PLACES, CENTS(500)), set())
     seen, warned = await deploy(change, has_stamps=False, is_warning=True)
-    assert warned >= PLACES.keys() - {*RUNS}
+    assert warned >= PLACES.keys() - {*RUNS, "outcome"}
     assert [seen[place] for place in ("argument", "step", "child")] == [REFUSED] * 3
+    seen, _ = await deploy(Change(CENTS(5), CENTS(5), had=upgrades), has_stamps=False, resumes=True)
+    assert seen == dict.fromkeys(PLACES, CENTS(5))
+
+
+async def test_a_value_of_many_types_keeps_the_last_one():
+    def wide(last):
+        fields = [(name, (last if name == "h" else Decimal) | None, None) for name in "abcdefgh"]
+        return make_dataclass("Sale", fields)(h=Decimal(1))
+
+    change = Change(wide(Decimal), wide(Decimal | str))
+    assert await deploy(change, is_warning=True) == (dict.fromkeys(PLACES, change.new), set())
+
+
+async def test_text_that_a_union_has_saved_is_in_no_doubt():
+    value = make_dataclass("Sale", [("price", Decimal | str, "")])("1")
+    assert await deploy(Change(value, value), is_warning=True) == (dict.fromkeys(PLACES, value), set())
+
+
+@pytest.mark.real_loop
+@pytest.mark.parametrize("store", ["log", pytest.param("database", marks=pytest.mark.slow)])
+async def test_the_check_reads_answers_and_outcomes_in_every_store(store, request, tmp_path):
+    def till(cls):
+        @actor("Till")
+        class Till:
+            state: sale("cents", name="Drawer")
+
+            async def sell(self) -> cls:
+                self.state.cents += 1
+                return cls(1)
+
+        return Till
+
+    old = till(euros := sale("euros"))
+    options = {"data_dir": tmp_path} if store == "log" else {"state": request.getfixturevalue("database_url")}
+    async with OrbitNode(port=0, actors=[old], **options) as node, OrbitClient(node.url) as client:
+        await client.actor(old, "no key").sell()
+        await client.actor(old, "key", idempotency_key="k").sell()
+        await client.transact(returning(euros(1), euros), id="id")
+        assert (await client.outcome("id")).result == '{"euros":1}'
+        found = await findings_of(node, [till(sale("cents"))])
+    told = {one.actor.key.value: one.is_warning for one in found if "would lose `euros`" in one.problem}
+    assert told == {"no key": True, "key": False, "id": False}
 
 
 async def test_json_from_a_caller_may_have_other_fields_than_the_class():
@@ -294,14 +360,15 @@ async def test_an_index_follows_the_upgrades_that_another_type_declares():
 
 
 @pytest.mark.parametrize("key", [None, "key"])
-async def test_a_scheduled_call_has_a_stamp_that_its_actor_does_not_see(key):
+@pytest.mark.parametrize(("value", "plain"), [(Decimal(1), "1"), (Enum("Size", "S").S, 1)])
+async def test_a_scheduled_call_has_a_stamp_that_its_actor_does_not_see(key, value, plain):
     def shop(hint):
         @actor("Shop")
         class Shop:
             state: CENTS
 
             async def plan(self):
-                self.context.later("take", Decimal(1), after=9, to=self.context.actor(Shop, 1, idempotency_key=key))
+                self.context.later("take", value, after=9, to=self.context.actor(Shop, 1, idempotency_key=key))
 
             async def planned(self):
                 return [one.call.arguments for one in await self.context.recorded()]
@@ -312,14 +379,14 @@ async def test_a_scheduled_call_has_a_stamp_that_its_actor_does_not_see(key):
         return Shop
 
     seen = []
-    async with MemoryNode(actors=[shop(Decimal)]) as node:
+    async with MemoryNode(actors=[shop(type(value))]) as node:
         await node.actor("Shop", 0).invoke("plan")
-        assert await node.actor("Shop", 0).invoke("planned") == ['["1"]']
-        await node.restart(actors=[shop(Decimal | str)])
+        assert await node.actor("Shop", 0).invoke("planned") == [json.dumps([plain])]
+        await node.restart(actors=[shop(type(value) | type(plain))])
         await asyncio.sleep(10)
-        assert seen == [Decimal(1)]
-        await node.actor("Shop", 1).invoke("take", "1", idempotency_key="key")
-    assert seen == [Decimal(1)] + ["1"] * (key is None)
+        assert seen == [value]
+        await node.actor("Shop", 1).invoke("take", plain, idempotency_key="key")
+    assert seen == [value] + [plain] * (key is None)
 
 
 def test_each_object_in_a_state_gets_an_upgrade_once_also_when_an_operator_sets_a_field():

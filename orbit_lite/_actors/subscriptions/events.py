@@ -17,8 +17,10 @@ import re
 from base64 import b64encode
 from typing import Final, NamedTuple
 
-from orbit_lite._values.changes.stamps import BLANK
+from orbit_lite._values.changes.stamps import BLANK, cut
+from orbit_lite._values.record import hidden_stamp, with_stamp
 from orbit_lite.errors import ClusterError, InvocationFailed, ParseError, quote
+from orbit_lite.model import JsonText
 from orbit_lite.model._limits import LARGEST_EVENT
 from orbit_lite.model._rows import SpaceChange
 
@@ -83,16 +85,17 @@ def _fields(data: bytes, count: int) -> list[str]:
     return fields
 
 
-def tag_with(random: str, stamp: str) -> str:
-    """Return the tag of a cursor, with as many words of the stamp as fit. random: hex digits."""
+def stamped(text: str, random: str, stamp: str) -> tuple[str, str]:
+    """Return an event's text and tag. A stamp that is too long for the tag hides in the text. random: 12 hex digits."""
     if stamp in ("", BLANK):
-        return random
-    return f"{b64encode(bytes.fromhex(random), b'ab').decode()}-{stamp}-"[: _LONGEST_TAG + 1].rpartition("-")[0]
+        return text, random
+    tag = cut(f"{b64encode(bytes.fromhex(random), b'ab').decode()}-{stamp}", _LONGEST_TAG)
+    return with_stamp(text.encode(), stamp).decode() if tag.endswith(BLANK) else text, tag
 
 
-def stamp_in(cursor: str) -> str:
-    """Return the stamp of the event with this cursor."""
-    return "".join(cursor.split("-", 2)[2:]) or BLANK
+def stamp_in(cursor: str, text: JsonText) -> str:
+    """Return the stamp of an event."""
+    return (cursor.endswith(BLANK) and hidden_stamp(text)) or "".join(cursor.split("-", 2)[2:]) or BLANK
 
 
 def key_after(number: int) -> bytes:

@@ -205,7 +205,7 @@ class Subscription(Generic[_Item]):
             if self._form is not None and self._topic.method:
                 value = self._form.load(value, "the result")
             elif self._form is not None:
-                value = self._form.load(value, f"the event {update.cursor}", stamp=stamp_in(update.cursor))
+                value = self._form.load(value, f"the event {update.cursor}", stamp=stamp_in(update.cursor, update.text))
         return cast("_Item", value if self._topic.method else (update.cursor or None, value))
 
     def _take_begin(self, reader: _Reader) -> bool:

@@ -18,7 +18,7 @@ from orbit_lite._actors.idempotency import step_of
 from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, is_abandoned
 from orbit_lite._actors.transactions.locks import Locks
-from orbit_lite._actors.transactions.running import Run, run_transaction
+from orbit_lite._actors.transactions.running import Run, run_transaction, without_stamp
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
@@ -161,7 +161,7 @@ class Transactions:
         outcome = await self.recall(transaction) or await self.records.settle(transaction, is_final=True)
         if outcome.is_committed:
             await self.records.begin(transaction, self.records.index)  # raises if a restore may have undone it
-        return outcome
+        return without_stamp(outcome)
 
     async def settle(self, transaction: str) -> Outcome:
         """Like `outcome`, but a retry may still commit."""

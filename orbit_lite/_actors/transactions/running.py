@@ -15,6 +15,7 @@ from orbit_lite._actors.turns.scope import Joined, Scope, current_scope
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.forms import Form, form_of
+from orbit_lite._values.record import hidden_stamp, split_stamp, with_stamp
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError, StateUnavailable, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import Outcome
@@ -244,6 +245,8 @@ def _form_in(module: str, annotation: Any) -> Form | None:
 
 def _write(result: object, form: Form | None) -> str:
     written = render_json(result if form is None else form.dump(result, _RESULT), _RESULT)
+    if form is not None and (stamp := form.stamp()) not in ("", BLANK):
+        written = with_stamp(written.encode(), stamp).decode()
     if problem := outcome_problem(written):
         raise TransactionAborted(problem)
     return written
@@ -251,4 +254,9 @@ def _write(result: object, form: Form | None) -> str:
 
 def _read(text: str, form: Form | None) -> Any:
     value = parse_result(text)
-    return value if form is None else form.load(value, _RESULT, stamp=BLANK)
+    return value if form is None else form.load(value, _RESULT, stamp=hidden_stamp(text) or BLANK)
+
+
+def without_stamp(outcome: Outcome) -> Outcome:
+    """Return an outcome as programs see it."""
+    return Outcome(outcome.is_committed, split_stamp(outcome.result.encode())[0].decode())

@@ -24,7 +24,7 @@ from orbit_lite._actors.turns.repeats import Repeats, is_chosen
 from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
-from orbit_lite._store.answers import NOTE, Failure, failure_in
+from orbit_lite._store.answers import METHOD_OF, Failure, failure_in
 from orbit_lite._store.prepared import prepare
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.methods import Method
@@ -158,7 +158,7 @@ class DurableTurn:
                 if self._is_new(call, method):
                     return None, None
             answer = await records.answer(actor, call.id) or self._activation.answer(call.id)
-            mark = _mark_of(call.id) if key or answer else None
+            mark = key or (METHOD_OF + call.id if answer else None)
             used_for = None if mark is None else await records.answer(actor, mark)
             # Earlier releases have not saved the method. The rules may deny this caller another method's answer.
             if used_for and (answer is None or (used_for[0] == '"' and not used_for.startswith(f'"{call.method}"'))):
@@ -360,17 +360,18 @@ class DurableTurn:
         if call is None or not call.id:
             return self._activation.change()
         answers, notes = {call.id: answer}, self._repeats.add(call.id)
-        if not notes and (mark := _mark_of(call.id)):  # each attempt asks the records, so no activation need inherit it
-            form = getattr(self.turns.host.actor_type.methods.get(call.method), "result", None)
-            notes = {mark: f'"{call.method}"{"" if form is None else form.stamp()}'}
-        elif call.attempt:
+        form = getattr(self.turns.host.actor_type.methods.get(call.method), "result", None)
+        mark = None if notes else _mark_of(call.id)
+        if mark or (form is not None and delivery_of(call.id) is None):
+            notes[mark or METHOD_OF + call.id] = f'"{call.method}"{"" if form is None else form.stamp()}'
+        if call.attempt and not mark:  # with one, each attempt asks the records, so no activation need inherit it
             return self._activation.change(notes, answers)
         return self._activation.change(answers | notes)
 
 
 def _mark_of(call_id: str) -> str | None:
     """Return the id under which the method of a call is saved, if its caller has chosen its key or id."""
-    return f"{NOTE}method {call_id}" if is_chosen(call_id) else key_mark(call_id)
+    return METHOD_OF + call_id if is_chosen(call_id) else key_mark(call_id)
 
 
 def _is_always_kept(call: ActorCall) -> bool:

@@ -16,7 +16,7 @@ from weakref import ref
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.state import BadState
-from orbit_lite._actors.subscriptions.events import EVENTS, Head, tag_with
+from orbit_lite._actors.subscriptions.events import EVENTS, Head, stamped
 from orbit_lite._actors.turns.commits import Commits
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import refuse_change
@@ -252,7 +252,7 @@ class Turns:
         if rows.buffer.bytes_in_flight > LARGEST_IN_FLIGHT:
             raise OverloadedError("too many events wait to be saved: publish in a method, which waits for that")
         with rows.buffer.lock:
-            tag = tag_with(secrets.token_hex(6), "" if form is None else form.stamp())
+            text, tag = stamped(text, secrets.token_hex(6), "" if form is None else form.stamp())
             rows.write(EVENTS, Head.of(rows.buffer.header(EVENTS)).append(text, tag, keep))
 
     def draft(self, value: object) -> None:

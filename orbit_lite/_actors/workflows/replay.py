@@ -17,6 +17,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from hashlib import sha256
 from heapq import heappop, heappush
+from itertools import repeat
 from typing import Any
 from uuid import UUID
 
@@ -70,7 +71,7 @@ class Replay:
         clock: Callable[[], int],
         is_trial: bool = False,
     ) -> None:
-        arguments = method.take(parse_arguments(run.arguments), run.stamps)
+        arguments = method.take(parse_arguments(run.arguments), run.stamps or repeat(run.assumed))
         self.method, self.run, self.context = method, run, context
         self.history = History(run, rows, findings)
         self.onsets = Onsets()
@@ -359,7 +360,7 @@ class Replay:
         try:
             value = parse_result(row.result) if row.result else None
             if row.result and request.form is not None:
-                value = request.form.load(value, request.result_name, stamp=row.stamp)
+                value = request.form.load(value, request.result_name, stamp=row.stamp or self.run.assumed)
         except OrbitError as error:
             if row.stamp == INPUT:  # the sender is to blame
                 request.future.set_exception(error)

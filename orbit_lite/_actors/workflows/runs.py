@@ -134,12 +134,13 @@ class RunRow(_Row):
         launcher: the URI of the identity that has launched it, or its first ancestor; empty: unknown.
         stamps, stamp: those of its arguments and of its result; see `Form.stamp`.
         defaults: the arguments that its caller has left out. has_order: `asyncio.wait` gives it sets `InOrder`.
+        assumed: the stamp of its values that have none: BLANK once an operator has said that they lack no upgrade.
         was_warned: it has paused once, because the Python on which it began is unknown.
     """
 
     _texts = ("arguments", "result")
     _control = ("followers", "children", "look", "failed_at", "has_timed_out", "retried", "ticket")
-    _added = (*_control, "key", "stamps", "stamp", "launcher", "defaults", "has_order", "was_warned")
+    _added = (*_control, "key", "stamps", "stamp", "launcher", "defaults", "has_order", "was_warned", "assumed")
 
     id: str
     method: str
@@ -173,6 +174,7 @@ class RunRow(_Row):
     has_order: bool = False
     was_warned: bool = False
     ticket: list[Any] = field(default_factory=list)
+    assumed: str = ""
 
     @property
     def waits_for_children(self) -> bool:

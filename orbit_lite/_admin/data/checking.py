@@ -11,7 +11,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
-from itertools import repeat
+from itertools import chain
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
@@ -27,13 +27,15 @@ from orbit_lite._actors.workflows.loop import workflow_context
 from orbit_lite._actors.workflows.proof import replayed
 from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
-from orbit_lite._admin.data.import_checks import check_call, check_collection
+from orbit_lite._admin.data.exporting import TRANSACTION
+from orbit_lite._admin.data.import_checks import check_call, read_collection
 from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_result
-from orbit_lite._values.changes.stamps import BLANK, INPUT, WARY, word_for
+from orbit_lite._values.changes.stamps import BLANK, INPUT, on_doubt, word_for
 from orbit_lite._values.fields import is_record
 from orbit_lite._values.forms import Form, form_of
+from orbit_lite._values.record import hidden_stamp
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Change, LaterCall, NodeId
 from orbit_lite.model._rows import SpaceChange
@@ -60,12 +62,14 @@ class Check:
         self._types = types
         self._tell = tell
         self._collections: dict[str, dict[str, Declared]] = {}
+        self._classes: dict[str, list[type]] = {}
         #: The types whose instances get attributes that only a node can give them.
         self._incomplete: set[str] = set()
         for cls in classes:
             needed = _needed_by(cls)
             hosted = self.registry.register(cls, **dict.fromkeys(needed))
             self._collections[hosted.name] = {one.space: one for one in declare_collections(cls)}
+            self._classes[hosted.name] = _classes_near(hosted)
             if needed or hosted.activates:
                 self._incomplete.add(hosted.name)
         self._actor: AddressableReference | None = None
@@ -73,7 +77,6 @@ class Check:
         self._runs: dict[bytes, RunRow] = {}  # the actor's open ones, by uid
         self._steps: dict[bytes, list[StepRow]] = {}
         self._signals: list[Signal] = []  # that no run has taken yet
-        self._marks: dict[tuple[AddressableReference, str | None], str] = {}  # of keys whose answer follows
 
     async def add(self, part: Change) -> None:
         """Check a part of an actor; see ScanSavedResponse. Call `end` after the last one."""
@@ -84,30 +87,38 @@ class Check:
         for call in part.later:
             if self._is_wanted(call.target):
                 self.counts["calls"] += 1
-                if self._try(subject := f"scheduled call {quote(call.name)!r}", partial(self._check_call, call, BLANK)):
-                    self._try(subject, partial(self._check_call, call, WARY), is_warning=True)
+                self._try(f"scheduled call {quote(call.name)!r}", partial(self._check_call, call))
         if not self._is_wanted(actor):
             return
+        if actor.addressable_type == TRANSACTION and part.answers:
+            text, _ = part.answers.values()
+            if stamp := hidden_stamp(text):
+                self._check_by_stamp("its outcome", text, stamp)
         if state is not None:
             self.counts["states"] += 1
             self._try("state", partial(self._check_state, actor, state))
         if (hosted := self.registry.get(actor.addressable_type)) is not None and hosted.state is not None:
             for name, space in part.spaces.items():
                 self._add_space(hosted, name, space)
-            for call_id, text in part.answers.items():
-                if (mark := key_mark(call_id)) is None:
-                    self._marks[actor, call_id] = text
-                else:
-                    name, stamp = read_mark(self._marks.pop((actor, mark), None))
-                    self._check_result(f"kept answer of `{quote(name)}`", hosted, name, text, stamp)
+            if part.answers:
+                (call_id, text), (_, mark) = part.answers.items()
+                name, stamp = read_mark(
+                    mark
+                )  # without a key, only a retry asks again, and a busy actor always has some
+                self._check_result(
+                    f"kept answer of `{quote(name)}`", hosted, name, text, stamp, is_warning=not key_mark(call_id)
+                )
 
     async def end(self) -> None:
         """Check the open runs of the last actor."""
         for uid, run in self._runs.items():
             self.counts["runs"] += 1
+            token = on_doubt.set(partial(self._doubt, f"run {quote(run.id)!r}"))
             await self._check_run(run, self._steps.get(uid, []))
+            on_doubt.reset(token)
         for signal in self._signals if self._runs else ():
-            self._check_signal(signal)
+            if signal.stamp != INPUT and not signal.name.startswith("\0") and signal.value.startswith(("{", "[{")):
+                self._check_by_stamp(f"signal {quote(signal.name)!r}", signal.value, signal.stamp)
         self._signals.clear()
         self._told.clear()
         self._runs.clear()
@@ -121,13 +132,16 @@ class Check:
             self._told.add((subject, is_warning))
             self._tell(Finding(cast(AddressableReference, self._actor), subject, problem, is_warning))
 
-    def _try(self, subject: str, check: Callable[[], object], *, is_warning: bool = False) -> bool:
+    def _try(self, subject: str, check: Callable[[], object], *, is_warning: bool = False) -> None:
+        token = on_doubt.set(partial(self._doubt, subject))
         try:
             check()
         except OrbitError as error:
             self._note(subject, error.message, is_warning=is_warning)
-            return False
-        return True
+        on_doubt.reset(token)
+
+    def _doubt(self, subject: str, doubt: str) -> None:
+        self._note(subject, f"a value {doubt}", is_warning=True)
 
     def _hosted(self, actor: AddressableReference) -> ActorType:
         if (hosted := self.registry.get(actor.addressable_type)) is None:
@@ -145,7 +159,7 @@ class Check:
             raise InvocationFailed.because(f"{hosted.cls.__name__} saves no state any more")
         if hosted.canonical(actor, "") != actor:
             raise InvocationFailed.because(f"its key is {actor.key.kind.name.lower()}, so no call would reach it")
-        state = (codec := StateCodec(indexes.states)).read(record, with_doubts=True)
+        state = (codec := StateCodec(indexes.states)).read(record)
         for field in indexes.fields:
             field.key_in(state)
         collections = {name for one in self._collections[hosted.name].values() for name in (one.name, one.space)}
@@ -159,43 +173,37 @@ class Check:
     def _note_gaps(self, subject: str, name: str, codec: StateCodec) -> None:
         if loss := codec._run.loss():
             self._note(subject, f"{name} {loss}")
-        elif doubts := codec._run.doubts:
-            self._note(subject, f"{name} {doubts[0]}", is_warning=True)
         elif unknown := quote(", ".join(sorted({field for gap in codec.gaps for field in gap.unknown})), 200):
             problem = f"{name} has fields that the class lacks ({unknown}); if they were renamed, add an upgrade"
             self._note(subject, problem, is_warning=True)
         elif violations := codec._run.violations:
             self._note(subject, f"{name} violates a constraint: {quote(' '.join(min(violations)))}", is_warning=True)
 
-    def _check_result(self, subject: str, hosted: ActorType, name: str, text: str, stamp: str) -> None:
+    def _check_result(
+        self, subject: str, hosted: ActorType, name: str, text: str, stamp: str, *, is_warning: bool = False
+    ) -> None:
         if text and failure_in(text) is None and (method := hosted.methods.get(name)) is not None:
-            self._check_value(subject, "the result", method.result, text, stamp)
+            self._try(subject, lambda: method.read_result(parse_result(text), stamp), is_warning=is_warning)
 
     def _check_value(self, subject: str, name: str, form: Form | None, text: str, stamp: str) -> None:
-        def load(stamp: str) -> object:
-            return form and form.load(parse_result(text), name, stamp=stamp)
+        self._try(subject, lambda: form and form.load(parse_result(text), name, stamp=stamp))
 
-        if self._try(subject, partial(load, stamp)):
-            self._try(subject, partial(load, f"{stamp}-{WARY}"), is_warning=True)
-
-    def _check_signal(self, signal: Signal) -> None:
-        """The code has not reached the `wait` that names its type, so try the class of the name that it was sent as."""
-        if signal.stamp == INPUT or signal.name.startswith("\0") or not signal.value.startswith(("{", "[{")):
-            return
-        hosted, subject = self._hosted(cast(AddressableReference, self._actor)), f"signal {quote(signal.name)!r}"
-        for cls in _classes_near(hosted):
-            if word_for("", cls.__name__) in signal.stamp.split("-"):
-                form = form_of(cls if signal.value[0] == "{" else list[cls])  # type: ignore[valid-type]
-                self._check_value(subject, "its value", form, signal.value, signal.stamp)
+    def _check_by_stamp(self, subject: str, text: str, stamp: str) -> None:
+        """Only the code that reads a signal or an outcome names its type, so try the class that the stamp names."""
+        own = self._classes.get(cast(AddressableReference, self._actor).addressable_type)
+        for cls in own or chain(*self._classes.values()):
+            if word_for("", cls.__name__) in stamp.split("-") and word_for("", "dict") not in stamp:
+                form = form_of(cls if text[0] == "{" else list[cls])  # type: ignore[valid-type]
+                self._check_value(subject, "its value", form, text, stamp)
                 return
-        self._note(subject, "cannot be checked: its class is not known until a run waits for it", is_warning=True)
+        self._note(subject, "cannot be checked: its class is not known until it is read", is_warning=True)
 
     def _add_space(self, hosted: ActorType, name: str, space: SpaceChange) -> None:
         rows = cast("Mapping[bytes, bytes]", space.rows)
         if name == RUNS:
             runs = [*map(RunRow.read, rows.values())]
-            for ended in runs:
-                self._check_result(f"run {quote(ended.id)!r}", hosted, ended.method, ended.result, ended.stamp or BLANK)
+            for one in runs:
+                self._check_result(f"run {quote(one.id)!r}", hosted, one.method, one.result, one.stamp or BLANK)
             self._runs |= {bytes.fromhex(run.uid): run for run in runs if run.status not in ENDED}
         elif name == STEPS:  # it follows RUNS
             for key, data in rows.items():
@@ -205,19 +213,21 @@ class Check:
             self._signals += [Signal.read(data) for key, data in rows.items() if name == INBOX or key[:8] in self._runs]
         elif name == EVENTS:
             for _, cursor, text in map(Event.of, rows.values()):
-                self._check_value("events", f"the event {cursor}", hosted._events, text, stamp_in(cursor))
+                self._check_value("events", f"the event {cursor}", hosted._events, text, stamp_in(cursor, text))
         elif is_collection(name):
             self.counts["rows"] += len(rows)
             if (declared := self._collections[hosted.name].get(name)) is None:
                 hint = f"if it was renamed, write `saved_as={quote(name)!r}`"
                 self._note(f"collection {quote(name)}", f"the class lacks it; {hint}", is_warning=True)
-            elif self._try(f"collection {quote(name)}", partial(check_collection, declared, space)):
-                for key, data in rows.items():
-                    (codec := StateCodec(declared.values)).read(data, with_doubts=True)
-                    self._note_gaps(f"collection {quote(name)}", declared.row_name(key), codec)
+            else:
+                self._try(subject := f"collection {quote(name)}", partial(self._check_rows, subject, declared, space))
 
-    def _check_call(self, call: LaterCall, stamp: str) -> None:
-        check_call(self._hosted(call.target), call, repeat(stamp))
+    def _check_rows(self, subject: str, declared: Declared, space: SpaceChange) -> None:
+        for row, codec in read_collection(declared, space):
+            self._note_gaps(subject, row, codec)
+
+    def _check_call(self, call: LaterCall) -> None:
+        check_call(self._hosted(call.target), call)
 
     # ------------------------------------------------------------ runs
 
@@ -233,6 +243,7 @@ class Check:
             self._note(subject, f"cannot be checked without a node: {error!r}", is_warning=True)
             return
         context = workflow_context(instance.context.recorder)
+        context.run(on_doubt.set, on_doubt.get())
         try:
             replay = await replayed(
                 partial(Replay, method, instance, run, steps, context=context, clock=lambda: run.began)

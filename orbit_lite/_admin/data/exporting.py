@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
+from itertools import chain
 from typing import Final, TypeVar
 
-from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._admin.data.lines import end_line, line_of, start_line
 from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._store.dump import Part, Snapshot, parts_of
@@ -24,6 +24,7 @@ _T = TypeVar("_T")
 #: Bytes after which a chunk or a batch of parts ends, and what an actor counts besides its data.
 _CHUNK: Final = 1 << 18
 _PER_PART: Final = 250
+TRANSACTION: Final = "the transaction"
 
 
 def chunks_of(
@@ -74,14 +75,14 @@ def exported_parts(
 
 
 def kept_answers(journal: Journal, store: Store) -> AsyncGenerator[lite.ScanSavedResponse, None]:
-    """Yield what is kept for idempotency keys. Close it at the end. Raises OrbitError."""
+    """Yield each kept answer with its mark, and each outcome as that of an actor TRANSACTION. Close it at the end."""
 
     def batches(opening: AbstractContextManager[Snapshot]) -> Generator[lite.ScanSavedResponse, None, None]:
         batch, size = [], 0
         with opening as snapshot:
-            for actor, call, text in snapshot.answers():
-                if key_mark(call) or call[1:].isalnum():  # no call that one with a key has caused
-                    batch.append(lite.RecordChange(actor, answers=[call, text]))
+            outcomes = ((f"{TRANSACTION}:s:{id}", id, text, "") for id, text in snapshot.outcomes())
+            for actor, call, text, mark in chain(snapshot.answers(), outcomes):
+                batch.append(lite.RecordChange(actor, answers=[call, text, "", mark]))
                 if (size := size + _PER_PART + len(text)) >= _CHUNK:
                     yield lite.ScanSavedResponse(batch)
                     batch, size = [], 0

@@ -9,7 +9,7 @@ from typing import Any, Final, cast
 from orbit_lite._actors.collections.discovery import Declarable
 from orbit_lite._actors.registry import ActorType
 from orbit_lite._actors.scheduled.schedule import without_key
-from orbit_lite._actors.state import StateCodec, StateType
+from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
@@ -110,9 +110,6 @@ class Checks:
         if name not in self._declared:
             members = [value for _, value in inspect.getmembers_static(actor_type.cls) if isinstance(value, Declarable)]
             self._declared[name] = {one._declared.space: one._declared for one in members if one._declared}
-        for space_name, space in part.spaces.items():
-            if (declared := self._declared[name].get(space_name)) is not None:
-                check_collection(declared, space)
         return () if part.state is None else self._editor.index_keys(name, part.state)
 
     def _oddities(self, part: Part) -> Iterator[tuple[str, bool]]:
@@ -123,10 +120,13 @@ class Checks:
             if is_close or name in self._types:
                 yield problem, is_close
         if (hosted := registry.get(name)) is not None and hosted.state is not None:
-            yield from _unknown_fields(hosted.state, [part.state])
+            if part.state:
+                (codec := StateCodec(hosted.state)).read(part.state)
+                yield from _unknown_fields(codec)
             for space_name, space in part.spaces.items():
                 if (declared := self._declared[name].get(space_name)) is not None:
-                    yield from _unknown_fields(declared.values, space.rows.values())
+                    for _, codec in read_collection(declared, space):
+                        yield from _unknown_fields(codec)
                 elif is_collection(space_name):
                     yield _unknown(f"{name} has no collection", space_name, self._declared[name])
                 elif space_name == RUNS:
@@ -147,12 +147,8 @@ def _unknown(problem: str, name: str, known: Iterable[str]) -> tuple[str, bool]:
     return f"{problem} {quote(name)!r}{meant and f' (did you mean {meant}?)'}", bool(meant)
 
 
-def _unknown_fields(states: StateType, records: Iterable[bytes | None]) -> Iterator[tuple[str, bool]]:
-    for record in filter(None, records):
-        (codec := StateCodec(states)).read(record)
-        yield from (
-            _unknown(f"{gap.cls} has no field", name, gap.missing) for gap in codec.gaps for name in gap.unknown
-        )
+def _unknown_fields(codec: StateCodec) -> Iterator[tuple[str, bool]]:
+    return (_unknown(f"{gap.cls} has no field", name, gap.missing) for gap in codec.gaps for name in gap.unknown)
 
 
 def _unknown_workflows(hosted: ActorType, space: SpaceChange) -> Iterator[tuple[str, bool]]:
@@ -188,8 +184,8 @@ def _check_run_rows(name: str, space: SpaceChange) -> None:
             raise ParseError(f"collection {name!r} has a damaged row at {key.hex()}: {quote(str(error))}") from None
 
 
-def check_collection(declared: Declared, space: SpaceChange) -> None:
-    """Raise OrbitError unless the collection loads this header and these rows."""
+def read_collection(declared: Declared, space: SpaceChange) -> Iterator[tuple[str, StateCodec]]:
+    """Yield the name of each row, and the codec that has read it. Raises OrbitError, also for the header."""
     try:
         declared.check_header(space.header or b"")
     except (ValueError, TypeError):
@@ -197,12 +193,13 @@ def check_collection(declared: Declared, space: SpaceChange) -> None:
     for key, value in space.rows.items():
         row = declared.row_name(key)
         try:
-            declared.values.load(value or b"")
+            (codec := StateCodec(declared.values)).read(value or b"")
         except OrbitError as error:
             raise ParseError(f"{row}: {error.message}") from error
+        yield row, codec
 
 
-def check_call(hosted: ActorType, call: LaterCall, stamps: Iterable[str] = UNSTAMPED) -> None:
+def check_call(hosted: ActorType, call: LaterCall) -> None:
     """Raise OrbitError unless the class takes this scheduled call."""
     call = without_key(call)
     name, arguments = call.method, call.arguments
@@ -217,4 +214,4 @@ def check_call(hosted: ActorType, call: LaterCall, stamps: Iterable[str] = UNSTA
     method = hosted.method(name)
     if method.gives_many:
         raise method.refuse_form()
-    method.take(parse_arguments(arguments), stamps)
+    method.take(parse_arguments(arguments), UNSTAMPED)

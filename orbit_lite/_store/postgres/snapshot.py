@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final
 
+from orbit_lite._store.answers import METHOD_OF
 from orbit_lite._store.dump import Choice, Snapshot, StoredActor
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.postgres.connection import Connection
@@ -25,7 +26,14 @@ SELECT * FROM (
 """
 _ACTORS: Final = "SELECT id, name, version, state, spaces FROM {} WHERE id >= :start AND id < :end AND version > 0"
 _ROWS: Final = "SELECT id, value FROM $schema.actor_rows WHERE id >= :start AND id < :end"
-_ANSWERS: Final = "SELECT id, result FROM $schema.answers WHERE id >= :start AND id < :end AND result IS NOT NULL"
+_ANSWERS: Final = f"""
+SELECT id, result, (
+    SELECT result FROM $schema.answers
+    WHERE id = CASE WHEN substr(kept.id, 1, 1) = '=' AND substr(kept.id, 67, 1) = ' ' AND substr(kept.id, 34, 1) != ' '
+    THEN substr(kept.id, 1, 33) || substr(kept.id, 67) ELSE '{METHOD_OF}' || kept.id END
+) AS mark FROM $schema.answers kept WHERE id >= :start AND id < :end
+"""
+_OUTCOMES: Final = "SELECT id, result FROM $schema.transactions WHERE id >= :start AND id < :end AND length(result) > 4"
 _CALLS: Final = (
     "SELECT actor_id, id, actor, body FROM $schema.calls"
     " WHERE actor_id >= :start AND actor_id < :end AND (actor_id > :start OR id > :number)"
@@ -66,11 +74,15 @@ class _PostgresSnapshot:
             yield from ((actor.decode(), lite.RecordedCall.FromString(body)) for _, _, actor, body, _ in rows)
             start, number = rows[-1][:2]
 
-    def answers(self) -> Iterator[tuple[str, str, str]]:
-        for key, result, _ in self._by_id(_ANSWERS, "result", b"=", b">"):
-            if len(key) <= PLAIN:  # a longer one has lost the end of its actor's name
-                call, _, actor = key.decode().rpartition(" ")[0].partition(" ")
-                yield actor, call, result.decode()
+    def answers(self) -> Iterator[tuple[str, str, str, str]]:
+        for key, result, mark, _ in self._by_id(_ANSWERS, "result", b"", b"\xff"):
+            if result and mark and len(key) <= PLAIN:  # a longer one has lost the end of its actor's name
+                names, _, size = key.decode().rpartition(" ")
+                yield names[-int(size) :], names[: -int(size) - 1], result.decode(), mark.decode()
+
+    def outcomes(self) -> Iterator[tuple[str, str]]:
+        for key, result, _ in self._by_id(_OUTCOMES, "result", b"", b"\xff"):
+            yield key.decode(errors="replace"), result.decode()
 
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]:
         for row_id, value, _ in self._by_id(_ROWS, "value", space.id + space.floor, past(space.id)):

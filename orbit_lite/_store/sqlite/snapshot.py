@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
+from orbit_lite._store.answers import METHOD_OF
 from orbit_lite._store.dump import Choice, Snapshot, StoredActor
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.rows import unpack_spaces
@@ -59,11 +60,16 @@ class _SqliteSnapshot:
         for actor, call in self._execute(query, values):
             yield actor, lite.RecordedCall.FromString(call)
 
-    def answers(self) -> Iterator[tuple[str, str, str]]:
+    def answers(self) -> Iterator[tuple[str, str, str, str]]:
         return self._execute(
-            "SELECT actor, call, result FROM results WHERE call LIKE '=%' AND actor != '' AND result != ''"
-            " ORDER BY span, call"
+            "SELECT actor, kept.call, kept.result, mark.result FROM results kept CROSS JOIN results mark"
+            " USING (span, actor) WHERE actor != '' AND mark.call = CASE WHEN kept.call LIKE '=%'"
+            " AND length(kept.call) = 66 THEN substr(kept.call, 1, 33) ELSE ? || kept.call END",
+            (METHOD_OF,),
         )
+
+    def outcomes(self) -> Iterator[tuple[str, str]]:
+        return self._execute("SELECT call, result FROM results WHERE actor = '' AND result LIKE '%$%'")
 
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]:
         return self._tables.scan_rows(space.id, space.floor, None, is_reversed=False)

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from orbit_lite._values.base import ARGUMENT, STATE, Load, Run, Trial
-from orbit_lite._values.changes.stamps import WARY, word_for
-from orbit_lite._values.plain import Misfit, shown
+from orbit_lite._values.changes.stamps import BLANK, word_for
+from orbit_lite._values.plain import Misfit
 from orbit_lite.errors import quote
 
 
@@ -34,7 +34,7 @@ def widening(field: str, tagged: Mapping[str, Load], load: Load) -> Load:
     def load_widened(value: Any, run: Run) -> Any:
         if value is None or (isinstance(value, dict) and len(value) == 1 and value.keys() <= tagged.keys()):
             return load(value, run)
-        words = (run.stamp or "").split("-")
+        words = (run.stamp or BLANK).split("-")
         if named := [Trial.of(tagged[tag], value, run) for tag in tagged if word_for(field, tag) in words]:
             best = min(named, key=lambda trial: trial.distance)  # `list[Bid]` names both of `Bid | list[Bid]`
             if best.error is None or run.as_saved is None:  # else an upgrade has replaced the value
@@ -43,8 +43,8 @@ def widening(field: str, tagged: Mapping[str, Load], load: Load) -> Load:
         if not fitting:
             return load(value, run)
         if (plain := Trial.of(load, value, run)).error is None:
-            if WARY in words:
-                run.doubts.append(f"has {shown(value)}, which stays plain JSON even if it was saved as {fitting[0]}")
+            if run.is_saved and BLANK in words:
+                run.doubts += (f"stays plain JSON{field and f' in {field}'}, even if it was saved as {fitting[0]}",)
             return plain.accept(run)
         if len(fitting) > 1:
             raise Misfit(f'may be {" or ".join(fitting)}, and does not say which, as {{"{fitting[0]}": …}} would')

@@ -1,13 +1,17 @@
 """A stamp is saved beside a value, and says what its JSON does not: which classes wrote it, after how many upgrades.
 
 It is words joined by "-". A word is a digest of four characters: of the actor type or collection that declares a
-class's upgrades, followed by their number; or of a field and its type. A word that is missing means "not known", so a
-stamp may be cut.
+class's upgrades, followed by their number; or of a field and its type. A stamp that was cut ends with BLANK.
+
+A value without a whole stamp may have two readings. It gets that of an unchanged class, and `on_doubt` hears of it.
 """
 
 from __future__ import annotations
 
+import logging
 from base64 import b64encode
+from collections.abc import Callable
+from contextvars import ContextVar
 from functools import lru_cache
 from hashlib import sha256
 from itertools import repeat
@@ -17,10 +21,23 @@ from typing import Final
 BLANK: Final = "_"
 #: A caller's JSON that never matched the class, so no change of the class is to blame.
 INPUT: Final = "_input"
-#: A word that `actors check` adds, to learn of all that the other words leave in doubt.
-WARY: Final = "_wary"
 #: For the arguments of a scheduled call. Those that need a stamp have it as a note.
 UNSTAMPED: Final = repeat(BLANK)
+#: Ends the error for such a value in a run, which has an operator to ask.
+UNDECIDED: Final = "if it has, `resume` the run; if not, let the run end under code without that upgrade"
+
+
+@lru_cache(256)  # so each is logged once
+def _log_doubt(doubt: str) -> None:
+    logging.getLogger("orbit_lite.actors").warning("a saved value %s; `orbit-lite actors check` lists them", doubt)
+
+
+on_doubt: ContextVar[Callable[[str], None]] = ContextVar("orbit_lite.on_doubt", default=_log_doubt)
+
+
+def cut(stamp: str, size: int) -> str:
+    """Return as much of a stamp as fits into so many characters."""
+    return stamp if len(stamp) <= size else f"{stamp[: size - 1].rpartition('-')[0]}-{BLANK}"
 
 
 @lru_cache(4096)

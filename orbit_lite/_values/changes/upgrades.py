@@ -13,7 +13,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from orbit_lite._values.base import ARGUMENT, Load, Run, Trial
-from orbit_lite._values.changes.stamps import WARY, count_in
+from orbit_lite._values.changes.stamps import UNDECIDED, count_in
 from orbit_lite._values.fields import fields_of
 from orbit_lite._values.notes import parts_of
 from orbit_lite._values.plain import Misfit
@@ -70,11 +70,12 @@ def upgrading(cls: type, load: Load) -> Load:
         versions = [version for version in versions if len(version[0].keys() - names) == fewest]
         fields, skipped = min(versions, key=lambda version: Trial.of(load, version[0], run).distance)
         run.has_generated |= fields is not value
-        for upgrade in skipped if stamp == "" or (WARY in (stamp or "") and not has_had(owners, stamp)) else ():
+        for upgrade in skipped if run.is_saved and not has_had(owners, stamp) else ():
             with suppress(Misfit):
                 if _without_changes(value, _applied(value, upgrade, names)) != value:
                     name = getattr(upgrade, "__name__", "")
-                    run.doubts.append(f"has a {cls.__name__} that may or may not have had the upgrade {name}")
+                    doubt = f"has a {cls.__name__} that may or may not have had the upgrade {name}"
+                    run.doubts += (f"{doubt}: {UNDECIDED}" if run.stamp == "" else doubt,)
         return Trial.of(load, fields, run).accept(run)
 
     return load_upgraded

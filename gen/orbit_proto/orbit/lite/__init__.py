@@ -4147,7 +4147,7 @@ class TransactionOutcome(_orbit.Message):
 
 @_orbit.message('orbit.lite.ScanSavedRequest')
 class ScanSavedRequest(_orbit.Message):
-    """Without types: all. answers: end with parts that have only what is kept for idempotency keys, of all types."""
+    """Without types: all. answers: end with parts that have only a kept answer and its mark, of all types."""
 
     types: list[str] = _orbit.field(1, 'string')
     answers: bool = _orbit.field(2, 'bool')

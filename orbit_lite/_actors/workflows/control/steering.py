@@ -22,6 +22,7 @@ from orbit_lite._actors.workflows.execution import new_replay
 from orbit_lite._actors.workflows.history import Findings
 from orbit_lite._actors.workflows.proof import catch_up
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow
+from orbit_lite._values.changes.stamps import BLANK, UNDECIDED
 from orbit_lite.errors import (
     InvocationFailed,
     OrbitError,
@@ -66,6 +67,8 @@ class Steering:
             if run.id not in self._runs.executions:
                 tell_parents(self._runs, run, [run.parent, *run.followers] if run.problem else [])
                 was_paused = run.status == "paused"
+                if was_paused and UNDECIDED in run.problem:
+                    run.assumed = BLANK
                 run.status, run.problem, run.losses = "running", "", 0
                 if was_paused:
                     await Queueing(self._runs).enter(run)
