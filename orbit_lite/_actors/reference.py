@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
@@ -46,6 +47,8 @@ _Args = TypeVarTuple("_Args")
 
 _INDEXES = "__orbit_indexes__"
 _KEY = "an idempotency key"
+
+_log = logging.getLogger("orbit_lite.actors")
 
 
 class _Durable(Protocol[_State]):
@@ -429,8 +432,11 @@ class ActorContext(ActorAccess):
                 raise Misuse("an idempotency key names one call, so it cannot be repeated with `every`")
             if to._actor_type._state_type({}) is None if hosted is None else hosted.state is None:
                 raise refuse_key(target, method)
-            once = keyed_id(to._idempotency_key, method, arguments)
-            method, arguments = WORKFLOW, with_key(once, method, arguments)
+            if cast(Any, self._caller)._workflows.has_receipts():
+                once = keyed_id(to._idempotency_key, method, arguments)
+                method, arguments = WORKFLOW, with_key(once, method, arguments)
+            else:  # release 0.2.0 would never make that call
+                _log.warning("the idempotency key of a scheduled `%s` counts only once the upgrade is finished", method)
         call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)
         recorder.schedule(call)
         return call.name

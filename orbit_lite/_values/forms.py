@@ -84,7 +84,7 @@ class Form:
     def stamp_input(self, value: Json, stamp: str = "", *, is_argument: bool = False) -> str:
         """Return what to save beside JSON from a caller, who may have another class or none. stamp: the caller's."""
         try:
-            self.load(value, "", is_argument=is_argument, stamp=stamp or self.stamp())
+            self.load(value, "", is_argument=is_argument, stamp=stamp or self.conversion.stamp())
             if not (is_argument or self.conversion.is_exact):
                 self.load(value, "", stamp=INPUT)
         except SerializationError:

@@ -52,6 +52,12 @@ class Collection(Declarable):
         bound._options, bound._declared, bound._instance = self._options, self._declared, instance
         return bound
 
+    def _for_reading(self) -> Self:
+        """Return a twin for a read that begins. A traceback or a broken loop may keep that, and expects no items."""
+        twin, self._is_used = object.__new__(type(self)), True
+        twin.__dict__.update(self.__dict__)
+        return twin
+
     def _running_usage(self) -> Usage | None:
         turn = current_turn.get()
         if (owner := turn if turn and turn.turns.host.instance is self._instance else self._plain_rows()) is None:
@@ -80,7 +86,9 @@ class Collection(Declarable):
         if (usage := own._running_usage()) is not None:
             usage.assignments[own._name] = usage.assignments.get(own._name, 0) + 1
             returned = usage.returned.pop(own._name, {}).values()
-            usage.swapped += [(own._name, one) for one in returned if not getattr(one(), "_is_used", True)]
+            usage.swapped += [
+                (own._name, one) for one in returned if HAS_COUNTS or not getattr(one(), "_is_used", True)
+            ]
 
     def _take(self, content: Any) -> Any:
         """Return what `_replace` puts in. Raises InvocationFailed as soon as that is more than a call may change."""
@@ -100,11 +108,10 @@ class Collection(Declarable):
                 turn.flaw = swap_problem(self._name)
             raise Misuse(swap_problem(self._name))
 
-    def _access(self, *, is_use: bool = not HAS_COUNTS) -> Access:
-        """is_use: this object need not be watched for a swap. Without reference counts, watching is slow."""
+    def _access(self) -> Access:
         if self._usage is not None and self._usage.assignments:
             self._check_swap()
-        self._is_used |= is_use
+        self._is_used |= not HAS_COUNTS  # then watching it for a swap would be slow
         declared, instance = self._declared, self._instance
         if declared is None or instance is None:
             example = f"`items: {type(self).__name__}[{'str, int' if self._kind == 'dict' else 'str'}]`"
@@ -144,13 +151,13 @@ class Collection(Declarable):
         usage = self._running_usage() if turn is not None and turn.instance is self._instance else None
         return Read(self._name, form, read, usage)
 
-    def _change_later(self, form: str, change: Callable[[], Coroutine[Any, Any, _T]]) -> Pending[_T]:
+    def _change_later(self, form: str, change: Callable[[Self], Coroutine[Any, Any, _T]]) -> Pending[_T]:
         """Return a change that needs a read. If it is never awaited, the turn fails."""
         awaited = self._access().expect_await(form.format(f"self.{self._name}"))
 
         def begin() -> Coroutine[Any, Any, _T]:
             awaited()
-            return change()
+            return change(self._for_reading())
 
         return Pending(self._name, form, begin)
 

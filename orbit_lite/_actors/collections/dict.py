@@ -120,7 +120,7 @@ class DurableDict(Collection, Generic[_K, _V]):
     def pop(self, key: _K, default: Any = _MISSING) -> Coroutine[Any, Any, Any]:
         """Remove a key and return its value, or else the default. Raises KeyError if there is neither."""
 
-        async def pop() -> Any:
+        async def pop(self: Self) -> Any:
             if (value := await self._get(key, _MISSING if default is _MISSING else _ABSENT)) is _ABSENT:
                 return default
             del self[key]
@@ -131,7 +131,7 @@ class DurableDict(Collection, Generic[_K, _V]):
     def setdefault(self, key: _K, default: _V | None = None) -> Coroutine[Any, Any, _V]:
         """Return the value of a key. If there is none, set and return the default."""
 
-        async def setdefault() -> Any:
+        async def setdefault(self: Self) -> Any:
             if (value := await self._get(key, _ABSENT)) is _ABSENT:
                 self[key] = value = cast(_V, default)
             return value
@@ -142,7 +142,7 @@ class DurableDict(Collection, Generic[_K, _V]):
 
     def __getitem__(self, key: _K) -> Coroutine[Any, Any, _V]:
         """Return the value of a key. Raises KeyError."""
-        return self._read_later("{}[key]", lambda: self._get(key, _MISSING))
+        return self._read_later("{}[key]", lambda: self._for_reading()._get(key, _MISSING))
 
     @overload
     def get(self, key: _K) -> Coroutine[Any, Any, _V | None]: ...
@@ -155,10 +155,10 @@ class DurableDict(Collection, Generic[_K, _V]):
 
     def get(self, key: _K, default: Any = None) -> Coroutine[Any, Any, Any]:
         """Return the value of a key, or else the default."""
-        return self._read_later("{}.get(key)", lambda: self._get(key, default))
+        return self._read_later("{}.get(key)", lambda: self._for_reading()._get(key, default))
 
     async def _get(self, key: _K, default: Any) -> Any:
-        access = self._access(is_use=True)
+        access = self._access()
         row = access.declared.encode(key)
         if (data := await access.get(row)) is not None:
             access.tell_loops(self._usage, (row,), data)
@@ -232,15 +232,15 @@ class DurableDict(Collection, Generic[_K, _V]):
             starts.append(encode(after) + b"\0")
         first, end, most = max(starts, default=b""), min(ends, default=None), checked_count(limit, "limit")
 
-        async def each() -> AsyncIterator[_T]:
-            access = self._access(is_use=True)
+        async def each(self: Self) -> AsyncIterator[_T]:
+            access = self._access()
             async for key, data in access.scan(
                 first, end, is_reversed=reverse, limit=most, usage=self._running_usage()
             ):
                 yield make(access, key, data)
                 self._check_swap()
 
-        return Scan(self._name, f"{{}}.{method}()", each)
+        return Scan(self._name, f"{{}}.{method}()", lambda: each(self._for_reading()))
 
     if not TYPE_CHECKING:
         __or__ = __ror__ = partialmethod(Collection._refuse, "|")

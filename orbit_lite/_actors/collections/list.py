@@ -140,8 +140,8 @@ class DurableList(Collection, Generic[_V]):
         if position not in (0, -1):
             self._refuse("pop(position)")
 
-        async def pop() -> Any:
-            access = self._access(is_use=True)
+        async def pop(self: Self) -> Any:
+            access = self._access()
             while positions := _positions(access):
                 data = await _row(access, key := key_of_position(positions[position]))
                 with access.writing():
@@ -168,13 +168,13 @@ class DurableList(Collection, Generic[_V]):
     def __getitem__(self, position: int | builtins.slice) -> Coroutine[Any, Any, Any]:
         """Return the item at a position, or else raise IndexError. For `[start:stop]`, see `slice`."""
         if not isinstance(position, builtins.slice):
-            return self._read_later("{}[position]", lambda: self._get(position))
+            return self._read_later("{}[position]", lambda: self._for_reading()._get(position))
         if position.step not in (None, 1):
             self._refuse("[::step]")
         return self.slice(position.start, position.stop)
 
     async def _get(self, position: int) -> Any:
-        access, data = self._access(is_use=True), None
+        access, data = self._access(), None
         while data is None:  # another task has removed the item
             data = await _row(access, key := self._key(position, _positions(access)))
         return access.load(key, data)
@@ -190,7 +190,7 @@ class DurableList(Collection, Generic[_V]):
 
         async def get() -> Any:
             try:
-                return await self._get(position)
+                return await self._for_reading()._get(position)
             except IndexError:
                 return default
 
@@ -210,7 +210,10 @@ class DurableList(Collection, Generic[_V]):
 
         return self._scan("{}.items()", item, start, stop, reverse=reverse, limit=checked_count(limit, "limit"))
 
-    async def __aiter__(self) -> AsyncIterator[_V]:
+    def __aiter__(self) -> AsyncIterator[_V]:
+        return self._for_reading()._each()
+
+    async def _each(self) -> AsyncIterator[_V]:
         position = 0
         while position < (stop := self.positions.stop):  # as in a plain list, a loop reaches what it appends
             async for value in self.slice(position or None):
@@ -232,8 +235,8 @@ class DurableList(Collection, Generic[_V]):
     ) -> Scan[_T]:
         before = self.positions if make is Access.load and not reverse else range(0)  # a slice looks like a copy
 
-        async def each() -> AsyncIterator[_T]:
-            access = self._access(is_use=True)
+        async def each(self: Self) -> AsyncIterator[_T]:
+            access = self._access()
             positions = _positions(access)
             if positions != before:
                 meant = range(before.stop)[start:stop]
@@ -249,7 +252,7 @@ class DurableList(Collection, Generic[_V]):
                 yield make(access, key, data)
                 self._check_swap()
 
-        return Scan(self._name, form, each)
+        return Scan(self._name, form, lambda: each(self._for_reading()))
 
     if not TYPE_CHECKING:
 

@@ -119,7 +119,8 @@ class Read(Pending[_T]):
         Pending.__init__(self, name, form, begin)
         _set(self, "_notes", notes := {} if usage is None else usage.unawaited)
         _set(self, "_token", token := object())
-        notes[token] = ref(self), name, form
+        caller = sys._getframe(3)
+        notes[token] = ref(self), name, form, caller.f_code, caller.f_lineno
         if usage is None:  # no turn can fail, so let Python warn
             cast(Any, self._started()).__qualname__ = self._text
 
@@ -139,12 +140,16 @@ class Scan(Pending[list[_T]]):
     __slots__ = ("_begun", "_items")
 
     def __init__(self, name: str, form: str, items: Callable[[], AsyncIterator[_T]]) -> None:
-        async def collect() -> list[_T]:
-            return [item async for item in items()]
+        async def collect(found: AsyncIterator[_T]) -> list[_T]:
+            return [item async for item in found]
 
-        super().__init__(name, form, collect)
+        super().__init__(name, form, lambda: collect(items()))
         self._items = items
         self._begun: AsyncIterator[_T] | None = None
+
+    def send(self, value: Any) -> Any:
+        self._items = self._refuse  # a task runs it, and must not keep the collection
+        return super().send(value)
 
     def __aiter__(self) -> AsyncIterator[_T]:
         return self._begun or self._items()

@@ -296,7 +296,7 @@ class DurableTurn:
         if (rows := self._state.rows) is not None and turn.has_returned:
             rows.check(turn if turn.is_read_only else None)
         if (usage := turn.usage) is not None and (usage.unawaited or usage.swapped):
-            usage.check()
+            usage.check(has_returned=turn.has_returned)
         if turn.is_read_only and turn.method is not None and self._state.codec.is_safe_from(turn.method):
             turn.is_pure = True
             if len(turns.running) == 1 and not turns.strays.has_threads():  # else it may have seen another's change

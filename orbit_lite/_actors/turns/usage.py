@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import ast
 import gc
+import inspect
 from collections import defaultdict
 from dataclasses import dataclass
+from functools import lru_cache
+from textwrap import dedent
+from types import CodeType
 from weakref import ref
 
 from orbit_lite._actors.turns.declared import Misuse
@@ -28,8 +33,8 @@ class Usage:
     __slots__ = ("assignments", "loops", "returned", "swapped", "unawaited")
 
     def __init__(self) -> None:
-        #: The reads that have not begun, each with its collection and its form.
-        self.unawaited: dict[object, tuple[ref[object], str, str]] = {}
+        #: The reads that have not begun, each with its collection, its form, and the code and line that made it.
+        self.unawaited: dict[object, tuple[ref[object], str, str, CodeType, int]] = {}
         self.assignments: dict[str, int] = {}
         #: What each attribute has returned, and what it had returned in order to be swapped.
         self.returned: dict[str, dict[int, ref[object]]] = defaultdict(dict)
@@ -37,20 +42,37 @@ class Usage:
         #: The last link, by space and by the id of a task that has begun a loop over it.
         self.loops: dict[tuple[str, int], Writes] = {}
 
-    def check(self) -> None:
+    def check(self, *, has_returned: bool) -> None:
         """Raise Misuse if a read was dropped without `await`, or if someone still expects replaced items."""
-        watched = [collection for _, collection in self.swapped]  # a cycle may hold one
+        swapped = [(name, one) for name, one in self.swapped if has_returned or not getattr(one(), "_is_used", True)]
+        watched = [collection for _, collection in swapped]  # a cycle may hold one
         if not HAS_COUNTS:
-            watched += [read for read, _, _ in self.unawaited.values()]
+            watched += [read for read, *_ in self.unawaited.values()]
         if any(each() is not None for each in watched):
             gc.collect()
-        for read, name, form in self.unawaited.values():
-            if read() is None:
+        for read, name, form, code, line in self.unawaited.values():
+            if read() is None and not _is_only_awaited(name, code, line):
                 text = form.format(f"self.{name}")
                 raise Misuse(f"`{text}` was never awaited: write `await {text}`")
-        for name, collection in self.swapped:
+        for name, collection in swapped:
             if collection() is not None:
                 raise Misuse(swap_problem(name))
+
+
+@lru_cache(256)
+def _is_only_awaited(name: str, code: CodeType, line: int) -> bool:
+    """Return whether the source shows that the read in a line goes to a local variable whose only use is `await`."""
+    try:
+        lines, first = inspect.getsourcelines(code)
+        nodes = [*ast.walk(ast.parse(dedent("".join(lines))))]
+    except (OSError, SyntaxError):
+        return False
+    match [node for node in nodes if isinstance(node, ast.stmt) and node.lineno == line - first + 1]:
+        case [ast.Assign([ast.Name(variable)], ast.Call(ast.Attribute(source)) | ast.Subscript(source)) as whole]:
+            uses = {one for one in nodes if isinstance(one, ast.Name) and one.id == variable} - {*whole.targets}
+            is_read = ast.unparse(source) == f"self.{name}" and ast.unparse(whole).count(f"self.{name}") == 1
+            return is_read and set() < uses <= {one.value for one in nodes if isinstance(one, ast.Await)}
+    return False
 
 
 def swap_problem(name: str) -> str:

@@ -135,6 +135,12 @@ async def swap_after_a_look(me):
         me.messages = []
 
 
+async def swap_after_a_read(me):
+    me.batch = me.messages
+    if await me.batch[0] in await me.batch[:]:
+        me.messages = []
+
+
 async def swap_back(me):
     batch = me.messages
     del me.messages
@@ -161,7 +167,7 @@ async def slice_and_drop(me):
         swap_back,
         swap_in_loop,
         slice_and_drop,
-        *[swap_if_any, swap_after_a_look] * HAS_COUNTS,
+        *[swap_if_any, swap_after_a_look, swap_after_a_read] * HAS_COUNTS,
     ],
 )
 @virtual_time
@@ -176,6 +182,10 @@ async def test_a_batch_that_is_no_copy_is_refused_and_stays(chat, script):
 async def test_a_copy_can_be_swapped_and_a_name_from_an_earlier_call_follows_the_attribute(chat):
     async def script(me):
         await asyncio.gather(me.posts.length(), me.posts.contains("a"), me.posts["z"], return_exceptions=True)
+        me.kept = [asyncio.create_task(read) for read in (me.posts.items(), me.posts.pop("z"))]
+        await asyncio.gather(*me.kept, return_exceptions=True)
+        async for _ in me.posts:
+            break
         posts = me.posts
         batch, me.posts = dict(await posts.items()), {"b": 2}
         return batch, await me.alias.keys()
@@ -257,3 +267,18 @@ async def test_a_stream_may_change_a_value_that_its_loop_reaches_pages_later(cha
 
     await chat.run(lambda me: me.posts.update({f"{number:03}": 0 for number in range(40)}, sum=0))
     assert [value async for value in chat.stream(each)] == [0] * 40 + [40]
+
+
+@virtual_time
+async def test_a_read_that_only_another_branch_awaits_is_harmless(chat):
+    async def harmless(self):
+        count = self.posts.get("a")
+        return await count if self.messages else 0
+
+    async def mistaken(self):
+        count = self.posts.get("a")
+        return await count if count is None else 0
+
+    assert await chat.run(harmless) == 0
+    with pytest.raises(InvocationFailed, match="was never awaited"):
+        await chat.run(mistaken)
