@@ -11,9 +11,9 @@ from typing import IO, Any
 
 import click
 
-from orbit_lite._text import path_of, trim
+from orbit_lite._text import decode, path_of, trim
 from orbit_lite.cli.output import is_terminal
-from orbit_lite.errors import IoError, OrbitError, ParseError, quote
+from orbit_lite.errors import ConfigurationError, IoError, OrbitError, ParseError, quote
 
 #: Stands for stdin or stdout.
 STANDARD = Path("-")
@@ -98,6 +98,17 @@ def opened(file: Path) -> IO[bytes]:
         return getattr(sys.stdin.buffer, "raw", sys.stdin.buffer) if file == STANDARD else file.open("rb", 0)
     except OSError as error:
         raise IoError(f"cannot read {file}: {error.strerror}") from error
+
+
+def text_in(file: Path) -> str:
+    """Return the text of stdin or a file, as any editor saves it. Raises ConfigurationError, IoError."""
+    from orbit_lite._files import as_io_error
+
+    with as_io_error(file), opened(file) as source:
+        try:
+            return decode(source.read())
+        except ValueError as error:
+            raise ConfigurationError(f"{file} {error}") from None
 
 
 @contextmanager

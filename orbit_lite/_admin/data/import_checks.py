@@ -41,6 +41,7 @@ class Checks:
 
     def __init__(self, editor: Editor, *, is_forced: bool, is_backup: bool) -> None:
         self.warnings: dict[str, None] = {}
+        self.saved_types: Sequence[str] = ()  # earlier code has hosted them
         self._is_backup = is_backup
         self._types = editor.hosted_types()
         self.unchecked: set[str] = set()
@@ -118,7 +119,7 @@ class Checks:
         for one in sorted({name, *(call.target.addressable_type for call in part.calls)} - self._types):
             problem, is_close = _unknown("no node has the type", one, self._types)
             if is_close or name in self._types:
-                yield problem, is_close
+                yield problem, is_close and one not in self.saved_types
         if (hosted := registry.get(name)) is not None and hosted.state is not None:
             if part.state:
                 (codec := StateCodec(hosted.state)).read(part.state)

@@ -17,7 +17,7 @@ from orbit_lite._actors.state import UNFINISHED
 from orbit_lite._admin.data.editor import Edit, Editor, Session
 from orbit_lite._admin.data.import_checks import Checks
 from orbit_lite._admin.data.lines import END, START, read_line
-from orbit_lite._admin.data.records import OWN_TYPES
+from orbit_lite._admin.data.records import OWN_TYPES, RecordsAdministration
 from orbit_lite._store.dump import Part
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite.converters.json_text import load_json_strictly
@@ -77,6 +77,8 @@ class Import:
 
     async def take(self, data: bytes, *, is_last: bool) -> None:
         """Check and keep the next bytes of the file."""
+        if not self._line:
+            self._checks.saved_types = await RecordsAdministration(self._editor.journal, self._editor.store)._types()
         lines = (self._rest + data).splitlines(keepends=True)
         self._rest = lines.pop() if lines and not is_last and not lines[-1].endswith(b"\n") else b""
         actors: list[tuple[int, str]] = []

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from orbit_lite._text import decode, trim
-from orbit_lite.cli._paths import UserPath, opened
+from orbit_lite._text import trim
+from orbit_lite.cli._paths import UserPath, text_in
 from orbit_lite.cli._telling import warn
 from orbit_lite.cli.output import is_terminal
-from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Json
 
 if TYPE_CHECKING:
@@ -64,13 +64,7 @@ def key_sources(
 
 def read_passphrase(file: Path) -> str:
     """Return the first line of a file. Raises ConfigurationError, IoError."""
-    try:
-        with opened(file) as source:
-            passphrase = trim(decode(source.read()).partition("\n")[0])
-    except OSError as error:
-        raise IoError(f"{file}: {error.strerror or error}") from error
-    except ValueError as error:
-        raise ConfigurationError(f"{file} {error}") from None
+    passphrase = trim(text_in(file).partition("\n")[0])
     if not passphrase:
         raise ConfigurationError(f"{file}: its first line must be the passphrase, and is empty")
     return passphrase

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TYPE_CHECKING, Any, TextIO, TypeVar
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from orbit_lite._text import duration, moment
+from orbit_lite._text import duration, moment, trim
 from orbit_lite.cli._asking import ask, asks_node, names_actor
 from orbit_lite.cli._data.invoke import WithDashes, argument, shown
+from orbit_lite.cli._paths import UserPath, text_in
 from orbit_lite.cli._telling import confirm, counted, print_result
 from orbit_lite.cli.options import WholeNumber, actor_of, key_kind_option
 from orbit_lite.cli.output import print_json, print_pairs, print_table
@@ -216,7 +218,9 @@ def _change(done: str, *, actor: AddressableReference, id: str, node: Remote, as
 @click.argument("words", nargs=-1, required=True, metavar="KEY METHOD [ARGS]...", callback=shown)
 @key_kind_option
 @click.option("--id", default="", metavar="ID", help="The run's id. If the actor has such a run, nothing starts.")
-@click.option("--keys", type=click.File(), metavar="FILE", help="In place of KEY: one key a line, or - for stdin.")
+@click.option(
+    "--keys", type=UserPath(allow_dash=True), metavar="FILE", help="In place of KEY: one key a line, or - for stdin."
+)
 @click.option("--queue-key", default="", metavar="KEY", help="Whose run it is, for the workflow's queue.")
 @click.option(
     "--priority", type=WholeNumber(-(_MOST // 2), _MOST // 2), default=0, help="In the queue, higher goes first."
@@ -228,7 +232,7 @@ def start(
     words: tuple[str, ...],
     key_kind: str,
     id: str,
-    keys: TextIO | None,
+    keys: Path | None,
     queue_key: str,
     priority: int,
     node: Remote,
@@ -240,7 +244,9 @@ def start(
     """
     from orbit_proto.orbit import lite
 
-    names, call = (words[:1], words[1:]) if keys is None else (filter(None, keys.read().splitlines()), words)
+    names, call = (
+        (words[:1], words[1:]) if keys is None else (filter(None, map(trim, text_in(keys).splitlines())), words)
+    )
     if not call:
         raise click.UsageError("METHOD is missing")
     actors = [actor_of(actor_type, name, key_kind) for name in names]

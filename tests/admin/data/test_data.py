@@ -289,7 +289,8 @@ async def test_an_export_is_of_one_moment_and_of_the_chosen_actors(start, store,
     assert [part.state for part in parts] == [b'{"cents":1}'] * count
     lines = await exported(node, types=["Save"], actors=["Saver:s:absent"])
     assert [*map(json.loads, lines[1:-1])] == [others[0], {"type": "Saver", "key": "absent", "state": None}]
-    assert (await imported(node, *lines, dry_run=True)).existing == 1  # it has only a scheduled call
+    assert (await imported(node, *lines, dry_run=True, force=True)).existing == 1  # it has only a scheduled call
+    assert (await imported(node, *await exported(node, types=["Savers"]), dry_run=True)).existing == 1  # no slip
 
 
 async def test_transactions_go_on_through_imports_and_no_export_has_half_of_one(start, imported):

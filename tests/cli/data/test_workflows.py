@@ -226,7 +226,7 @@ async def test_an_operator_starts_retries_and_terminates_runs_in_bulk(orbit, mak
     monkeypatch.setattr(reading, "_PAGE", 2)
     async with make_node() as node:
         ask = partial(asker(orbit, node), "workflows")
-        (tmp_path / "keys").write_text("a\nb\nc\n")
+        (tmp_path / "keys").write_text("a\nb \r\n \nc\n", "utf-8-sig")
         assert (await ask("start", "Parcel", "send", -1, "--keys", tmp_path / "keys", "--id", "r")).status == 0
         assert (await ask("start", "Parcel2", "d", "send", 500, "--id", "r", "--json")).document["id"] == "r"
         assert "has no workflow 'sign'" in (await ask("start", "Parcel", "a", "sign")).err
