@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import Any
 
@@ -17,7 +17,7 @@ from orbit_lite.model.messages import WORKFLOW
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Tickets that surely fit into a call and its turn.
-_BATCH = 100
+BATCH = 100
 
 
 class Courier:
@@ -25,6 +25,8 @@ class Courier:
 
     def __init__(self, system: Any) -> None:
         self.serial = 0
+        #: Whether a restore has paused the work that it brought back.
+        self.is_held: Callable[[], bool] = lambda: False
         self._system = system
         self._tasks = Tasks()
         self._news: dict[str, list[tuple[str, Ticket, asyncio.Future[int | None]]]] = {}
@@ -60,7 +62,7 @@ class Courier:
         left, queue = self._news[name], AddressableReference.of(QUEUE_TYPE, name)
         declared = self._system.registry._queues.get(name)
         try:
-            while batch := left[:_BATCH]:
+            while batch := left[:BATCH]:
                 call = ["news", declared and vars(declared), [[what, [*ticket]] for what, ticket, _ in batch]]
                 depth, granted = await self._system.invoke(queue, WORKFLOW, call)
                 del left[: len(batch)]

@@ -41,14 +41,14 @@ class Queue:
     rate_per_key: str | None = None
 
     def __post_init__(self) -> None:
-        if not isinstance(self.name, str) or not 0 < len(self.name) <= LONGEST_NAME or not self.name.isprintable():
+        if type(self.name) is not str or not 0 < len(self.name) <= LONGEST_NAME or not self.name.isprintable():
             raise ConfigurationError(f"queue {self.name!r}: its name has 1 to {LONGEST_NAME} printable characters")
         for name in ("concurrency", "concurrency_per_key"):
             if (limit := getattr(self, name)) is not None and (type(limit) is not int or limit < 1):
                 raise ConfigurationError(f"queue {self.name!r}: {name}={limit!r} must be a whole number from 1")
         for rate in (self.rate, self.rate_per_key):
             if rate is not None:
-                read_rate(rate if isinstance(rate, str) else repr(rate))
+                read_rate(str(rate))
 
 
 @lru_cache

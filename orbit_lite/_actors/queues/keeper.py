@@ -55,6 +55,7 @@ class Keeper:
         if not is_loaded:
             self._line = Line(Table(RunRows(turns)))
             await self._line.load()
+            self._has_old_runs = bool(self._line.summary.depth or self._line.holders)
         line, self._courier = self._line, self.context._caller._workflows.courier
         line.now, declared = turns.records.now(), self.context._registry._queues.get(self.context.key.value)
         line.declare(vars(declared) if declared else limits or line.summary.limits)
@@ -63,13 +64,14 @@ class Keeper:
         takes = {"enter": line.enter, "begin": line.begin, "end": line.end, "drop": line.drop}
         for what, fields in news:
             await takes[what](Ticket(*fields))
-        granted, due = await line.grant(_GRANTS - len(self._granting))
+        is_held = self._has_old_runs and self._courier.is_held()
+        granted, due = await line.grant(0 if is_held else _GRANTS - len(self._granting))
         line.save()
         if granted or news:
             state.changed = line.now
-        self._plan(due, is_tick=operation == "tick")
+        self._plan(line.now + _FIRST_CHECK if is_held else due, is_tick=operation == "tick")
         checked: list[Ticket] = []
-        if (operation == "tick" or not is_loaded) and line.now >= self._next_check:
+        if (operation == "tick" or not is_loaded) and line.now >= self._next_check and not is_held:
             checked = [*line.holders.values()]
         if granted or checked:
             self._courier.spawn(self._after_turn(line, turns.activation.version, granted, checked))
@@ -84,8 +86,10 @@ class Keeper:
             due = min(due, line.now + min(max((line.now - state.changed) // 4, _FIRST_CHECK), longest))
         if is_tick or state.due < line.now - _URGENT_CHECK:
             state.due = 0
+        if due <= line.now:
+            due = line.now + _SOON + min(abs(line.now - state.changed), _FIRST_CHECK)
         if due < (state.due or math.inf):
-            state.due = int(due) if due > line.now else line.now + _SOON
+            state.due = int(due)
             self.context.recorder.schedule(LaterCall("tick", self.context.reference, WORKFLOW, '["tick"]', state.due))
 
     async def _after_turn(self, line: Line, version: int, granted: Sequence[Ticket], checked: Sequence[Ticket]) -> None:

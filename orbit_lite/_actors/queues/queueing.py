@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextvars import Context
+from itertools import islice
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
+from orbit_lite._actors.queues.courier import BATCH
 from orbit_lite._actors.queues.declaring import Queue, Ticket, place_of, queue_of
 from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.runs import RunRow
@@ -92,6 +94,8 @@ class Queueing:
             await self.look(run)
             return ""
         if run.status == "queued":
+            if ticket in self._runs.reports:
+                self._runs.reports[ticket] = None
             self._begin(run, is_new=ticket.is_new)
         return "begin" if run.has_ticket(ticket) else "end"
 
@@ -111,35 +115,51 @@ class Queueing:
         runs = self._runs
         if get_ident() != runs.turns.thread:
             runs.cell.loop.call_soon_threadsafe(self.report, ticket, context=Context())
-        else:
-            runs.reports += 1
-            self._courier.spawn(self._report(ticket))
+            return
+        if not runs.reports:
+            self._courier.spawn(self._report_all())
+        runs.reports[ticket] = object()
 
-    async def _report(self, ticket: Ticket) -> None:
-        runs, is_soon = self._runs, False
-        run = runs.rows.accepted_run(ticket.run)
+    async def _report_all(self) -> None:
+        """One task for the actor keeps its runs in order, and its mailbox free."""
+        reports, is_soon = self._runs.reports, False
+        try:
+            while batch := dict(islice(reports.items(), BATCH)):
+                is_soon = await self._report(batch)
+                for ticket, token in batch.items():
+                    if reports[ticket] in (token, None):
+                        del reports[ticket]
+        finally:
+            reports.clear()
+        if not is_soon:
+            self._runs.rest()
+
+    async def _report(self, batch: Mapping[Ticket, object]) -> bool:
+        """Return whether one of the runs will begin soon."""
+        runs, answers, looks = self._runs, {}, dict[Ticket, int]()
+        rows = {ticket: runs.rows.accepted_run(ticket.run) for ticket in batch}
 
         async def read(_: object) -> None:
-            nonlocal run
-            run = await runs.rows.run(ticket.run)
+            for ticket in batch:
+                rows[ticket] = await runs.rows.run(ticket.run)
 
-        async def put_off(_: object) -> None:
-            if (found := await runs.rows.run(ticket.run)) and found.status == "queued" and found.has_ticket(ticket):
-                pause = max(_FIRST_LOOK, min((runs.now() - ticket.since) // 2, _LAST_LOOK), _PER_RUN * (depth or 0))
-                runs.schedule_run("wake", ticket.run, runs.now() + pause)
+        def put_off() -> None:
+            for ticket, due in looks.items():
+                if batch[ticket] and runs.reports[ticket] is batch[ticket]:  # else it has another scheduled call
+                    runs.schedule_run("wake", ticket.run, due)
 
-        try:
-            if run is None or runs.turns.activation.has_changed or run.ticket != [*ticket]:
-                await runs.turn(read)
-            await runs.saved()
+        if runs.turns.activation.has_changed or not all(rows.values()):
+            await runs.turn(read)
+        await runs.saved()
+        for ticket, run in rows.items():
             if run is None or not run.has_ticket(ticket):
                 self._courier.tell("end", ticket)
             elif run.status == "queued":
-                depth = await self._courier.tell("enter", ticket)
-                is_soon = depth is None or (depth <= _SHORT and runs.now() < ticket.since + _UNANSWERED)
-                if not is_soon:
-                    await runs.turn(put_off)
-        finally:
-            runs.reports -= 1
-        if not is_soon:
-            runs.rest()
+                answers[ticket] = self._courier.tell("enter", ticket)
+        for ticket, answer in answers.items():
+            depth, age = await answer, runs.now() - ticket.since
+            if depth is not None and (depth > _SHORT or age >= _UNANSWERED):
+                looks[ticket] = runs.now() + max(_FIRST_LOOK, min(age // 2, _LAST_LOOK), _PER_RUN * depth)
+        if looks:
+            await runs.save(put_off)
+        return len(looks) < len(answers)

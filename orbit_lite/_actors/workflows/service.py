@@ -246,7 +246,7 @@ class Runs:
         self.receipts = Receipts(turns)
         self.spreading: dict[tuple[str, str], list[Callable[[], object]]] = {}  # see `Steering.spread`
         self.tasks = Tasks()
-        self.reports = 0  # under way; see `Queueing.report`
+        self.reports: dict[Ticket, object] = {}  # a token for each open `Queueing.report`; None: its run has begun
         self._is_called = False  # a turn that empties the inbox will follow
         self._is_saving = False  # `save` runs its function without a turn
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from benchmarks.actors.workflows import CLUSTERS
+from benchmarks.actors.workflows import CLUSTERS, SECOND_HALF
 from benchmarks.processes import Contender, Process
 from benchmarks.run import OURS, Run, Step
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
@@ -58,7 +58,8 @@ def queues(run: Run) -> Iterator[Step]:
         with _side(contender.python) as ask:
             ask("embed")
             sizes = [ask("fill", count=count) for count in (2, *[waiting // 10] * 10)]
-        run.results.add(SCENARIO, MEMORY, contender.name, {"figure": (sizes[-1] - sizes[0]) / 2**20})
+        for case, before in ((MEMORY, sizes[0]), (SECOND_HALF, sizes[5])):
+            run.results.add(SCENARIO, case, contender.name, {"figure": (sizes[-1] - before) / 2**20})
 
     if (python := os.environ.get("DBOS_PYTHON")) and find_postgres():
         yield "queues: DBOS", partial(ask_dbos, python)

@@ -56,6 +56,10 @@ def jobs(queue, seen, step="first"):
         async def middle(self) -> None:
             await self.context.step("child", self.work, "c")
 
+        async def many(self, keys: str) -> None:
+            for key in keys:
+                await self.context.launch(self.work, key, 0, id=key)
+
         async def go(self) -> None:
             self.context.signal("go", 7)
 
@@ -103,6 +107,14 @@ async def test_a_backlog_beyond_memory_keeps_its_order():
     async with MemoryNode(actors=[cls]) as node:
         await finish((await launch(node, cls, keys, 0.01))[-1:])
     assert seen.order == "".join(keys)
+
+
+async def test_the_runs_of_one_turn_keep_their_order():
+    cls, keys = jobs(Queue("q", concurrency=1), seen := Seen()), "".join(map(chr, range(256, 366)))
+    async with MemoryNode(actors=[cls]) as node:
+        await (job := node.actor(cls, 1)).many(keys)
+        await node.get_run(job.work, keys[-1]).result(1)
+    assert seen.order == keys
 
 
 LIMIT = st.none() | st.integers(1, 3)
@@ -222,6 +234,20 @@ async def test_queued_runs_follow_a_deploy(before, after, most):
         await node.restart(actors=[jobs(after, seen)])
         await finish(runs, 30)
     assert seen.most == most
+
+
+async def test_new_work_does_not_set_off_the_runs_that_a_restore_holds():
+    cls = jobs(Queue("q", rate="1/1m"), seen := Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        runs = await launch(node, cls, "ab")
+        await runs[0].result()
+        await node.restart()
+        node.system._workflows.courier.is_held = lambda: True
+        runs += await launch(node, cls, "c")
+        await asyncio.sleep(100)
+        assert seen.order == "a"
+        node.system._workflows.courier.is_held = lambda: False
+        await finish(runs)
 
 
 @pytest.mark.seeds(2, of=20)

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
 
-SLOW = pytest.mark.slow
+pytestmark = pytest.mark.slow
 
 
 @actor("Mail")
@@ -22,7 +22,7 @@ async def until(condition):
         await asyncio.sleep(0.05)
 
 
-@pytest.mark.parametrize("kind", ["raft", pytest.param("shards", marks=SLOW), pytest.param("postgres", marks=SLOW)])
+@pytest.mark.parametrize("kind", ["raft", "shards", "postgres"])
 async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind, orbit, request, tmp_path):
     settings = (
         {"state": request.getfixturevalue("database_url")} if kind == "postgres" else {"data_dir": tmp_path / "n"}
