@@ -103,8 +103,8 @@ class Recent:
     weight: int = 0
     #: For scans: the keys of `rows`, the entries of each index, and the `index_keys` that those entries reflect for the
     #: actors that have changed since the last scan.
-    sorted_rows: dict[bytes, SortedKeys[bytes]] = field(default_factory=lambda: defaultdict(SortedKeys[bytes]))
-    sorted_entries: dict[str, SortedKeys[Position]] = field(default_factory=lambda: defaultdict(SortedKeys[Position]))
+    sorted_rows: dict[bytes, SortedKeys[bytes]] = field(default_factory=lambda: defaultdict(SortedKeys))
+    sorted_entries: dict[str, SortedKeys[Position]] = field(default_factory=lambda: defaultdict(SortedKeys))
     unsorted: dict[str, bytes | None] = field(default_factory=dict)
 
     def keep(self, actor: str, call: lite.RecordedCall) -> None:

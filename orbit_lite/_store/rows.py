@@ -10,6 +10,7 @@ import json
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing
 from hashlib import blake2b
+from operator import countOf
 from typing import Final
 
 from orbit_lite._store.layers import OVERHEAD, Layers, StoredSpace
@@ -108,17 +109,20 @@ class Rows:
             self._layers.recent.spaces[actor] = {}
 
     def _change(self, space_id: bytes, space: StoredSpace, change: SpaceChange) -> StoredSpace:
-        size, floor, rows = None, max(space.floor, change.floor), change.rows
-        if floor or space.size is None:
-            if min(rows, default=floor) < floor:
-                rows = {key: value for key, value in rows.items() if key >= floor}
-            if floor != space.floor and space is not NO_SPACE:
+        _, size, floor, header = space
+        rows = change.rows
+        if change.floor > floor:
+            floor = change.floor
+            if space is not NO_SPACE:
                 self._layers.recent.dropped[space_id] = floor
+        if floor or size is None:
+            size = None
+            if rows and min(rows) < floor:
+                rows = {key: value for key, value in rows.items() if key >= floor}
         else:
-            replaced = self._count(space_id, rows) if space.size else 0
-            size = space.size - replaced + sum([value is not None for value in rows.values()])
+            size += len(rows) - countOf(rows.values(), None) - (self._count(space_id, rows) if size else 0)
         self.write(space_id, rows)
-        return StoredSpace(space_id, size, floor, space.header if change.header is None else change.header)
+        return tuple.__new__(StoredSpace, (space_id, size, floor, header if change.header is None else change.header))
 
     def write(self, space_id: bytes, rows: Mapping[bytes, bytes | None]) -> None:
         """Write or delete rows, without counting them."""
@@ -130,11 +134,13 @@ class Rows:
 
     def _count(self, space_id: bytes, keys: Iterable[bytes]) -> int:
         """Return how many of these keys have a row."""
-        count, unknown = 0, list(keys)
-        for rows in self._changed(space_id):
-            count += sum([rows.get(key) is not None for key in unknown])
-            unknown = [key for key in unknown if key not in rows]
-        return count + self._layers.tables.count_rows(space_id, unknown)
+        count, unknown, layers = 0, set(keys), self._layers
+        for layer in (layers.recent, layers.before):
+            if rows := layer.rows.get(space_id):
+                known = [*filter(rows.__contains__, unknown)]
+                count += len(known) - countOf(map(rows.get, known), None)
+                unknown.difference_update(known)
+        return count + layers.tables.count_rows(space_id, sorted(unknown)) if unknown else count
 
 
 def _with_values(keys: Iterable[bytes], rows: Mapping[bytes, bytes | None]) -> Iterator[tuple[bytes, bytes | None]]:

@@ -197,6 +197,9 @@ def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
     if isinstance(value, dict):
         copy: dict[str, Json] = {}
         for key, item in value.items():
+            if type(key) is type(item) is str and key.isascii() and item.isascii():
+                copy[key] = item
+                continue
             if not isinstance(key, str):
                 raise SerializationError(f"{name}: names in a JSON object are text, not {type(key).__name__}")
             _check_text(key, name)

@@ -16,7 +16,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from itertools import islice
+from itertools import filterfalse, islice
 from threading import RLock
 from typing import Final, TypeAlias
 
@@ -55,16 +55,17 @@ class _Layer:
     def apply(self, change: SpaceChange) -> None:
         if change.is_cleared:
             self.rows, self.is_cleared, self.floor, self.header, self.size, self._order = {}, True, b"", b"", 0, None
-        rows = self.rows
-        if len(change.rows) > PAGE_ITEMS:
+        rows, new = self.rows, change.rows
+        if len(new) > PAGE_ITEMS:
             self._order = None  # sorting again is faster
-        for key, value in change.rows.items():
-            if key not in rows:
-                self.size += len(key)
-                if self._order is not None:
-                    insort(self._order, key)
-            self.size += len(value or b"") - len(rows.get(key) or b"")
-            rows[key] = value
+        elif self._order is not None:
+            for key in filterfalse(rows.__contains__, new):
+                insort(self._order, key)
+        if rows:
+            for key in filter(rows.__contains__, new):
+                self.size -= len(key) + len(rows[key] or b"")
+        self.size += size_of(new)
+        rows.update(new)
         if change.floor > self.floor:
             self.floor, order = change.floor, self.order
             below = bisect_left(order, self.floor)

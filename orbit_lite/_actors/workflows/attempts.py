@@ -148,7 +148,7 @@ class StepAttempt:
         current_call.set(call)
         activation.workflows.launchers.enter(owner.run.launcher)
         current_workflow.set(activation.turns)
-        limit = asyncio.timeout(None)
+        limit = asyncio.Timeout(None)
         self._waits = Waits(limit, step.timeout)
         current_waits.set(self._waits)
         try:

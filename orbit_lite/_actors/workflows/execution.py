@@ -20,7 +20,7 @@ from functools import partial
 from hashlib import sha256
 from heapq import heappop, heappush
 from itertools import islice
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
@@ -127,6 +127,7 @@ class Execution:
         self._read: dict[str, tuple[bytes, Signal]] = {}  # the first signal of a name
         self._unsaved: list[Request] = []  # those to save as started or cancelled, or with their `outcome`
         self._lone: Request | None = None  # it needs no row as long as it is the only one
+        self._newest: StepRow | None = None  # a request's first row: to overwrite it costs less than to replace it
         self._look = ""  # LOOK or RESUME, if either has come
         self._trouble = ""  # what the last look has found
         self._troubled: list[Request] | None = None  # the child that it names
@@ -143,7 +144,7 @@ class Execution:
         return task
 
     async def _guarded(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
-        task = cast("asyncio.Task[None]", asyncio.current_task(self.activation.cell.loop))
+        task: Any = asyncio.current_task(self.activation.cell.loop)
         try:
             await work(*arguments)
         except Exception as error:  # noqa: BLE001  # nobody awaits the task
@@ -321,11 +322,18 @@ class Execution:
     def _deliver(self) -> None:
         for step, result in self._results:
             if (earlier := step.row) is not None and step in self._replay.pending:
-                self._next -= earlier.number == self._next - 1  # to overwrite a row costs less than to delete it
-                outcome = self._slots[step] = step.outcome = self.row_for(step)
+                outcome = step.outcome = earlier
+                if earlier is self._newest and earlier.number == self._next - 1 and not earlier.is_added:
+                    outcome.status, outcome.at = "completed", self.activation.now()
+                else:
+                    outcome = step.outcome = self.row_for(step)
                 outcome.attempts, outcome.result = earlier.attempts + 1, result
                 outcome.stamp = "" if step.form is None else step.form.stamp()
                 self._unsaved.append(step)
+                if self._slots:
+                    self._slots[step] = outcome
+                else:
+                    self._replay.offer(step, outcome)
         self._results.clear()
         while self._slots:
             request, row = next(iter(self._slots.items()))
@@ -362,17 +370,13 @@ class Execution:
     def save_lone(self) -> None:
         """Give the lone request its row, in a turn."""
         if self._lone is not None and self._lone.row is None and self._lone in self._replay.pending:
-            self._save_progress(self._lone, "started")
+            self.activation.rows.save_step(self.run, *self._progress(self._lone, "started"))
         self._lone = None
 
-    async def _wait(self, seconds: float | None) -> bool:
-        """Wait for a `poke`. Return False if none has come in so many seconds."""
-        self._news = self.activation.cell.loop.create_future()
-        if seconds is None:
-            await self._news
-        else:
-            await asyncio.wait([self._news], timeout=max(seconds, 0.001))
-        return self._news.done()
+    def _wait(self, seconds: float | None) -> Awaitable[Any]:
+        """Wait for a `poke`, at most for so many seconds."""
+        self._news = asyncio.Future(loop=self.activation.cell.loop)
+        return self._news if seconds is None else asyncio.wait([self._news], timeout=max(seconds, 0.001))
 
     # ------------------------------------------------------------ steps
 
@@ -423,7 +427,7 @@ class Execution:
         """Return the next row, for a request."""
         self._next += 1
         row = StepRow(request.kind, request.name, request.count, self._next - 1, status, request.digest)
-        row.began, row.at = request.began, self.activation.now()
+        row.began, row.at = request.began, request.began if status == "started" else self.activation.now()
         if request.row is not None:
             row.spent = request.row.spent
         request.identify(row)
@@ -547,7 +551,7 @@ class Execution:
     def _fitting(self) -> int:
         """Return how many of the unsaved requests one turn takes."""
         size = 0
-        for count, one in enumerate(self._unsaved):
+        for count, one in enumerate(self._unsaved if len(self._unsaved) > 2 else ()):  # any two fit
             text = one.work.arguments if one.kind == "child" else one.outcome.result if one.outcome else ""
             if (size := size + _PER_REQUEST + 4 * len(text)) > _AT_ONCE and count:
                 return count
@@ -558,23 +562,24 @@ class Execution:
         if self._slots:  # one of them may have an outcome by now
             return
         unsaved, self._unsaved = self._unsaved[: (count := self._fitting())], self._unsaved[count:]
+        rows = []
         for request in dict.fromkeys(unsaved):
             if request.outcome is not None:
-                self.activation.rows.save_step(self.run, request.outcome, request.row)
+                rows.append((request.outcome, request.row))
                 request.outcome = request.row = None
                 continue
             is_cancelled, is_new = request not in self._replay.pending, request.row is None
             how = "cancel" if is_cancelled else "start" if request.row is None else request.row.retry
-            if request.has_outcome or not how:
-                continue
-            status = "completed" if request.kind == "patch" else "cancelled" if is_cancelled else "started"
-            self._save_progress(request, status)
-            if is_new and is_cancelled:
-                continue
-            if request.kind == "child":
-                self._child_of(request).send(self.activation, self.run, how, request.work.arguments)
+            if how and not request.has_outcome:
+                status = "completed" if request.kind == "patch" else "cancelled" if is_cancelled else "started"
+                rows.append(self._progress(request, status))
+                if request.kind == "child" and not (is_new and is_cancelled):
+                    self._child_of(request).send(self.activation, self.run, how, request.work.arguments)
+        if rows:
+            self.activation.rows.save_steps(self.run, rows)
 
-    def _save_progress(self, request: Request, status: str) -> None:
+    def _progress(self, request: Request, status: str) -> tuple[StepRow, StepRow | None]:
+        """Give a request its next row, which is no outcome. Return it, and the one before."""
         row = self.row_for(request, status)
         row.due = request.due
         if request.row is not None:
@@ -582,8 +587,8 @@ class Execution:
             row.calls = request.row.calls
         if request.kind == "child" and (request.row is not None or status == "started"):
             row.child = [*self._child_of(request)]
-        self.activation.rows.save_step(self.run, row, request.row)
-        request.row = row
+        earlier, request.row, self._newest = request.row, row, None if request.row else row
+        return row, earlier
 
     # ------------------------------------------------------------ leaving memory
 
@@ -626,7 +631,7 @@ class Execution:
         if not self.is_parked or self.activation.executions.get(run.id) is not self:
             return not self.is_parked
         stay = steps * _STAY_PER_STEP + max(0, len(self._replay.pending) - 2) * _STAY_PER_REQUEST
-        return bool(self._unread) or self.activation.workflows.is_draining or await self._wait(stay)
+        return bool(self._unread or self.activation.workflows.is_draining or (await self._wait(stay))[0])
 
     async def _pause(self, problem: str) -> None:
         run, activation = self.run, self.activation

@@ -218,7 +218,7 @@ class History:
                 groups[self._key(level, one)].append(one)
             for key, group in groups.items():
                 self._match_group(level, key, group, found)
-        new = [one for one in requests if one not in found]
+        new = [one for one in requests if one not in found] if found else requests
         if new and self.unasked:
             self._check_arguments(new)
         for one in new:

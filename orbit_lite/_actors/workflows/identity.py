@@ -13,7 +13,7 @@ from decimal import Decimal
 from functools import lru_cache
 from hashlib import sha256
 from itertools import islice
-from types import CodeType, FunctionType, MemberDescriptorType, ModuleType, SimpleNamespace
+from types import CodeType, FunctionType, MemberDescriptorType, SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -42,10 +42,11 @@ def describe(
     request: Request, function: Any, args: Sequence[Any], named: Mapping[str, Any], *, instance: object, seen: Any
 ) -> None:
     """Set what `StepRow` says of a step. instance: the actor, whose attributes are no values. seen: see `_Walk`."""
-    plain = repr([_plain(args, _DEPTH), _plain(named, _DEPTH) if named else []])
+    parts = [*args] if _SCALARS.issuperset(map(type, args)) else _plain(args, _DEPTH)
+    plain = repr([parts, _plain(named, _DEPTH) if named else []])
     request.digest, has_objects = _digest(plain), "Ellipsis" in plain
-    if not has_objects and type(function) is FunctionType and "<" not in function.__qualname__:  # it has no fields
-        request.hint = _digest(function.__name__)
+    if not has_objects and type(function) is FunctionType and not (function.__closure__ or function.__defaults__):
+        request.hint = _name_digest(function.__name__)
         return
     functions = [function, args[0]] if args and callable(args[0]) else [function]  # `transact` gets a function
     walk, hint = _Walk(instance, seen), [getattr(one, "__name__", "") for one in functions]
@@ -53,7 +54,7 @@ def describe(
         for name, one in (*enumerate(args), *named.items()):
             if type(one) not in _SCALARS:
                 walk.add(one, str(name))
-        request.values = _digest(repr(sorted(leaf[:2] for leaf in walk.leaves if "!" not in leaf[0])))
+        request.values = _digest(repr(sorted(walk.values)))
     if (actor := _actor_of(getattr(function, "__self__", None))) is not None:
         request.target = _digest(str(actor.key.value))
         hint.append(actor.addressable_type)  # a type may be renamed
@@ -74,6 +75,9 @@ def describe(
 
 def _digest(text: str) -> str:
     return sha256(text.encode(errors="backslashreplace")).hexdigest()[:12]
+
+
+_name_digest = lru_cache(1024)(_digest)
 
 
 def _actor_of(value: Any) -> AddressableReference | None:
@@ -100,14 +104,16 @@ def _plain(value: object, depth: int) -> object:
 
 
 class _Walk:
-    """Finds the fields inside arguments. The items of a collection share their paths. "!" marks what is no value.
+    """Finds the fields inside arguments. The items of a collection share their paths.
 
+    values: the fields of collections and records.
     seen: by id, the other objects with their fields as the replay has first met them, since steps may change them.
     labels: the texts and closed-over values that seldom change by themselves, as they are now.
     """
 
     def __init__(self, instance: object, seen: dict[int, tuple[object, list[_Leaf]]]) -> None:
         self.leaves: list[_Leaf] = []
+        self.values: list[tuple[str, str]] = []
         self.labels: list[str] = []
         self._instance, self._seen = instance, seen
 
@@ -115,6 +121,7 @@ class _Walk:
         """Add an argument, or a part of it. place: its indexes and keys."""
         if (text := _text(value)) is not None:
             self.leaves.append((path, place + text, {}))
+            self.values.append((path, place + text))
         elif isinstance(value, FunctionType) and not above:
             self.add_bound(value)
         elif id(value) not in above:
@@ -122,10 +129,12 @@ class _Walk:
                 is_record(type(value))
                 and all(value is not one for one in (self._instance, *getattr(self._instance, "__dict__", {}).values()))
             )
-            for name, key, item in _parts(value, None) if is_value else ():
-                self.add(item, path + name, place + key, (*above, id(value)))
             if not is_value:
                 self._add_object(value, path, place)
+                return
+            self.leaves.append((path, place + _class_of(value), {}))
+            for name, key, item in _parts(value, None):
+                self.add(item, path + name, place + key, (*above, id(value)))
 
     def add_bound(self, function: Any) -> None:
         """Add the object of a method, or the defaults and variables of a nested function."""
@@ -142,7 +151,7 @@ class _Walk:
         if (text := _text(value)) is None:
             self._add_object(value, name, "")
         elif value is not None:
-            self.leaves.append((f"{name}!", text, {id(holder): holder}))
+            self.leaves.append((name, text, {id(holder): holder}))
             self.labels += [text] * is_label
 
     def _add_object(self, value: Any, path: str, place: str) -> None:
@@ -151,7 +160,7 @@ class _Walk:
         if id(value) not in self._seen:
             self._seen[id(value)] = value, self._inside(value)
         leaves = self._seen[id(value)][1]
-        self.leaves += [(f"{path}!{name or '.'}", place + text, holders) for name, text, holders in leaves]
+        self.leaves += [(path + name, place + text, holders) for name, text, holders in leaves]
         if value.__class__.__hash__ not in (None, object.__hash__):
             self.labels += [text for _, text, _ in leaves]
         else:
@@ -166,6 +175,7 @@ class _Walk:
             elif part is not self._instance and id(part) not in holders:
                 # The texts in an object without methods are data, wherever it lives.
                 own, is_data = holders | {id(part): part}, not _has_methods(part.__class__)
+                leaves += [(path, place + kind, own)] if (kind := _class_of(part)) else []
                 for name, key, item in _parts(part, _OBJECT_ITEMS):
                     parts.append((path + name, place + key, item, holders if is_data and type(item) is str else own))
         return leaves
@@ -178,6 +188,12 @@ def _text(value: Any) -> str | None:
     if isinstance(value, (str, int, float, enum.Enum, *TEXTS)):
         return repr(str(value))
     return None if (actor := _actor_of(value)) is None else repr(str(actor.key.value))
+
+
+def _class_of(value: object) -> str:
+    """Return the name of a class or of an object's class, unless that is machinery."""
+    cls = value if isinstance(value, type) else type(value)
+    return "" if cls.__module__.partition(".")[0] in _MACHINERY else cls.__name__
 
 
 def _parts(value: Any, most: int | None) -> list[tuple[str, str, object]]:
@@ -193,7 +209,7 @@ def _parts(value: Any, most: int | None) -> list[tuple[str, str, object]]:
         return [("", f"{index}:", item) for index, item in enumerate([*islice(value, most)])]
     if is_record(cls):
         return [(f".{field.name}", "", getattr(value, field.name, None)) for field in fields_of(cls)]
-    if isinstance(value, type | ModuleType) or cls.__module__.partition(".")[0] in _MACHINERY:
+    if isinstance(value, type) or not _class_of(value):
         return []
     slots = [name for base in cls.__mro__ for name, one in vars(base).items() if type(one) is MemberDescriptorType]
     found = {name: getattr(value, name, None) for name in slots} | getattr(value, "__dict__", {})

@@ -275,7 +275,7 @@ class Replay:
 
     def advance(self) -> bool:
         """Give the code the next outcome. Return False if there is none for it."""
-        if self.has_stopped or (source := self._next_source()) is None:
+        if (source := self._next_source()) is None or self.has_stopped:
             if self.is_behind:
                 self._try_to_arrive()
             return False
@@ -298,6 +298,8 @@ class Replay:
 
     def _next_source(self) -> Any:
         """Return the queue whose first outcome comes now, if any."""
+        if not (self.is_behind or self._added or self._cancels):
+            return self._outcomes or None
         history, first = self.history, self._outcomes[0][1] if self._outcomes else None
         missing = history.next_expected() if self.is_behind else None
         is_missed = missing is not None and missing.after <= history.position

@@ -12,6 +12,7 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
+from types import FunctionType
 from typing import Any, NoReturn, cast
 
 from orbit_lite._actors.calls.routing import refuse_key
@@ -188,7 +189,8 @@ def step(
     named: dict[str, Any] = {}
     while isinstance(function, partial):
         function, args, named = function.func, (*function.args, *args), function.keywords | named
-    is_async = inspect.iscoroutinefunction(function)
+    flags = function.__code__.co_flags if type(function) is FunctionType else 0
+    is_async = bool(flags & inspect.CO_COROUTINE) or inspect.iscoroutinefunction(function)
     if not is_async and not _is_plain_function(function):
         if asyncio.iscoroutine(function):
             function.close()
@@ -231,8 +233,9 @@ def step(
         work = Step(place, call, is_async, retries, pause, timeout, retry_if, callee)
     request = replay.make(kind, name)
     request.form, request.work = form, work
-    with suppress(AttributeError, KeyError, NameError):
-        request.returns = given.__annotations__["return"]
+    if replay.is_behind:  # only a trial asks
+        with suppress(AttributeError, KeyError, NameError):
+            request.returns = given.__annotations__["return"]
     describe(request, given, args, named, instance=context.recorder.host.instance, seen=replay.objects)
     return _Requested(replay, request, "step")
 

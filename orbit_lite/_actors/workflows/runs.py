@@ -23,10 +23,12 @@ drops them when it writes the row again, so each needs a safe meaning for its ab
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
+from itertools import compress
 from json.encoder import encode_basestring_ascii as _quoted
+from operator import attrgetter
 from typing import Any, ClassVar, Final, Self, cast
 
 from orbit_lite._actors.collections.access import Access
@@ -78,6 +80,7 @@ _IN_USE: Final = b"1"
 #: It hides no step. But the store counts the rows of a space without a floor, which costs a read for each new one.
 _STEPS_FLOOR: Final = b"\0"
 _encode = json.JSONEncoder(separators=(",", ":")).encode
+_WRITERS: Final[dict[type, Any]] = {str: _quoted, bool: lambda _: "true"}
 _decode_start = json.JSONDecoder().raw_decode
 
 
@@ -89,16 +92,19 @@ class _Row:
 
     def to_bytes(self) -> bytes:
         """Return the row as it is stored. Empty fields are left out."""
-        values, texts = vars(self), self._texts
-        fields: list[str] = []
-        added: list[str] = []
-        for name, value in values.items():  # for speed: a call of the JSON encoder costs more than all of this
-            if value and name not in texts:
-                text = value if type(value) is int else _quoted(value) if type(value) is str else _encode(value)
-                (added if name in self._added else fields).append(f'"{name}":{text}')
-        if added:
-            fields.insert(0, f'"{next(iter(values))}":{{{",".join(added)}}}')
-        return "\n".join([f"[{_VERSION},{{{','.join(fields)}}}]", *map(values.__getitem__, texts)]).encode()
+        values = vars(self)
+        added, known = self._members(compress(values.items(), values.values()))
+        members = f'"{next(iter(values))}":{{{added[1:]}}}{known}' if added else known[1:]
+        return "\n".join([f"[{_VERSION},{{{members}}}]", *map(values.__getitem__, self._texts)]).encode()
+
+    def _members(self, fields: Iterable[tuple[str, Any]]) -> list[str]:
+        """Return the JSON of the later fields and of the others, with a comma before each."""
+        members = ["", ""]
+        for name, value in fields:  # for speed: a call of the JSON encoder costs more than all of this
+            if value and name not in self._texts:
+                text = value if type(value) is int else _WRITERS.get(type(value), _encode)(value)
+                members[name not in self._added] += f',"{name}":{text}'
+        return members
 
     @classmethod
     def read(cls, data: bytes) -> Self:
@@ -191,8 +197,8 @@ class RunRow(_Row):
 
     def view(self) -> dict[str, Any]:
         """Return what callers learn of the run."""
-        view = {name: getattr(self, name) for name in ("id", "status", "result", "problem", "raised", "stamp")}
-        return view | {"problem": without_holder(self.problem)}
+        view = {"id": self.id, "status": self.status, "result": self.result, "raised": self.raised, "stamp": self.stamp}
+        return view | {"problem": self.problem and without_holder(self.problem)}
 
 
 @dataclass
@@ -232,11 +238,16 @@ class StepRow(_Row):
     number: int = 0
     status: str = "completed"
     digest: str = ""
-    attempts: int = 0
     began: int = 0
     at: int = 0
-    due: int = 0
+    hint: str = ""
+    branch: str = ""
+    anchor: int = 0
+    after: int = 0
+    attempts: int = 0
     result: str = ""
+    # Most rows have none of the following.
+    due: int = 0
     problem: str = ""
     error: str = ""
     values: str = ""
@@ -244,10 +255,6 @@ class StepRow(_Row):
     may_repeat: bool = False
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
-    hint: str = ""
-    branch: str = ""
-    anchor: int = 0
-    after: int = 0
     is_added: bool = False
     calls: list[list[str]] = field(default_factory=list)
     is_applied: bool = False
@@ -257,10 +264,26 @@ class StepRow(_Row):
     retry: str = ""
     is_spare: bool = False
 
+    def to_bytes(self) -> bytes:
+        """Write the usual fields in one go: each step has two rows."""
+        added = known = ""
+        if any(values := _rare_values(self)):
+            added, known = self._members(compress(zip(_RARE, values, strict=True), values))
+        return (
+            f'[{_VERSION},{{"kind":{{"hint":"{self.hint}","branch":"{self.branch}","anchor":{self.anchor},'
+            f'"after":{self.after}{added}}},"kind":"{self.kind}","name":{_quoted(self.name)},"count":{self.count},'
+            f'"number":{self.number},"status":"{self.status}","digest":"{self.digest}","attempts":{self.attempts},'
+            f'"began":{self.began},"at":{self.at}{known}}}]\n{self.result}'
+        ).encode()
+
     @property
     def is_outcome(self) -> bool:
         """Whether the step has ended with a result or an error."""
         return self.status in ("completed", "failed")
+
+
+_RARE: Final = StepRow.__match_args__[StepRow.__match_args__.index("result") + 1 :]
+_rare_values = attrgetter(*_RARE)
 
 
 @dataclass
@@ -415,8 +438,16 @@ class RunRows:
 
     def save_step(self, run: RunRow, step: StepRow, replaced: StepRow | None) -> None:
         """Save a step. replaced: its earlier row."""
-        rows: dict[bytes, bytes | None] = {} if replaced is None else {_step_key(run.uid, replaced.number): None}
-        rows[_step_key(run.uid, step.number)] = step.to_bytes()
+        self.save_steps(run, [(step, replaced)])
+
+    def save_steps(self, run: RunRow, steps: list[tuple[StepRow, StepRow | None]]) -> None:
+        """Save several steps, each with its earlier row."""
+        uid = bytes.fromhex(run.uid)
+        rows: dict[bytes, bytes | None] = {}
+        for step, replaced in steps:
+            if replaced is not None and replaced.number != step.number:
+                rows[uid + key_of_position(replaced.number)] = None
+            rows[uid + key_of_position(step.number)] = step.to_bytes()
         self._write(STEPS, rows)
 
     def drop_step(self, run: RunRow, step: StepRow) -> None:

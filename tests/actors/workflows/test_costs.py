@@ -58,7 +58,7 @@ async def test_a_run_takes_one_turn_and_an_entry_for_its_start_and_each_step(nod
     await node.run(count, 1)
     counts.clear()
     assert await node.run(count, steps) == steps
-    assert counts.pop("counted rows") <= 4  # for the run's own two rows, at its start and its end
+    assert counts.pop("counted rows", 0) <= 4  # for the run's own two rows, at its start and its end
     assert counts == {"turns": 1, "entries": 1 + steps}
 
 

@@ -426,7 +426,7 @@ async def test_equal_steps_may_move_between_a_loop_and_gather(node, new, was_gat
 
 
 @pytest.mark.parametrize(("items", "gap"), [([1, 2], 400), ([2], 900), ([2, 1], 0)], ids=["same", "removed", "swapped"])
-@pytest.mark.parametrize("way", ["object", "lasting", "method", "closure", "new field", "random field"])
+@pytest.mark.parametrize("way", ["object", "lasting", "method", "closure", "class", "new field", "random field"])
 @virtual_time
 async def test_steps_that_differ_only_in_a_field_get_their_own_outcomes_or_pause(node, new, way, items, gap):
     chance, lasting = itertools.count(), {item: Payee(str(item)) for item in (1, 2)}
@@ -437,6 +437,7 @@ async def test_steps_that_differ_only_in_a_field_get_their_own_outcomes_or_pause
             "lasting": (new.effect, lasting[item]),
             "method": (Gateway(item).send,),
             "closure": (lambda: item,),
+            "class": (lambda one: len(type(one).__name__), make_dataclass("C" * item, [])()),
             "new field": (new.effect, (LargerCart if new.is_new else Cart)(item)),
             "random field": (new.effect, LargerCart(item, next(chance))),
         }[way]
