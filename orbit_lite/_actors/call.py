@@ -222,7 +222,9 @@ class ActorCall:
 
     async def wait_for(self, commit: asyncio.Future[None], stage: Stage) -> None:
         """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
-        self.enter(stage)
+        if self.stage is not RUNNING:  # else its task is known
+            self.enter(stage)
+        self.stage = stage
         done = Wakeup(commit.get_loop())  # cheaper than `shield`, and the call goes on in the commit's own callback
         when_done(commit, done.fire)
         try:

@@ -33,9 +33,12 @@ from orbit_lite.model import Change, ChangeSet
 from orbit_lite.model.records import NestedTransaction
 from orbit_proto.orbit import lite
 
-#: PACKED, number, now_ms, version, the part's position; how many commits and updates; the sizes of journal, claims,
-#: aborts, homes and part. Then come the journal, the commits, the updates, each after its size, the rest, and END.
-_ENTRY: Final = struct.Struct("<cQQB8I")
+#: PACKED, number, now_ms, version; the size of the journal's name, and how many commits follow it; whether _REST
+#: follows them. Then comes END.
+_ENTRY: Final = struct.Struct("<cQQB2I?")
+#: How many updates, each after its size; the sizes of claims, aborts, homes and part; the part's position.
+_REST: Final = struct.Struct("<6I")
+_NO_REST: Final = (), (), (), (), None, None
 #: PACKED, how many changes, and whether _ABOUT follows them.
 _COMMIT: Final = struct.Struct("<cI?")
 #: The sizes of the transaction's id and result, begun; how many nested transactions, each in the same form, and parts.
@@ -90,17 +93,23 @@ class Draft:
         """Return the entry. is_packed: as its commits are. Only a packed entry can have homes."""
         position, part = self.part
         if is_packed:
-            name, counts = journal.encode(), (len(self.commits), len(self.updates))
-            rest = END.join([*self.claims, b""]), END.join([*self.aborts, b""]), END.join([*self.homes, b""]), part
-            numbers = _ENTRY.pack(PACKED, number, now_ms, self.version, position, *counts, len(name), *map(len, rest))
-            updates = [len(update).to_bytes(4) + update for update in self.updates]
-            return b"".join([numbers, name, *self.commits, *updates, *rest, END])
+            has_rest = self.claims or self.homes or self.updates or self.aborts or part
+            numbers = _ENTRY.pack(
+                PACKED, number, now_ms, self.version, len(name := journal.encode()), len(self.commits), has_rest
+            )
+            return b"".join([numbers, name, *self.commits, self._rest() if has_rest else b"", END])
         old = lite.RecordsEntry(journal, number, now_ms, version=self.version if self.version > 1 else 0)
         old.claims, old.aborts = list(map(bytes.decode, self.claims)), list(map(bytes.decode, self.aborts))
         old.updates = list(map(lite.RecordedCallUpdate.FromString, self.updates))
         if part:
             old.part = lite.RecordsPart(position, part)
         return b"".join([bytes(old), *self.commits])  # concatenating messages merges them
+
+    def _rest(self) -> bytes:
+        position, part = self.part
+        rest = END.join([*self.claims, b""]), END.join([*self.aborts, b""]), END.join([*self.homes, b""]), part
+        updates = [len(update).to_bytes(4) + update for update in self.updates]
+        return b"".join([_REST.pack(len(updates), *map(len, rest), position), *updates, *rest])
 
 
 def read_entry(data: bytes) -> Entry:
@@ -109,26 +118,26 @@ def read_entry(data: bytes) -> Entry:
         return _read_old(data)
     read = BytesIO(data).read
     try:
-        numbers = _ENTRY.unpack(read(_ENTRY.size))
-        _, number, now_ms, version, position, commits, updates, journal, claims, aborts, homes, part = numbers
-        entry = (
-            read(journal).decode(),
-            number,
-            now_ms,
-            version,
-            list(map(_unpack_commit, repeat(read, commits))),
-            list(map(_unpack_update, repeat(read, updates))) if updates else (),
-            unpack_texts(read(claims)) if claims else (),
-            unpack_texts(read(aborts)) if aborts else (),
-            unpack_texts(read(homes)) if homes else (),
-            (position, read(part)) if part else None,
-            None,
-        )
+        _, number, now_ms, version, journal, commits, has_rest = _ENTRY.unpack(read(_ENTRY.size))
+        main = read(journal).decode(), number, now_ms, version, [*map(_unpack_commit, repeat(read, commits))]
+        entry = main + (_unpack_rest(read) if has_rest else _NO_REST)
     except UNREADABLE as error:
         raise ParseError(f"an entry cannot be read: {error!r}") from error
     if read() != END:
         raise ParseError("an entry cannot be read: its size is not that of its content")
     return named(Entry, entry)
+
+
+def _unpack_rest(read: Read) -> tuple[object, ...]:
+    updates, claims, aborts, homes, part, position = _REST.unpack(read(_REST.size))
+    return (
+        list(map(_unpack_update, repeat(read, updates))) if updates else (),
+        unpack_texts(read(claims)) if claims else (),
+        unpack_texts(read(aborts)) if aborts else (),
+        unpack_texts(read(homes)) if homes else (),
+        (position, read(part)) if part else None,
+        None,
+    )
 
 
 def _unpack_commit(read: Read) -> StoredCommit:
@@ -154,8 +163,8 @@ def _unpack_update(read: Read) -> lite.RecordedCallUpdate:
 
 
 def homes_in(data: bytes) -> Sequence[str]:
-    """Return `Entry.homes`. This is quick for an entry without any."""
-    return read_entry(data).homes if data.startswith(PACKED) and _ENTRY.unpack_from(data)[-2] else ()
+    """Return `Entry.homes`. This is quick for an entry that has only commits."""
+    return read_entry(data).homes if data.startswith(PACKED) and _ENTRY.unpack_from(data)[-1] else ()
 
 
 def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[str], *, is_packed: bool) -> bytes:

@@ -22,6 +22,7 @@ import json
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from operator import attrgetter
@@ -34,7 +35,7 @@ from orbit_lite._store.entry import Draft, name_parts
 from orbit_lite._store.machine import ACTORS, MOVED, RecordsMachine
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, Result
-from orbit_lite.background import spawn
+from orbit_lite.background import create_task, report_failure, spawn
 from orbit_lite.converters.records import ENTRY_VERSION, actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.errors import (
     CommitRefused,
@@ -361,7 +362,7 @@ class Journal:
         if self._is_closed:
             self._give_up()
         elif self._sending is None:
-            self._sending = spawn(self._send_all(), "records")
+            self._sending = create_task(self._send_all(), name="records", context=Context())
 
     async def _send_all(self) -> None:
         now = asyncio.get_running_loop().time
@@ -390,6 +391,10 @@ class Journal:
                 self._gathering = now() - began if is_shared or self._commits or self._questions else None
                 if (backlog := self._store._backlog()) is not None:
                     await backlog
+        except Exception:  # only now, since the callback would cost each lone call a step of the loop
+            if self._sending is not None:
+                self._sending.add_done_callback(report_failure)
+            raise
         finally:
             self._sending = None
 
@@ -420,11 +425,14 @@ class Journal:
                 blocked.update(commit.actors)
             elif entry.reserve(len(piece)):
                 entry.draft.commits.append(piece)
-                self._remove(commit)
-                entry.commits.append(commit)
+                entry.commits.append(self._commits.popleft())
+                if self._partial is commit:
+                    self._partial = None
             else:
                 break
         self._commits.extendleft(reversed(passed))
+        # No change joins a commit that has its bytes.
+        self._last = {actor: last for actor, last in self._last.items() if not last.data} if self._commits else {}
         entry.draft.version = max([entry.draft.version, *map(attrgetter("version"), entry.commits)])
         if self._questions:
             self._take_questions(entry)
@@ -473,7 +481,7 @@ class Journal:
     def _take_questions(self, entry: _Entry) -> None:
         """Add the questions that fit to an entry."""
         waiting, self._questions = self._questions, []
-        asked = set[tuple[object, ...]]()
+        asked: set[tuple[object, ...]] = set()
         for question in waiting:
             # Two claims of an actor go into two entries: each life's epoch is its entry's index.
             items, key = question.items, (question.kind, *question.items)
@@ -555,10 +563,7 @@ class Journal:
                 self._refuse(commit, _refusal("nobody knows whether an earlier change of the actor was committed"))
 
     def _refuse(self, commit: Commit, refusal: CommitRefused) -> None:
-        self._remove(commit)
         _end([commit], refusal)
-
-    def _remove(self, commit: Commit) -> None:
         self._commits.remove(commit)
         if self._partial is commit:
             self._partial = None

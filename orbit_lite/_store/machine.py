@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, closing, nullcontext
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NoReturn, TypeVar
 
@@ -51,6 +52,7 @@ _MOST_SKIPPED: Final = 10_000
 _PIECE: Final = 1 << 20
 #: The first byte of an entry that has only the field `move`.
 _MOVE: Final = bytes(lite.RecordsEntry(move=lite.RecordsMove("-")))[:1]
+_TRANSACTION: Final = attrgetter("transaction")
 #: The clock stops this long after the last entry.
 _IDLE_MS: Final = 5_000
 
@@ -135,11 +137,12 @@ class RecordsMachine:
             self._fail(error)
         if entry.homes:
             self._on_homes(index, entry.homes)
-        self._tell_ends(index, entry, reply)
-        if self._on_transacted is not None and (
-            locked := [change.actor for commit in entry.commits if commit.transaction for change in commit.changes]
-        ):
-            self._on_transacted(locked)
+        if (transactions := [*filter(_TRANSACTION, entry.commits)]) or entry.aborts:
+            self._tell_ends(index, entry, reply)
+            if self._on_transacted is not None and (
+                locked := [change.actor for commit in transactions for change in commit.changes]
+            ):
+                self._on_transacted(locked)
         if self.on_recorded is not None and (entry.updates or self.state.head.last_number != last_number):
             self.on_recorded()
         return reply

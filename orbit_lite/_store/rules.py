@@ -96,6 +96,7 @@ class RecordsState(Layers):
 
     def __init__(self, tables: Tables, head: Head | None = None) -> None:
         self.head = head or Head()
+        self._span = self.head.now_ms // SPAN_MS
         super().__init__(tables, self.head.index)
         self.rows = Rows(self)
         self.indexes = IndexEntries(self)
@@ -232,7 +233,7 @@ class RecordsState(Layers):
         head = self.head
         head.index = index
         head.now_ms = max(head.now_ms, now_ms)
-        span = self._span
+        span = self._span = head.now_ms // SPAN_MS
         if span not in head.spans:
             for old in [old for old in head.spans if not self._is_kept(old)]:
                 head.horizon = max(head.horizon, head.spans.pop(old))
@@ -240,10 +241,6 @@ class RecordsState(Layers):
                 del head.authors[name]
                 self._take_parts(name)
         head.spans[span] = index
-
-    @property
-    def _span(self) -> int:
-        return self.head.now_ms // SPAN_MS
 
     @property
     def oldest_span(self) -> int:
@@ -350,9 +347,9 @@ class RecordsState(Layers):
 
     def _keep_answers(self, actor: str, answers: Mapping[str, str]) -> None:
         """The answer to a scheduled call need not be kept: the call is removed or retried."""
-        recent, span, index = self.recent, self.head.now_ms // SPAN_MS, self.head.index
+        recent, span, index = self.recent, self._span, self.head.index
         for call, result in answers.items():
-            if "@" not in call or (delivery := delivery_of(call)) is None:
+            if "/" not in call or (delivery := delivery_of(call)) is None:
                 recent.results[call, actor] = span, index, result
                 recent.weight += OVERHEAD + len(result)
             elif failure_in(result) is None:
@@ -360,7 +357,7 @@ class RecordsState(Layers):
 
     def _remember(self, transaction: str, result: str | None) -> None:
         head, recent = self.head, self.recent
-        recent.results[transaction, ""] = head.now_ms // SPAN_MS, head.index, result
+        recent.results[transaction, ""] = self._span, head.index, result
         recent.weight += OVERHEAD + len(result or "")
 
     def _claim(self, actor: str) -> None:

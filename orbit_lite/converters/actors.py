@@ -6,6 +6,7 @@ that occurs twice. The names of actor and method come first and are the same for
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -47,7 +48,9 @@ __all__ = [
 
 _ARGUMENTS, _FORWARDS, _CALL_ID, _ATTEMPT, _VALUE = b"\x32", b"\x38", b"\x42", b"\x48", b"\x0a"  # field and wire type
 _TYPE, _KEY, _NUMBER, _SHORT_NUMBER, _METHOD = b"\x0a", b"\x12", b"\x18", b"\x20", b"\x2a"
-_KEY_TAG, _ARGUMENTS_TAG, _FORWARDS_TAG, _CALL_ID_TAG = _KEY[0], _ARGUMENTS[0], _FORWARDS[0], _CALL_ID[0]
+_FORWARDS_TAG, _CALL_ID_TAG = _FORWARDS[0], _CALL_ID[0]
+#: Finds short arguments: their tag, their length and their bracket.
+_ARRAY = re.compile(rb"\x32[\x01-\x7f]\[").search
 #: The first byte of a scheduled call's id.
 _RECORDED = ord("@")
 #: Follows the key in the id of a step's call, which the method must get.
@@ -135,22 +138,13 @@ def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int]
     """Return the call as `read_call` does: actor, method, arguments, id, and how often it was passed on.
 
     Fast path: it reads short messages of `write_call` whose actor and method are cached. It returns None for all
-    others, and for calls that only nodes may make. The end of the names is guessed from lengths of one byte. A wrong
+    others, and for calls that only nodes may make. The names end where arguments seem to begin. A wrong
     guess is harmless: it matches no cached names.
     """
+    if (found := _ARRAY(data, 0, _SHORT)) is None or (names := _KNOWN.get(data[: (at := found.start())])) is None:
+        return None
     try:
-        at = 2 + data[1]
-        if data[at] == _KEY_TAG:
-            at += 2 + data[at + 1]
-        else:  # a number
-            at += 2
-            while data[at - 1] > 127:
-                at += 1
-        at += 2 + data[at + 1]
-        names, size = _KNOWN.get(data[:at]), data[at + 1]
-        if names is None or data[at] != _ARGUMENTS_TAG or not 0 < size < 128:
-            return None
-        end = at + 2 + size
+        end = at + 2 + data[at + 1]
         arguments, forwards, call_id, left = data[at + 2 : end], 0, "", len(data) - end
         if left and data[end] == _CALL_ID_TAG:
             size = data[end + 1] + 2

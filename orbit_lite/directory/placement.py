@@ -46,10 +46,11 @@ class Placement:
                 return pinned
         if len(hosts) < 2:
             return hosts[0] if hosts else None
-        prefix = f"{reference}\0".encode()
         if len(hosts) > _MANY:
-            hosts = self._sample(reference.addressable_type, tuple(hosts), blake2b(prefix, digest_size=8).digest())
-        return max([(blake2b(prefix + _text_of(node), digest_size=8).digest(), node) for node in hosts])[1]
+            hosts = self._sample(
+                reference.addressable_type, tuple(hosts), blake2b(f"{reference}\0".encode(), digest_size=8).digest()
+            )
+        return _highest(reference, tuple(hosts))
 
     def _sample(self, addressable_type: str, hosts: tuple[NodeId, ...], digest: bytes) -> list[NodeId]:
         known, buckets = self._buckets.get(addressable_type, ((), []))
@@ -67,6 +68,12 @@ class Placement:
 
     def __repr__(self) -> str:
         return f"<Placement {len(self._explicit)} explicit, else rendezvous>"
+
+
+@lru_cache(1)  # a node asks twice in a row: where a call goes, and which home to propose
+def _highest(reference: AddressableReference, hosts: tuple[NodeId, ...]) -> NodeId:
+    prefix = f"{reference}\0".encode()
+    return max([(blake2b(prefix + _text_of(node), digest_size=8).digest(), node) for node in hosts])[1]
 
 
 @lru_cache(4096)

@@ -74,6 +74,8 @@ class Proposals:
 
     def __init__(self) -> None:
         self.deadlines = Deadlines()
+        #: Forwarded batches. A batch names its author and number, so its entry needs no other sign.
+        self.batches: dict[Proposal, object] = {}
         self._term = 0  # the last applied entry's term
         self._waiting: dict[int, list[Proposal]] = {}
         self._recent: dict[int, tuple[int, bytes | OrbitError]] = {}
@@ -106,6 +108,12 @@ class Proposals:
         for result in self._waiting.pop(index, ()):
             _settle(result, index, term, outcome)
 
+    def recognise(self, command: object, outcome: bytes | OrbitError) -> None:
+        """Hand out the result of an applied command, if it is one of `batches`."""
+        for proposal, batch in self.batches.items():
+            if batch == command:
+                settle([proposal], outcome)
+
     def _give_up_earlier_terms(self, index: int) -> None:
         """Fail the proposals of earlier terms after this index: the entry at index has a later term."""
         for place in [place for place in self._waiting if place > index]:
@@ -132,6 +140,7 @@ class Proposals:
         self._end = error
         self.deadlines.stop()
         settle([result for results in self._waiting.values() for result in results], error)
+        settle(self.batches, error)
         self._waiting.clear()
 
 

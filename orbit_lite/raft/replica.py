@@ -90,9 +90,11 @@ class Replica:
         return len(ready.committed) >= _BURST
 
     def _apply(self, committed: Sequence[LogEntry]) -> None:
-        machines = self.machines
+        machines, proposals = self.machines, self.proposals
         for entry in committed:
-            self.proposals.applied(entry.term, entry.index, machines.apply(entry))
+            proposals.applied(entry.term, entry.index, outcome := machines.apply(entry))
+            if proposals.batches:
+                proposals.recognise(entry.command, outcome)
             if entry.index <= self.core.log.configuration_index:
                 self.applied(entry)
         self._answer_reads()

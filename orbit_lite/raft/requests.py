@@ -106,7 +106,11 @@ class Requests:
             return driver.place(Proposal(), *driver.append([command]))
         if leader is None or not driver.exchange.is_lite:
             raise NotLeader(f"{self._core.node_id} does not lead, and knows no leader to ask", leader=leader)
-        return driver.exchange.forward(leader, command, at_once=command.kind in driver.replica.machines.batched)
+        is_batch = command.kind in driver.replica.machines.batched
+        proposal = driver.exchange.forward(leader, command, at_once=is_batch)
+        if is_batch:
+            driver.proposals.batches[proposal] = command
+        return proposal
 
     async def decided(self, term: int, index: int, deadline: float) -> bytes:
         """Return the result of the entry at index if it has that term. Raises ProposalLost."""
@@ -130,6 +134,7 @@ class Requests:
             raise
         finally:
             proposals.deadlines.remove(proposal)
+            proposals.batches.pop(proposal, None)
 
     # ------------------------------------------------------------ reads
 

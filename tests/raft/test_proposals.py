@@ -7,8 +7,9 @@ import asyncio
 import pytest
 
 from orbit_lite.errors import Executed, InternalError
+from orbit_lite.model import LiteCommand
 from orbit_lite.raft import ProposalLost
-from orbit_lite.raft.proposals import Proposals
+from orbit_lite.raft.proposals import Proposal, Proposals
 
 
 def lost(result: asyncio.Future[bytes]) -> ProposalLost:
@@ -120,3 +121,12 @@ async def test_a_caller_that_went_unnoticed_does_no_harm() -> None:
     proposals.applied(1, 1, b"done")
     proposals.applied(2, 2, b"done")
     assert len(proposals) == 0
+
+
+async def test_a_batch_gets_the_result_of_its_own_entry_without_its_place() -> None:
+    proposals, batch = Proposals(), Proposal()
+    proposals.batches[batch] = LiteCommand("actors", "", 0, b"a/1")
+    proposals.recognise(LiteCommand("actors", "", 0, b"b/1"), b"of another")
+    assert not batch.done()
+    proposals.recognise(LiteCommand("actors", "", 0, b"a/1"), b"done")
+    assert batch.result() == b"done"

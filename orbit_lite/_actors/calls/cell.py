@@ -90,7 +90,13 @@ class Cell:
     )
 
     def __init__(
-        self, actor_type: ActorType, reference: AddressableReference, around: Surroundings, *, epoch: int
+        self,
+        actor_type: ActorType,
+        reference: AddressableReference,
+        around: Surroundings,
+        *,
+        epoch: int,
+        permit: int | None = None,
     ) -> None:
         self.actor_type = actor_type
         self.reference = reference
@@ -101,7 +107,7 @@ class Cell:
         self.born = self.last_used = self.loop.time()
         self.epoch = epoch
         self.around = around
-        self._permit: int | None = None
+        self._permit = permit  # the last one under which the epoch was checked
         self.instance: Any = None
         self.durable: DurableTurn | None = None
         self._is_unlocking = False

@@ -544,25 +544,18 @@ class Dispatcher:
 
     async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:
         """Make a call of a transaction that this node coordinates; see `transactions.driver.Call`."""
-        loop, reference, transaction = self._loop, request.reference, request.transaction
-        deadline = loop.time() + (self._time_limit(reference) if timeout is None else timeout)
-        attempt = Attempt.AGAIN if self.transactions.is_late(transaction) else Attempt.FIRST
-        request = InvocationRequest(
-            reference,
-            request.method,
-            request.arguments,
-            transaction=transaction,
-            call_id=self.transactions.origin_of(transaction) + next(self._ids),
-            attempt=attempt,
-        )
-        retries = Retries(Caller.TRANSACTION, self._backoff, deadline)
+        loop, retries = self._loop, None
+        left = self._time_limit(request.reference) if timeout is None else timeout
+        deadline = loop.time() + left
         while True:
             try:
-                return await self.handle(request, source=None, timeout=deadline - loop.time())
+                return await self.handle(request, source=None, timeout=left)
             except OrbitError as error:
+                retries = retries or Retries(Caller.TRANSACTION, self._backoff, deadline)
                 if (pause := retries.after(error, loop.time(), random.random())) is None:
                     raise
             await asyncio.sleep(pause)
+            left = deadline - loop.time()
 
 
 def is_new_work() -> bool:

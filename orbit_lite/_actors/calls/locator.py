@@ -132,14 +132,15 @@ class Locator:
     async def _route(self, call: ActorCall, is_hosted: bool, forwards: int) -> Forward | None:
         """Return the node to forward the call to; None: run it here, as this node may run the actor now."""
         reference, ownership = call.reference, self._ownership
+        epoch = ownership.epoch_of(reference)
         while True:
-            epoch = ownership.epoch_of(reference)
             cell = self._population.cells.get(reference)
             if epoch is not None and (cell is None or cell.epoch == epoch):
                 return None
             if cell is not None and epoch is not None:
                 cell.life.drop()  # other nodes may have run the actor since the cell's epoch
                 await self._end_here(cell, call)
+                epoch = ownership.epoch_of(reference)
                 continue
             try:
                 home = await ownership.home_of(reference, was_forwarded=forwards > 0)
@@ -151,7 +152,7 @@ class Locator:
                 if cell is not None and not cell.epoch:
                     await self._end_here(cell, call)  # nothing else ends the cell before the actor lives elsewhere
                 return forward
-            if ownership.epoch_of(reference) is None:
+            if (epoch := ownership.epoch_of(reference)) is None:
                 raise ownership.refusal(reference)
 
     async def _end_here(self, cell: Cell, call: ActorCall) -> None:

@@ -58,11 +58,12 @@ class Population:
         """Return a new cell for the actor; None if there is no place, see `make_room`. Raises LeaseExpired."""
         if len(self.cells) >= self._places.limit:
             return None
+        permit = self._ownership.permit()
         if (epoch := self._ownership.epoch_of(reference)) is None:
             raise self._ownership.refusal(reference)
         if actor_type.state is not None and self.around.records is None:
             raise ConfigurationError(f"{actor_type.name} has a `state`, but node {self._node_id} has no place for it")
-        cell = self.cells[reference] = Cell(actor_type, reference, self.around, epoch=epoch)
+        cell = self.cells[reference] = Cell(actor_type, reference, self.around, epoch=epoch, permit=permit)
         self.by_type[reference.addressable_type] += 1
         self.is_busy.set()
         return cell

@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.call import ActorCall, call_ids, current_call
 from orbit_lite._actors.idempotency import step_of
 from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, is_abandoned
@@ -39,6 +39,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import (
     AddressableReference,
+    Attempt,
     Change,
     ChangeSet,
     Held,
@@ -98,6 +99,7 @@ class Transactions:
         self.owner = owner
         self.call = call
         self.spawn = spawn
+        self.ids = call_ids()
         #: Set on nodes whose transactions may include databases and other clusters.
         self.commit_outside: CommitOutside | None = None
         #: The locks on the actors of this node.
@@ -173,14 +175,6 @@ class Transactions:
         if run is None:
             raise TransactionAborted(f"transaction {quote(attempt.id)} has ended", retryable=True)
         return run
-
-    def is_late(self, attempt: TransactionContext | None) -> bool:
-        """Return whether an attempt began so long after the first one that a node may have been lost in between."""
-        return attempt is not None and (run := self._runs.get(attempt)) is not None and run.is_late
-
-    def origin_of(self, attempt: TransactionContext | None) -> str:
-        """Return how the ids of an attempt's calls begin; see `step_of`."""
-        return "" if attempt is None or (run := self._runs.get(attempt)) is None else run.origin
 
     def note_sent(self, attempt: TransactionContext, node_id: NodeId) -> None:
         """Note that a call of an attempt goes to another node, which may lock an actor even if no reply comes."""
@@ -325,9 +319,11 @@ class LocalRun:
         self.owner = transactions.owner
         self.attempt = attempt
         self.since = attempt.since
-        self.is_late = time.time_ns() // 1_000_000 - attempt.since > _LATE_MS
+        # So long after the first attempt, a node may have been lost in between.
+        self._calls_are = Attempt.AGAIN if time.time_ns() // 1_000_000 - attempt.since > _LATE_MS else Attempt.FIRST
         #: The nodes to which calls were sent.
         self.reached: dict[NodeId, None] = {}
+        #: How the ids of its calls begin; see `step_of`.
         self.origin = ""
         #: Takes the place of `Records.commit`, also if nothing has changed.
         self.save: Callable[[ChangeSet], Awaitable[None]] | None = None
@@ -370,7 +366,7 @@ class LocalRun:
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Json:
         """See `Joined.invoke`."""
-        request = InvocationRequest(reference, method, render_arguments(args), transaction=self.attempt)
+        request = InvocationRequest(reference, method, render_arguments(args))
         return parse_result(await self.call(request, timeout=timeout), method=method)
 
     async def call(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
@@ -379,6 +375,15 @@ class LocalRun:
             self._enlisted.before_call(request.reference)
         if self.may_call is not None and self._coordinator.is_running and not self.may_call(request.reference):
             self.wound()
+        id = self.origin + next(self._transactions.ids)
+        request = InvocationRequest(
+            request.reference,
+            request.method,
+            request.arguments,
+            transaction=self.attempt,
+            call_id=id,
+            attempt=self._calls_are,
+        )
         self._coordinator.begin_call()
         held, flaw = None, CANCELLED
         try:

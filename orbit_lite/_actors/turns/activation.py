@@ -125,7 +125,7 @@ class Activation:
         """
         if self.answers:
             answers = {**self.answers, **answers}
-        is_new = self.has_changed or answers or repeated
+        is_new = answers or repeated or self.has_changed
         version = self.version + 1 if is_new else self.version
         keys = self.keys.of(self.state) if self.keys is not None and is_new and self.state is not None else ()
         spaces = NO_CHANGES if self.state is None else self.buffer.kept
@@ -145,7 +145,8 @@ class Activation:
         self.saved = self.state = change.state
         if self.keys is not None:
             self.keys.accept(change.state)
-        self._later, self._kept = self._later[self._kept :], 0
+        if self._kept:
+            self._later, self._kept = self._later[self._kept :], 0
         if change.state is not None and self.buffer.kept:
             self.buffer.accept(change.version)
         if change.repeated:

@@ -66,11 +66,16 @@ class StateAttribute:
         if turns is not None:
             turns.state.delete_rows()
 
-    def get(self, instance: Any) -> Any:
-        """Return the instance's state. Raises AttributeError if it has none."""
-        if self._is_in_dict and (state := instance.__dict__.get("state", _ABSENT)) is not _ABSENT:
-            return state
-        return self._default(instance, type(instance))
+    def get(self, instance: Any, default: object = _ABSENT) -> Any:
+        """Return the instance's state, or else the default. Raises AttributeError if there is neither."""
+        if self._is_in_dict and "state" in (own := instance.__dict__):
+            return own["state"]
+        try:
+            return self._default(instance, type(instance))
+        except AttributeError:
+            if default is _ABSENT:
+                raise
+            return default
 
     def set(self, instance: Any, state: Any) -> None:
         """Give the instance a state."""

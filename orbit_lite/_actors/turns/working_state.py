@@ -63,13 +63,7 @@ class WorkingState:
     @property
     def value(self) -> Any:
         """The actor's `state`; None if it has deleted it."""
-        return self._get(None)
-
-    def _get(self, default: object) -> Any:
-        try:
-            return self._attribute.get(self.host.instance)
-        except AttributeError:
-            return default
+        return self._attribute.get(self.host.instance, None)
 
     def open_rows(self, declared: Sequence[str]) -> WorkingRows:
         """Return `rows`. declared: the spaces of the class's collections."""
@@ -94,7 +88,7 @@ class WorkingState:
         """
         if self.rows is not None:
             self.rows.flush()
-        if (state := self._get(self)) is self:
+        if (state := self._attribute.get(self.host.instance, self)) is self:
             if self.rows is not None and (names := self.activation.buffer.names()):
                 problem = f"it has written to `{names[0]}` after `del self.state`, which deletes the whole actor"
                 raise InvocationFailed.because(f"{problem}: assign a new `self.state`, or use `clear()` instead")

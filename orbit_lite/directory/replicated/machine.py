@@ -90,7 +90,7 @@ class NodeChange:
     record: NodeRecord | None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class PlacementChange:
     """An actor got a home, or lost it (None)."""
 
@@ -265,9 +265,9 @@ class DirectoryMachine:
             return known
         if (record := self._nodes.get(node_id)) is None:
             return Refused(Refusal.INELIGIBLE, f"{node_id} is not registered")
-        if node_id not in self.hosts_of(reference.addressable_type):
-            status, types = record.info.status.name, record.info.capabilities.addressable_types
-            return Refused(Refusal.INELIGIBLE, f"{node_id} is {status} and hosts {types}")
+        status, types = record.info.status, record.info.capabilities.addressable_types
+        if status is not NodeStatus.ACTIVE or reference.addressable_type not in types:
+            return Refused(Refusal.INELIGIBLE, f"{node_id} is {status.name} and hosts {types}")
         limit = record.info.capabilities.max_addressables
         if limit is not None and len(self._on_node.get(node_id, ())) >= limit:
             self._tell(NodeFull(self.index, node_id))

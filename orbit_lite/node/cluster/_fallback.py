@@ -60,7 +60,7 @@ class Fallback:
     ) -> None:
         #: Whether the other members answer for this node.
         self.is_on = False
-        self._waiting: set[asyncio.Timeout] = set()
+        self._waiting: dict[Any, None] = {}  # the tasks in `from_own_log`
         self.others = HealthyMembers(node.pool, self._addresses)
         # The directory's own methods, which saves a call on the hot path.
         self.permit, self.members, self.next_change = directory.permit, directory.members, directory.next_change
@@ -100,23 +100,28 @@ class Fallback:
         """Return whether the other members answer for this node. The first time they do, begin to end its actors."""
         if not self.is_on and not self._is_closed and self._is_out() and self._addresses():
             self.is_on = True
-            for limit in self._waiting:
-                limit.reschedule(0)
+            asyncio.get_running_loop().call_soon(self._end_waits)  # one of them may be running
             self._tasks.spawn(self._end_actors(), "end the actors of a node outside consensus")
         return self.is_on
 
+    def _end_waits(self) -> None:
+        while self._waiting:
+            self._waiting.popitem()[0].cancel()
+
     async def from_own_log(self, answer: Awaitable[_Answer]) -> _Answer | None:
         """Wait for this node's log, or return None once the node has left consensus: it would apply nothing more."""
+        task: Any = asyncio.current_task()
+        self._waiting[task], cancels = None, task.cancelling()
         try:
-            async with asyncio.timeout(None) as limit:
-                self._waiting.add(limit)
-                try:
-                    return await answer
-                finally:
-                    self._waiting.remove(limit)
+            return await answer
+        except asyncio.CancelledError:
+            if task in self._waiting or task.uncancel() > cancels:
+                raise
         except (OrbitError, TimeoutError):
             if not self.check():
                 raise
+        finally:
+            self._waiting.pop(task, None)
         return None
 
     def _is_out(self) -> bool:

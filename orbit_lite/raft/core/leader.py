@@ -181,14 +181,18 @@ def _spared(raft: RaftState, leadership: Leadership) -> Sequence[Progress]:
     somebody waits is never spared. If a follower of the majority is slow, the others step in after that moment.
     """
     now, interval = raft.now, raft.config.heartbeat_interval
-    room = -((len(leadership.voters) + 1) // 2)  # so many followers are a majority with the leader
-    spared = []
+    overdue, spared = now - interval * _COMMIT_NOTICE, []
+    room = len(leadership.voters) // 2  # the others are a majority with the leader
     for progress in leadership.voters:
-        if progress.has_answered(now - interval * _COMMIT_NOTICE):
-            room += 1
-            may_wait = progress.next_index <= leadership.released and progress.awaited <= progress.commit_sent
-            if may_wait and progress.sent_at > now - interval * _STEADY and now < progress.send_due:
-                spared.append(progress)
+        if not progress.has_answered(overdue):
+            room -= 1
+        elif (
+            progress.next_index <= leadership.released
+            and progress.awaited <= progress.commit_sent
+            and progress.sent_at > now - interval * _STEADY
+            and now < progress.send_due
+        ):
+            spared.append(progress)
     if not spared or room <= 0 or leadership.transfer is not None or raft.is_changing:
         return ()
     return spared if len(spared) <= room else sorted(spared, key=attrgetter("match_index"))[:room]

@@ -493,7 +493,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def process(self, event: events.Event) -> None:
         """Handle one event from the peer."""
-        if isinstance(event, events.RequestReceived):
+        if isinstance(event, events.DataReceived):
+            self.has_answered = True
+            if isinstance(owner := self.streams.get(event.stream.id), Stream):  # an exchange has no header block yet
+                owner.on_data(event.data, event.size, event.ends)
+            else:
+                self.give_back(event.stream, event.size)
+        elif isinstance(event, events.RequestReceived):
             if event.stream.can_send:
                 self._accept(self.adopt(event.stream, event.block, event.data, event.size, event.ends))
             else:  # the peer reset it in the same read, so nobody waits for an answer
@@ -509,12 +515,6 @@ class Connection(asyncio.BufferedProtocol):
                     self._accept(self.adopt(h2, event.head, data))
                 else:
                     self.h2.release(stream_id)
-        elif isinstance(event, events.DataReceived):
-            self.has_answered = True
-            if isinstance(owner := self.streams.get(event.stream.id), Stream):  # an exchange has no header block yet
-                owner.on_data(event.data, event.size, event.ends)
-            else:
-                self.give_back(event.stream, event.size)
         elif isinstance(event, events.HeadersReceived):
             if (owner := self.streams.get(event.stream.id)) is not None:  # without an owner nobody needs the trailers
                 self.has_answered = True

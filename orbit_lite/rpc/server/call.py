@@ -261,7 +261,7 @@ class ServerCall(Generic[Q, R]):
         """
         if self._ready and self.stream.turns > 0:
             return self._take_ready()
-        if (request := self.take_request()) is not None:
+        if not self._received and (request := self.take_request()) is not None:
             return request
         message = await self._next()
         if not self.method.client_streaming:

@@ -7,7 +7,7 @@ Calls also serve until the stream is open, and for peers that have no such strea
 The messages are no protobuf, but numbers of fixed size, and commands as the store has them:
 
     request   _NUMBER, then _APPEND if it is an AppendEntries, then _ENTRY and the command for each entry
-    answer    _ANSWER
+    answer    one _ANSWER or several
 """
 
 from __future__ import annotations
@@ -48,6 +48,8 @@ Answered = Callable[[Any], None]
 
 #: Most seconds between two looks at a stream: for overdue answers, and whether it is still wanted.
 _LOOK = 1.0
+#: Seconds for which the place of a batch waits for others. Its author needs it only if the entry gets lost.
+_UNHURRIED = 0.02
 
 
 def dump_append(request: AppendEntriesRequest) -> list[bytes]:
@@ -103,6 +105,7 @@ class Sender:
         self._waiting: deque[bytes] = deque()
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False
+        self._later: list[bytes] = []
 
     def send(self, message: bytes) -> None:
         """Send a message now, or as soon as flow control allows. Raises OrbitError if it is too large."""
@@ -111,6 +114,16 @@ class Sender:
         self._waiting.append(message)
         if len(self._waiting) == 1:
             self._task = create_task(self._catch_up(), name="messages for a member", context=Context())
+
+    def send_later(self, answer: bytes) -> None:
+        """Send an answer in one message with those that follow it soon."""
+        if not self._later:
+            asyncio.get_running_loop().call_later(_UNHURRIED, self._send_together, context=Context())
+        self._later.append(answer)
+
+    def _send_together(self) -> None:
+        answers, self._later = self._later, []
+        self.send(b"".join(answers))
 
     async def _catch_up(self) -> None:
         try:
@@ -142,8 +155,9 @@ class Reply:
     def set_result(self, response: AppendEntriesResponse) -> None:
         self._sender.send(_ANSWER.pack(self.number, True, response.term, response.success, response.last_log_index))
 
-    def place(self, term: int, index: int) -> None:
-        self._sender.send(_ANSWER.pack(self.number, True, term, True, index))
+    def place(self, term: int, index: int, *, may_wait: bool) -> None:
+        send = self._sender.send_later if may_wait else self._sender.send
+        send(_ANSWER.pack(self.number, True, term, True, index))
 
     def decline(self) -> None:
         if self.number:
@@ -198,12 +212,15 @@ class RequestStream:
                     self.was_accepted = True
                     self._sender = Sender(call)
                     async for message in call:
-                        number, is_taken, term, success, at = _ANSWER.unpack(message)
-                        if (asked := self._open.pop(number, None)) is not None:
-                            answer = AppendEntriesResponse(term, success, self.peer, at) if is_append else (term, at)
-                            asked[0](answer if is_taken else None)
+                        self._take(message, is_append)
         finally:
             self._end(ConnectionLost(f"the stream to {self.peer} has ended", executed=Executed.MAYBE))
+
+    def _take(self, message: bytes, is_append: bool) -> None:
+        for number, is_taken, term, success, at in _ANSWER.iter_unpack(message):
+            if (asked := self._open.pop(number, None)) is not None:
+                answer = AppendEntriesResponse(term, success, self.peer, at) if is_append else (term, at)
+                asked[0](answer if is_taken else None)
 
     def _look(self) -> None:
         self._timer = self._loop.call_later(min(_LOOK, self.timeout / 4), self._look)

@@ -188,7 +188,8 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
                         node._receive(load_append(message, caller), reply if reply.number else NOTICE)
                     else:
                         self._check_role(commands := load_proposal(message))
-                        reply.place(*await node.propose_forwarded(commands, caller))
+                        is_batch = len(commands) == 1 and getattr(commands[0], "kind", "") in node._machines.batched
+                        reply.place(*await node.propose_forwarded(commands, caller), may_wait=is_batch)
                 except (OrbitError, struct.error):
                     reply.decline()
 

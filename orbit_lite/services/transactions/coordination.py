@@ -27,7 +27,7 @@ from orbit_lite.errors import (
     TransactionAborted,
     quote,
 )
-from orbit_lite.model import ANSWERS_KEPT, InvocationRequest, JsonText, NodeId, Outcome, Tentative
+from orbit_lite.model import ANSWERS_KEPT, JsonText, NodeId, Outcome, Tentative
 from orbit_lite.rpc import current_call, current_deadline
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import AllowCall, check_invocation, check_node
@@ -169,6 +169,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             )
         if isinstance(run, Outcome):
             return OutcomeConverter.to_proto(run)
+        client.keep(begin_request.number, None)
         return lite.TransactionOutcome(begun=run.attempt.begun)
 
     async def _begin(
@@ -198,7 +199,6 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             await run.abandon()
             raise
         client.runs[number] = run
-        client.keep(number, None)
         return run
 
     async def invoke(self, transacted_call: lite.TransactedCall) -> lite.TransactedResult:
@@ -231,9 +231,8 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         if isinstance(run, Outcome):
             raise TransactionAborted(f"transaction {quote(name)} has committed before", retryable=True)
         client.keep(number, timeout)
-        request = InvocationRequest(call.reference, call.method, call.arguments, transaction=run.attempt)
         try:
-            return await run.call(request, timeout=timeout)
+            return await run.call(call, timeout=timeout)
         except asyncio.CancelledError:  # nobody knows what the call did, so the attempt cannot commit
             await self._end(client, number)
             raise

@@ -10,6 +10,7 @@ import dataclasses
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
+from types import SimpleNamespace
 from typing import Any, Protocol
 
 import pytest
@@ -116,6 +117,8 @@ class Node:
 
     def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         raise NotImplementedError
+
+    _machines = SimpleNamespace(batched={"actors"})
 
     async def propose_forwarded(self, commands: Sequence[RaftCommand], sender: NodeId | None = None) -> tuple[int, int]:
         return 2, 5
@@ -718,6 +721,15 @@ async def test_requests_on_a_stream_arrive_whole_and_in_order_and_answers_in_any
     for at in (2, 0, 3, 1):
         node.streamed[at][1].set_result(answers[at])
     assert await asyncio.gather(*outcomes) == answers
+
+
+async def test_the_places_of_batches_come_late_but_all_come(listen: Listen, speak: Speak) -> None:
+    transport = speak((await listen(Node())).address)
+    assert await open_stream(transport, Purpose.CLIENTS)
+    outcomes = [asyncio.get_running_loop().create_future() for _ in range(3)]
+    for outcome in outcomes:
+        assert transport._post_proposal(OTHER, [LiteCommand("actors", "", 0, b"x")], outcome.set_result)
+    assert await asyncio.gather(*outcomes) == [(2, 5)] * 3
 
 
 async def test_a_peer_without_streams_is_asked_for_one_once(stack: AsyncExitStack, speak: Speak) -> None:
