@@ -17,8 +17,8 @@ from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
 
-#: Milliseconds until a run enters again, while its queue has not answered.
-_UNANSWERED = 5_000
+#: Milliseconds until a run enters again, while its queue has not answered, and for each report before its own.
+_UNANSWERED, _PER_REPORT = 5_000, 10
 #: The same once it has: at least, at most because of its age, and for each run that waits.
 _FIRST_LOOK, _LAST_LOOK, _PER_RUN = 10_000, 3_600_000, 50
 #: Up to this depth a run will begin soon: its actor stays active, and its first look is not put off.
@@ -55,7 +55,7 @@ class Queueing:
             is_new,
         )
         run.status, run.ticket = "queued", [*ticket]
-        runs.schedule_run("wake", run.id, runs.now() + _UNANSWERED)
+        runs.schedule_run("wake", run.id, runs.now() + _UNANSWERED + _PER_REPORT * len(runs.reports))
         self.report(ticket)
         return True
 
