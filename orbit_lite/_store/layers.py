@@ -74,6 +74,10 @@ class SortedKeys(Generic[_Key]):
         return map(keys.__getitem__, reversed(places) if is_reversed else places)
 
 
+def _sorted_keys() -> dict[Any, SortedKeys[Any]]:
+    return defaultdict(SortedKeys)
+
+
 @dataclass(slots=True, eq=False)
 class Recent:
     """What has changed since the tables were written. A value of None: deleted.
@@ -103,8 +107,8 @@ class Recent:
     weight: int = 0
     #: For scans: the keys of `rows`, the entries of each index, and the `index_keys` that those entries reflect for the
     #: actors that have changed since the last scan.
-    sorted_rows: dict[bytes, SortedKeys[bytes]] = field(default_factory=lambda: defaultdict(SortedKeys))
-    sorted_entries: dict[str, SortedKeys[Position]] = field(default_factory=lambda: defaultdict(SortedKeys))
+    sorted_rows: dict[bytes, SortedKeys[bytes]] = field(default_factory=_sorted_keys)
+    sorted_entries: dict[str, SortedKeys[Position]] = field(default_factory=_sorted_keys)
     unsorted: dict[str, bytes | None] = field(default_factory=dict)
 
     def keep(self, actor: str, call: lite.RecordedCall) -> None:

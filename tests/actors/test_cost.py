@@ -56,8 +56,7 @@ WORKFLOWS = {
     "steps at once": "await each(lambda i: c.step('s', same, i))",
     "calls at once": "await each(lambda i: c.step('s', c.actor(Item, i).add))",
     "sleeps": "for i in range(n): await c.sleep(0.1)",
-    # A run that waits much longer leaves memory by design, and pays for that with a replay each time.
-    "parked sleeps": "for i in range(n): await c.sleep(2)",
+    "parked sleeps": "for i in range(n): await c.sleep(600)",
     "sleeps at once": "await each(lambda i: c.sleep(1 + i))",
     "children": "await each(lambda i: c.step('s', c.actor(Item, i).nap, 1 + i))",
     "waits": "await c.step('s', a.tell, n); [await c.wait('go') for i in range(n)]",

@@ -45,12 +45,13 @@ class Task(asyncio.Task[Any]):
     """number: its hash, so that a set of tasks has one order in all replays.
 
     Attributes:
-        step: the future of its last step.
+        step: the future of its last step. origin: the `place_in_code` that has created it.
         survived: how many of its cancellations it has caught, to wait on.
         is_helper: its parent has started it while cleaning up.
     """
 
     step: asyncio.Future[Any] | None = None
+    origin: tuple[Any, ...] = ()
     survived = depth = 0
     is_shielded = was_ended = False
 

@@ -62,8 +62,8 @@ _log = logging.getLogger("orbit_lite.actors")
 _SHORT_WAIT = 1_000
 #: A waiting run with at least so many steps stays in memory for so many seconds per step: a replay costs as they grow.
 _LONG_RUN, _STAY_PER_STEP = 50, 0.05
-#: And for so many per request that it waits for, from the third on, since each may cost a replay.
-_STAY_PER_REQUEST = 60
+#: Seconds per step instead, if it surely wakes in that time, or waits for many things, each of which wakes it.
+_LONG_STAY = 60
 #: Bytes of new requests that surely fit into one turn, and those of one without its result or a child's arguments.
 _AT_ONCE, _PER_REQUEST = 4_000_000, 2_000
 #: Milliseconds until a parent looks at its children: at least, at most while one has a problem, and at most.
@@ -587,7 +587,7 @@ class Execution:
             row.calls = request.row.calls
         if request.kind == "child" and (request.row is not None or status == "started"):
             row.child = [*self._child_of(request)]
-        earlier, request.row, self._newest = request.row, row, None if request.row else row
+        earlier, request.row, self._newest = request.row, row, row if request.row is None else None
         return row, earlier
 
     # ------------------------------------------------------------ leaving memory
@@ -630,7 +630,8 @@ class Execution:
         await self.activation.save(park)
         if not self.is_parked or self.activation.executions.get(run.id) is not self:
             return not self.is_parked
-        stay = steps * _STAY_PER_STEP + max(0, len(self._replay.pending) - 2) * _STAY_PER_REQUEST
+        is_busy = len(self._replay.pending) > 2 or 0 < due < now + 1000 * _LONG_STAY * steps
+        stay = steps * (_LONG_STAY if is_busy else _STAY_PER_STEP)
         return bool(self._unread or self.activation.workflows.is_draining or (await self._wait(stay))[0])
 
     async def _pause(self, problem: str) -> None:

@@ -12,14 +12,14 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
 from hashlib import sha256
-from itertools import islice
+from itertools import chain, islice
 from types import CodeType, FunctionType, MemberDescriptorType, SimpleNamespace
-from typing import Any
+from typing import Any, cast
 from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
 from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.loop import place_in_code
+from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code
 from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.texts import TEXTS
 from orbit_lite.model import AddressableReference
@@ -68,7 +68,7 @@ def describe(
             request.holders[path] |= holders
         paths = sorted(texts, key=lambda path: (path.count("."), path))[:_MOST_FIELDS]
         request.fields = {path: _digest(repr(sorted(texts[path])))[:8] for path in paths}
-        request.may_repeat = _may_repeat(request.name)
+        request.may_repeat = _may_repeat(request.name, cast(WorkflowLoop, request.future.get_loop()))
         hint += sorted(walk.labels)
     request.hint = _digest(" ".join(hint))
 
@@ -174,7 +174,7 @@ class _Walk:
                 leaves.append((path, _digest(place + text), holders))
             elif part is not self._instance and id(part) not in holders:
                 # The texts in an object without methods are data, wherever it lives.
-                own, is_data = holders | {id(part): part}, not _has_methods(part.__class__)
+                own, is_data = holders | {id(part): part}, not _has_methods(cast(Any, type(part)))
                 leaves += [(path, place + kind, own)] if (kind := _class_of(part)) else []
                 for name, key, item in _parts(part, _OBJECT_ITEMS):
                     parts.append((path + name, place + key, item, holders if is_data and type(item) is str else own))
@@ -221,14 +221,14 @@ def _has_methods(cls: type) -> bool:
     return any(callable(one) and name[0] != "_" for base in cls.__mro__ for name, one in vars(base).items())
 
 
-def _may_repeat(name: str) -> bool:
-    """Return whether the running code may use a step's name again: by a loop, or by a second mention."""
-    used = {name}
-    for code, offset in place_in_code():
+def _may_repeat(name: str, loop: WorkflowLoop) -> bool:
+    """Return whether the running code may use a step's name again: by a loop, a second mention or another task."""
+    used, tasks = {name}, [] if loop.task is None else [loop.task, *loop.task.ancestors()]
+    for code, offset in chain(place_in_code(), *(task.origin for task in tasks)):
         mentions, loops = _outline(code)
         if not mentions[name] and any(one and type(one) is str and name.startswith(one) for one in code.co_consts):
             return False  # as in f"pay {id}"
-        if any(mentions[one] > 1 for one in used) or any(offset in loop for loop in loops):
+        if max(loop.started.get(code, 0), *(mentions[one] for one in used)) > 1 or any(offset in one for one in loops):
             return True
         if mentions[name] or len(used) > 1:  # each call of this function uses the name
             used = {name, f"{code.co_name}()"}

@@ -54,12 +54,16 @@ class Suspended(BaseException):
 
 
 class WorkflowLoop(CustomLoop):
-    """Runs only inside `run_ready`. replay: has its time and its timers. tasks: those that have not ended."""
+    """Runs only inside `run_ready`. replay: has its time and its timers.
+
+    tasks: those that have not ended. started: how many each function has had, by its code.
+    """
 
     def __init__(self, replay: Replay) -> None:
         convert_wait_sets(WorkflowLoop)
         self.replay = replay
         self.tasks: dict[Task, None] = {}
+        self.started: dict[object, int] = {}
         self._root = Branch()
         self._ready: deque[asyncio.Handle] = deque()
         self._timers: dict[int, asyncio.Future[Any]] = {}  # by the id of their handle
@@ -228,6 +232,8 @@ class WorkflowLoop(CustomLoop):
                 branch = branch.fork()
             number = (self.replay.now << 16) + self._created  # asyncio has one set of the tasks of all runs
             task = Task(coro, number, branch, self.task, loop=self, **options)
+            task.origin, code = place_in_code(), getattr(coro, "cr_code", None)
+            self.started[code] = self.started.get(code, 0) + 1
             task.depth = self.depth if self.replay.history.has_old_rows else 0
         self.tasks[task] = None
         self._note_change(task)

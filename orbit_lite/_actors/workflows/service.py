@@ -132,8 +132,8 @@ class Workflows:
         return (runs := _runs_in(cell)) is not None and any(one.has_attempts for one in runs.executions.values())
 
     def is_awaited(self, cell: Cell) -> bool:
-        """Return whether a caller waits for a run of an actor."""
-        return (runs := _runs_in(cell)) is not None and bool(runs.waiters)
+        """Return whether a caller waits for a run of an actor, or a long run waits in memory."""
+        return (runs := _runs_in(cell)) is not None and bool(runs.waiters or runs.executions)
 
     def drain(self) -> None:
         """Let the running steps end, begin no others, and send waiting callers to other nodes."""

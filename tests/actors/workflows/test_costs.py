@@ -74,9 +74,7 @@ async def test_a_method_as_a_step_begins_and_ends_in_one_entry(node, counts):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("kind", "gap"), [("step", 0.01), ("sleep", 0), ("sleep", 2), ("wait", 0.01), ("child", 0.002)]
-)
+@pytest.mark.parametrize(("kind", "gap"), [("step", 0.01), ("sleep", 0), ("wait", 0.01), ("child", 0.002)])
 @virtual_time
 async def test_a_fan_out_costs_in_proportion(node, kind, gap):
     def part(me, number):

@@ -463,6 +463,22 @@ async def test_the_second_of_two_lines_does_not_get_the_outcome_of_the_first(nod
     assert (await new.go(code), new.effects) == ("paused", [1, 2])
 
 
+@pytest.mark.parametrize("at_once", [False, True])
+@virtual_time
+async def test_a_task_does_not_get_the_outcome_of_a_removed_one(node, new, at_once):
+    async def pay(item, lock):
+        async with lock:
+            await new.do("pay", Payee(item))
+            await new.context.sleep(900)
+
+    async def code():
+        lock = asyncio.Lock()
+        work = (pay(item, lock) for item in [1, 2][new.is_new :])
+        return await asyncio.gather(*work) if at_once else [await asyncio.create_task(one) for one in work]
+
+    assert (await new.go(code), new.effects) == ("paused", [1, 2])
+
+
 @pytest.mark.parametrize("is_removed", [False, True])
 @virtual_time
 async def test_lasting_clients_are_told_apart_by_what_their_steps_leave_unchanged(node, new, is_removed):

@@ -5,7 +5,7 @@ import itertools
 from collections import defaultdict
 from contextlib import nullcontext
 from contextvars import ContextVar
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, make_dataclass, replace
 from unittest.mock import patch
 from zlib import crc32
 
@@ -45,9 +45,7 @@ class Tracked(Parcel):
     id: int = field(default_factory=itertools.count().__next__)
 
 
-@dataclass
-class Insured(Parcel):
-    cents: int = 0
+Insured = make_dataclass("Parcel", ["label", ("cents", int, 0)])
 
 
 class Box:
