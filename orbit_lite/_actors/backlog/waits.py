@@ -7,6 +7,8 @@ cost no message.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, ContextVar
 
@@ -23,9 +25,10 @@ _LOOKS, _LONGEST_PAUSE = 10, 5.0
 class Waits:
     """The calls of one attempt. limit, seconds: its own time limit, if any. `close` must follow."""
 
-    __slots__ = ("_calls", "_has_waited", "_is_closed", "_limit", "_pause", "_timer", "_waited")
+    __slots__ = ("_calls", "_has_waited", "_is_closed", "_limit", "_pause", "_timer", "_waited", "lend")
 
     def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
+        self.lend: Callable[..., Future[None]] | None = None  # `Queueing.keep_lending` for the step's run
         self._limit = limit
         self._pause = _LONGEST_PAUSE if seconds is None else min(seconds / _LOOKS, _LONGEST_PAUSE)
         self._calls: list[ActorCall] = []
@@ -84,7 +87,7 @@ class Waits:
 
     def close(self) -> None:
         """Note the end of the attempt. Tasks that it has left behind get no more time."""
-        self._is_closed, self._limit = True, None
+        self._is_closed, self._limit, self.lend = True, None, None
         self._calls.clear()
         if self._timer is not None:
             self._timer.cancel()

@@ -65,7 +65,8 @@ def read_rate(rate: str) -> tuple[int, int]:
 class Ticket(NamedTuple):
     """One stay of a run in a queue; `RunRow.ticket`.
 
-    id: in hex digits, the time, a serial number and the run's uid. lender: the uid of its next ancestor in this queue.
+    id: in hex digits, the time, a serial number and the run's uid; empty while the run cleans up without a slot.
+    lender: the uid of its next ancestor in this queue. In the queue's copy it may be that of a run which awaits it.
     is_new: the run has never begun.
     """
 

@@ -60,16 +60,19 @@ class Line:
         self._keys: dict[str, set[str]] = {}  # the ids of each key's holders
         self._by_uid: dict[str, Ticket] = {}
         self._waiting_children = Counter[str]()  # by lender
-        self._running_children = Counter[tuple[str, str]]()  # by lender and key
+        self._children: dict[str, set[str]] = {}  # by lender, the ids of those that are holders
+        self._lending: set[str] = set()  # the uids of the holders that have such a child
+        self._idle: dict[str, float] = {}  # of those whose children all wait, in turn: from when the first may go
+        self._was_child = False  # the last grant
         self._changed: dict[str, None] = {}  # the keys to `_place`
 
     async def load(self) -> None:
         """Read what stays in memory."""
         self.summary = Summary(**await self._table.get(SUMMARY) or {})
-        async for _, (fields, is_starting) in self._table.scan(_HOLDERS):
-            self._hold(Ticket(*fields), is_starting=is_starting)
         async for _, fields in self._table.scan(_CHILDREN):
             self._waiting_children[Ticket(*fields).lender] += 1
+        async for _, (fields, is_starting) in self._table.scan(_HOLDERS):
+            self._hold(Ticket(*fields), is_starting=is_starting)
 
     def save(self) -> None:
         """End a turn."""
@@ -83,13 +86,19 @@ class Line:
             self.summary.limits = limits
             self.summary.edition += 1
             self._changed |= dict.fromkeys(self._keys)
+            self._idle = dict.fromkeys(self._idle, 0)
 
     # ------------------------------------------------------------ news of runs, which may come twice
 
     async def enter(self, ticket: Ticket) -> None:
-        """Let a ticket wait."""
-        if ticket.id not in self.holders and await self._table.get(AGES, ticket.id) is None:
-            self._set_waiting(ticket, waits=True)
+        """Let a ticket wait. If it does, it may get a lender in place of one that has no slot."""
+        if ticket.id in self.holders:
+            return
+        if (old := await self._waiting(ticket)) is not None:
+            if old.lender in self._by_uid or ticket.lender not in self._by_uid:
+                return
+            self._set_waiting(old, waits=False)
+        self._set_waiting(ticket, waits=True)
 
     async def begin(self, ticket: Ticket) -> None:
         """Count a start. Counted at its grant, a delayed one could fall into a period that is full."""
@@ -98,7 +107,7 @@ class Line:
             group, key, starts = await self._table.get(_LANES, lane) or ("", "", [])
             summary.starts = self._with_start("rate", summary.starts)
             self._table.put(_LANES, lane, [group, key, self._with_start("rate_per_key", starts)])
-            self._table.put(_HOLDERS, ticket.id, [ticket, False])
+            self._table.put(_HOLDERS, ticket.id, [self.holders[ticket.id], False])
             self._changed[ticket.key] = None
 
     async def end(self, ticket: Ticket) -> None:
@@ -108,26 +117,32 @@ class Line:
 
     async def drop(self, ticket: Ticket) -> None:
         """Remove a ticket."""
-        if self.holders.pop(ticket.id, None) is not None:
-            self._table.put(_HOLDERS, ticket.id, None)
-            self.starting.pop(ticket.id, None)
-            self._keys[ticket.key].remove(ticket.id)
-            if not self._keys[ticket.key]:
-                del self._keys[ticket.key]
-            if self._by_uid.get(ticket.uid) == ticket:
-                del self._by_uid[ticket.uid]
-            _add(self._running_children, (ticket.lender, ticket.key), -bool(ticket.lender))
-            self._changed[ticket.key] = None
-        elif await self._table.get(AGES, ticket.id) is not None:
-            self._set_waiting(ticket, waits=False)
+        if (held := self.holders.pop(ticket.id, None)) is not None:
+            self._table.put(_HOLDERS, held.id, None)
+            self.starting.pop(held.id, None)
+            for groups, name in ((self._keys, held.key), (self._children, held.lender)):
+                groups[name].remove(held.id)
+                if not groups[name]:
+                    del groups[name]
+            if self._by_uid.get(held.uid) == held:
+                del self._by_uid[held.uid]
+            self._classify(held.uid, held.lender)
+            self._changed[held.key] = None
+        elif (old := await self._waiting(ticket)) is not None:
+            self._set_waiting(old, waits=False)
+
+    async def _waiting(self, ticket: Ticket) -> Ticket | None:
+        fields = await self._table.get(_WAITING + _lane(ticket.key), _rank(ticket))
+        return Ticket(*fields) if fields else None
 
     def _set_waiting(self, ticket: Ticket, *, waits: bool) -> None:
-        key = f"{HIGHEST_PRIORITY - ticket.priority:08x}{ticket.id}"
+        key = _rank(ticket)
         self._table.put(AGES, ticket.id, ticket.since if waits else None)
         self._table.put(_WAITING + _lane(ticket.key), key, ticket if waits else None)
         if ticket.lender:
             self._table.put(_CHILDREN + ticket.lender, key, ticket if waits else None)
-            _add(self._waiting_children, ticket.lender, 1 if waits else -1)
+            self._waiting_children[ticket.lender] += 1 if waits else -1
+            self._classify(ticket.lender)
         self.summary.depth += 1 if waits else -1
         self._changed[ticket.key] = None
 
@@ -135,9 +150,21 @@ class Line:
         self.holders[ticket.id] = ticket
         self._by_uid[ticket.uid] = max(ticket, self._by_uid.get(ticket.uid, ticket))
         self._keys.setdefault(ticket.key, set()).add(ticket.id)
-        _add(self._running_children, (ticket.lender, ticket.key), bool(ticket.lender))
+        self._children.setdefault(ticket.lender, set()).add(ticket.id)
+        self._classify(ticket.uid, ticket.lender)
         if is_starting:
             self.starting[ticket.id] = ticket.key
+
+    def _classify(self, *uids: str) -> None:
+        for uid in uids:
+            self._lending.discard(uid)
+            self._idle.pop(uid, None)
+            if not self._waiting_children[uid]:
+                del self._waiting_children[uid]
+            if uid in self._by_uid and uid in self._children:
+                self._lending.add(uid)
+            elif uid in self._by_uid and uid in self._waiting_children:
+                self._idle[uid] = 0
 
     # ------------------------------------------------------------ limits
 
@@ -145,12 +172,11 @@ class Line:
         """Return whether a key has a free slot, or else the queue. A holder and one of its children share theirs."""
         if (limit := self.summary.limits.get("concurrency" if key is None else "concurrency_per_key")) is None:
             return True
-        shared = {
-            lender
-            for lender, its in self._running_children
-            if lender in self._by_uid and (key is None or key == its == self._by_uid[lender].key)
-        }
-        return bool(len(self.holders if key is None else self._keys.get(key, ())) - len(shared) < limit)
+        if key is None:
+            return bool(len(self.holders) - len(self._lending) < limit)
+        ids = self._keys.get(key, ())
+        lenders = self._lending and self._lending.intersection(self.holders[id].lender for id in ids)
+        return bool(len(ids) - sum(self._by_uid[uid].key == key for uid in lenders) < limit)
 
     def _rate(self, name: str) -> tuple[float, int]:
         return read_rate(rate) if (rate := self.summary.limits.get(name)) else (math.inf, 0)
@@ -203,18 +229,34 @@ class Line:
             return math.inf, ""
         return int(position[8:20], 16) if int(position[:8], 16) == self.summary.edition else 0, key
 
+    async def _first(self, group: str) -> Ticket:
+        return Ticket(*(await self._table.first(group))[1])
+
+    def _fits_key(self, child: Ticket) -> bool:
+        return child.key == self._by_uid[child.lender].key or self._has_slot(child.key)
+
+    async def _is_in_deadlock(self, lender: str) -> bool:
+        """Return whether a lender waits for itself, through full keys, and for no holder that can go on."""
+        left, seen = [lender], set[str]()
+        while left:
+            if (uid := left.pop()) in self._lending:
+                ids = self._children[uid]
+            elif uid in self._idle and not self._fits_key(child := await self._first(_CHILDREN + uid)):
+                ids = self._keys[child.key]
+            else:
+                return False
+            left += (found := {self.holders[id].uid for id in ids} - seen)
+            seen |= found
+        return lender in seen
+
     async def _next_child(self) -> Ticket | None:
         """Return a child that can share its lender's slot."""
-        lent = {lender for lender, _ in self._running_children}
-        idle = [uid for uid in self._waiting_children if uid in self._by_uid and uid not in lent]
-        for lender in idle:
-            child = Ticket(*(await self._table.first(_CHILDREN + lender))[1])
+        for lender in (uid for uid, due in self._idle.items() if due <= self.now):
+            child = await self._first(_CHILDREN + lender)
             *_, starts = await self._table.get(_LANES, _lane(child.key)) or ("", "", [])
-            if self._free_at(starts, child.key) <= self.now and (
-                child.key == self._by_uid[lender].key
-                or self._has_slot(child.key)
-                or all(self.holders[id].uid in idle for id in self._keys[child.key])  # they may wait for each other
-            ):
+            if (due := self._free_at(starts, child.key)) > self.now:
+                self._idle[lender] = 0 if child.key in self.starting.values() else due
+            elif self._fits_key(child) or await self._is_in_deadlock(lender):
                 return child
         return None
 
@@ -232,13 +274,18 @@ class Line:
                 return granted, due
             if (free := self._free_at(summary.starts)) > self.now:
                 return granted, free
-            if (ticket := await self._next_child()) is None:
-                position, key = await self._table.first(_READY)
-                if not position or not self._has_slot():
-                    return granted, due
+            ticket = child = await self._next_child()
+            position, key = await self._table.first(_READY)
+            if position and self._has_slot():
                 if not await self._place(key):  # its limits have changed
                     continue
-                ticket = Ticket(*(await self._table.first(_WAITING + _lane(key)))[1])
+                ticket = await self._first(_WAITING + _lane(key))
+                # Both need the rate, so equals take turns.
+                if child and (child.priority, not self._was_child) > (ticket.priority, False):
+                    ticket = child
+            if ticket is None:
+                return granted, due
+            self._was_child = ticket == child
             is_counted = bool(summary.limits["rate"] or summary.limits["rate_per_key"])
             self._set_waiting(ticket, waits=False)
             self._hold(ticket, is_starting=is_counted)
@@ -252,7 +299,5 @@ def _lane(key: str) -> str:
     return sha256(key.encode()).hexdigest()[:24]
 
 
-def _add(counts: Counter[Any], key: object, amount: int) -> None:
-    counts[key] += amount
-    if not counts[key]:
-        del counts[key]
+def _rank(ticket: Ticket) -> str:
+    return f"{HIGHEST_PRIORITY - ticket.priority:08x}{ticket.id}"

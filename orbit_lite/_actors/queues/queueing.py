@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
+from concurrent.futures import Future
+from contextlib import suppress
 from contextvars import Context
 from itertools import islice
 from threading import get_ident
@@ -12,6 +15,8 @@ from orbit_lite._actors.queues.courier import BATCH
 from orbit_lite._actors.queues.declaring import Queue, Ticket, place_of, queue_of
 from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.runs import RunRow
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 
 if TYPE_CHECKING:
@@ -23,10 +28,12 @@ _UNANSWERED, _PER_REPORT = 5_000, 10
 _FIRST_LOOK, _LAST_LOOK, _PER_RUN = 10_000, 3_600_000, 50
 #: Up to this depth a run will begin soon: its actor stays active, and its first look is not put off.
 _SHORT = 100
+#: Seconds between two offers of a slot to a run that a step awaits, at first and at most.
+_FIRST_OFFER, _LAST_OFFER = 0.05, 60.0
 
 
 class Queueing:
-    """The public methods run in a turn, and may raise OrbitError."""
+    """The public methods may raise OrbitError. Except for those that lend, they run in a turn."""
 
     def __init__(self, runs: Runs) -> None:
         self._runs = runs
@@ -41,7 +48,7 @@ class Queueing:
         if (queue := self._queue(run)) is None:
             return False
         place = place_of(place.get("queue_key"), place.get("priority")) if place else {}
-        lender = await self._lender(run, queue)
+        lender = await self._lender(run, queue.name)
         model = earlier or lender
         self._courier.serial += 1
         ticket = Ticket(
@@ -51,7 +58,7 @@ class Queueing:
             run.id,
             place.get("queue_key", model.key if model else ""),
             place.get("priority", model.priority if model else 0),
-            lender.uid if lender else "",
+            (lender.uid or lender.lender) if lender else "",
             is_new,
         )
         run.status, run.ticket = "queued", [*ticket]
@@ -59,13 +66,42 @@ class Queueing:
         self.report(ticket)
         return True
 
-    async def _lender(self, run: RunRow, queue: Queue) -> Ticket | None:
-        records, parent = self._runs.turns.records, run.parent
-        while parent and (ancestor := await saved_run(records, actor_from_text(parent[0]), parent[1])):
-            if ancestor.ticket and (ticket := Ticket(*ancestor.ticket)).queue == queue.name:
-                return ticket
-            parent = ancestor.parent
-        return None
+    async def _lender(self, run: RunRow | None, queue: str) -> Ticket | None:
+        """Return the ticket for a queue of a run, or else of its next ancestor that has one."""
+        while run and run.ticket[:1] != [queue]:
+            run = await self._saved(*run.parent[:2]) if run.parent else None
+        return Ticket(*run.ticket) if run else None
+
+    async def _saved(self, actor: str, id: str, key: str = "") -> RunRow | None:
+        return await saved_run(self._runs.turns.records, actor_from_text(actor), id, key)
+
+    async def lend(self, waiter: RunRow, actor: str, id: str, key: str = "") -> None:
+        """Let a run and its descendants share the slots of one that awaits it without being its parent."""
+        found = [(actor, id, key)]
+        for name in found:
+            if (run := await self._saved(*name)) is None:
+                continue
+            found += [one for at, _, id, _, key, *_ in run.children if (one := (at, id, key)) not in found]
+            if run.status == "queued" and run.ticket and (lender := await self._lender(waiter, run.ticket[0])):
+                self._courier.tell("enter", Ticket(*run.ticket)._replace(lender=lender.uid or lender.lender))
+
+    def keep_lending(self, waiter: RunRow, actor: AddressableReference, id: str) -> Future[None]:
+        """Repeat `lend` until the result is cancelled. Any thread may call this."""
+
+        async def repeat(pause: float = _FIRST_OFFER) -> None:
+            while not self._runs.is_closed:
+                await asyncio.sleep(pause)
+                pause = min(2 * pause, _LAST_OFFER)
+                with suppress(OrbitError):
+                    await self.lend(waiter, actor_to_text(actor), id)
+
+        return Context().run(asyncio.run_coroutine_threadsafe, repeat(), self._runs.cell.loop)
+
+    def leave(self, run: RunRow) -> None:
+        """Let a paused or queued run clean up without a slot, since a cancellation must not wait for one."""
+        self.report(ticket := Ticket(*run.ticket))
+        run.status, run.ticket = "running" if run.status == "queued" else run.status, [*ticket._replace(id="")]
+        self._runs.rows.save(run)
 
     def _is_outdated(self, run: RunRow) -> bool:
         """Return whether a deploy has changed a run's queue, or an operator its actor's name."""
@@ -88,8 +124,9 @@ class Queueing:
 
     async def take_slot(self, ticket: Ticket) -> str:
         """Begin the run of a ticket. Return the news for its queue; empty if the run has no such ticket."""
-        if (run := await self._runs.rows.run(ticket.run)) is None or run.ticket != [*ticket]:
+        if (run := await self._runs.rows.run(ticket.run)) is None or run.ticket[:3] != [*ticket[:3]]:
             return ""
+        ticket = Ticket(*run.ticket)
         if run.status == "queued" and self._is_outdated(run):
             await self.look(run)
             return ""

@@ -20,6 +20,7 @@ from orbit_lite._actors.backlog.slots import Slots
 from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.idempotency import is_from_key, step_of
+from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.threads import Job, Lane, step_limit
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.declared import Misuse
@@ -150,6 +151,8 @@ class StepAttempt:
         current_workflow.set(activation.turns)
         limit = asyncio.Timeout(None)
         self._waits = Waits(limit, step.timeout)
+        if owner.run.ticket or owner.run.parent:
+            self._waits.lend = partial(Queueing(activation).keep_lending, owner.run)
         current_waits.set(self._waits)
         try:
             with owner.observer.attempt(activation.cell.reference, owner.run, self._request.name):

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.failures import method_failed
+from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.attempts import StepAttempt
 from orbit_lite._actors.workflows.control.agenda import Agenda
 from orbit_lite._actors.workflows.control.children import (
@@ -482,6 +483,8 @@ class Execution:
 
         run.look, self._trouble, self._troubled = 0, "", None
         for request, found in zip(requests, await look_at(activation, [*map(self._child_of, requests)]), strict=True):
+            if (child := self._child_of(request)).key:  # somebody else may have started it
+                await Queueing(activation).lend(run, child.actor, child.id, child.key)
             is_restarted = found.is_gone and may_restart
             if found.end or found.is_stale or is_restarted:
                 await activation.turn(partial(mend, request, found))

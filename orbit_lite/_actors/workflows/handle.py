@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
 
+from orbit_lite._actors.backlog.waits import current_waits
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.idempotency import call_digest, keyed_id, step_of
 from orbit_lite._actors.ports import ActorCaller
@@ -224,6 +225,7 @@ class WorkflowRun(Generic[_Result]):
 
     async def _result(self, seconds: float | None, *, spent: float) -> _Result:
         limit = asyncio.timeout(None if seconds is None else seconds - spent)
+        lending = waits.lend(self.actor, self.id) if (waits := current_waits.get()) and waits.lend else None
         try:
             async with limit:
                 view = await self._target.end_of(self.id)
@@ -232,6 +234,9 @@ class WorkflowRun(Generic[_Result]):
                 raise
             problem = f"{self._name} did not end in {seconds:g} s, and goes on"
             raise TimeoutError(problem, executed=Executed.YES, retryable=False) from error
+        finally:
+            if lending is not None:
+                lending.cancel()
         return cast(_Result, self._target.result_of(view))
 
     async def status(self) -> RunStatus:

@@ -189,7 +189,7 @@ class RunRow(_Row):
 
     def has_ticket(self, ticket: tuple[Any, ...]) -> bool:
         """Return whether the run waits in a queue, or holds a slot there, with this ticket."""
-        return self.ticket == [*ticket] and self.status not in ("paused", *ENDED)
+        return self.ticket[:3] == [*ticket[:3]] and self.status not in ("paused", *ENDED)
 
     def is_launched_by(self, name: str) -> bool:
         """Return whether a caller of this name is known to have launched the run."""

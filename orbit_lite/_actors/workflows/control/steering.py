@@ -60,8 +60,12 @@ class Steering:
             await self._terminate(run)
         elif run.status in ENDED:
             pass
-        elif run.status == "queued":
-            await self._steer_queued(operation, run)
+        elif run.status == "queued" and operation == "resume":
+            await Queueing(self._runs).look(run)
+        elif run.status == "queued" and run.ticket and Ticket(*run.ticket).is_new:
+            self._runs.note_cancellation(run, "cancelled before it began")
+            self._runs.halt(run)
+            self._runs.announce(run, is_durable=False)
         elif operation == "resume":
             signal = RESUME if run.status == "waiting" else LOOK
             if run.id not in self._runs.executions:
@@ -76,18 +80,10 @@ class Steering:
             if run.status != "queued":
                 self._runs.wake(run.id, signal=signal)
         elif not (is_repeat and run.status == "paused" and await self._runs.rows.first_signal(run, CANCEL)):
+            if run.ticket and run.status in ("queued", "paused"):
+                Queueing(self._runs).leave(run)
             self._runs.rows.cancel(run, self._runs.now())
             self._runs.wake(run.id, signal=CANCEL)
-
-    async def _steer_queued(self, operation: str, run: RunRow) -> None:
-        if operation == "resume":
-            await Queueing(self._runs).look(run)
-        elif run.ticket and Ticket(*run.ticket).is_new:
-            self._runs.note_cancellation(run, "cancelled before it began")
-            self._runs.halt(run)
-            self._runs.announce(run, is_durable=False)
-        else:  # it cleans up when it has a slot
-            self._runs.rows.cancel(run, self._runs.now())
 
     async def _retry(self, run: RunRow, *, force: bool) -> None:
         if run.due <= self._runs.now() + _LAST_MOMENT:  # some of its steps may be gone
