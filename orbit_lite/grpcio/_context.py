@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from threading import get_ident
 from typing import Any, NoReturn
 from urllib.parse import quote
 
 from orbit_lite._runtime.host import ssl
+from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._metadata import pairs_of, sendable, text_of
@@ -25,6 +28,8 @@ from orbit_lite.rpc.wire.headers import RESPONSE_HEAD
 from orbit_lite.rpc.wire.metadata import NOTHING
 
 _ALTERNATIVE, _COMMON = "x509_subject_alternative_name", "x509_common_name"
+#: Bytes of replies after which a thread waits until they are sent, and what each counts beyond its length.
+_AHEAD, _OVERHEAD = 65536, 256
 
 
 class Context:
@@ -114,21 +119,21 @@ class Context:
             self._abortion = error
             raise
 
-    def _choose_encoding(self) -> None:
+    def _choose_encoding(self, is_plain: bool = False) -> None:
         call = self._call
         if self._packed and not call._head_sent:
             head: Any = call.stream.head
             if accepts(dict(head.fields).get("grpc-accept-encoding"), self._packed):
                 call.opening, self._encoding = (*RESPONSE_HEAD, ("grpc-encoding", self._packed)), self._packed
         if self._encoding:
-            call._frame = partial(call._served.frame, packed="" if self._skips_compression else self._encoding)  # type: ignore[call-arg]
+            call._frame = partial(call._served.frame, packed="" if is_plain else self._encoding)  # type: ignore[call-arg]
 
     async def _send_head(self, metadata: Any) -> None:
         self._choose_encoding()
         await self._call.send_initial_metadata(metadata=sendable(metadata))
 
     def _send(self, data: bytes) -> Coroutine[Any, Any, None]:
-        self._choose_encoding()
+        self._choose_encoding(self._skips_compression)
         self._skips_compression = False
         return self._call.send_message(data)
 
@@ -186,7 +191,15 @@ class _Requests:
 class ThreadContext(Context, api.ServicerContext):
     """The context of a handler that runs in a thread."""
 
-    _is_cancelled = False
+    _is_cancelled = _has_returned = _is_woken = False
+    _thread = _ahead = 0
+    _reply: bytes | None = None
+    _error: OrbitError | None = None
+
+    def __init__(self, call: ServerCall[bytes, bytes], handler: Any, packed: str) -> None:
+        super().__init__(call, handler, packed)
+        self._unsent: deque[tuple[bytes, bool]] = deque()
+        self._wakeup, self._flushing = Wakeup(call.stream.loop), asyncio.Lock()
 
     def is_active(self) -> bool:
         return not self._call.is_over and not self._is_cancelled
@@ -206,13 +219,16 @@ class ThreadContext(Context, api.ServicerContext):
         return True
 
     def send_initial_metadata(self, initial_metadata: Any) -> None:
-        if self._call._head_sent:
+        if self._unsent or self._call._head_sent:
             raise ValueError("initial metadata was sent already")
         self._on_loop(self._send_head, initial_metadata)
 
     def abort(self, code: Any, details: Any = "") -> NoReturn:
         self._code, self._details = (api.StatusCode.UNKNOWN, "") if code in (None, OK) else (code, details)
         self._abortion = Exception()  # interceptors know an abortion by this very class
+        if self._thread != get_ident() and (self._handler.request_streaming or self._handler.response_streaming):
+            self._is_cancelled = True  # the exception may never reach the handler, which waits for its stream
+            self._wake()
         raise self._abortion
 
     def abort_with_status(self, status: Any) -> NoReturn:
@@ -221,7 +237,9 @@ class ThreadContext(Context, api.ServicerContext):
 
     def _break(self, error: OrbitError) -> api.RpcError:
         """End the call while the handler runs. Return the error for the handler."""
-        self._is_cancelled = True
+        if self._unsent and self._thread == get_ident() and self.is_active():
+            asyncio.run_coroutine_threadsafe(self._flush(), self._call.stream.loop).exception()
+        self._error, self._is_cancelled = error, True
         post(self._call.stream.loop, self._finish, error)
         if (task := self._call.task) is not None:
             post(self._call.stream.loop, task.cancel)
@@ -229,9 +247,9 @@ class ThreadContext(Context, api.ServicerContext):
         return failure
 
     def _on_loop(self, work: Callable[..., Any], *args: object) -> Any:
+        if not self.is_active():
+            raise api.RpcError("the call is over")
         try:
-            if not self.is_active():
-                raise Cancelled("the call is over")
             return asyncio.run_coroutine_threadsafe(work(*args), self._call.stream.loop).result()
         except OrbitError as error:
             if isinstance(error, ValueError):  # the handler's metadata
@@ -244,32 +262,64 @@ class ThreadContext(Context, api.ServicerContext):
         except OrbitError as error:
             raise self._break(error) from None
 
-    def _run(self, behavior: Any, data: bytes | None, done: Callable[[bytes | None], None]) -> None:
-        """Run the handler. done: gets the only reply, or None."""
+    def _wake(self) -> None:
+        if not self._is_woken:
+            self._is_woken = True
+            post(self._call.stream.loop, self._wakeup.fire)
 
-        def send(reply: object) -> None:
-            if reply is None:
-                done(None)
-            else:
+    async def _relay(self) -> None:
+        """Send the thread's replies, and then the status."""
+        is_last = False
+        while not is_last:
+            await self._wakeup
+            self._wakeup, self._is_woken = Wakeup(self._call.stream.loop), False
+            is_last = self._has_returned or self._is_cancelled
+            if self._unsent:
+                await self._flush()
+        if self._error is not None:
+            raise self._error
+        await self._conclude(self._reply)
+
+    async def _flush(self) -> None:
+        async with self._flushing:
+            while self._unsent:
+                data, is_plain = self._unsent[0]
+                self._choose_encoding(is_plain)
+                await self._call.send_message(data)
+                self._unsent.popleft()  # only now, so that no reply follows one that has failed
+
+    def _write(self, reply: object) -> None:
+        """Pass a reply of a stream to the loop. None ends the call."""
+        if reply is None:
+            self._has_returned = True
+        elif self.is_active():
+            self._unsent.append((data := self._serialize(reply), self._skips_compression))
+            self._skips_compression = False
+            self._ahead += len(data) + _OVERHEAD
+            if self._ahead > _AHEAD:
+                self._ahead = 0
                 with suppress(api.RpcError):
-                    self._on_loop(self._send, self._serialize(reply))
+                    self._on_loop(self._flush)
+                return
+        self._wake()
 
-        doing, reply = "calling application", None
+    def _run(self, behavior: Any, data: bytes | None) -> None:
+        doing, self._thread = "calling application", get_ident()
         try:
             if self._call.is_over:  # while it waited for a thread
                 raise api.RpcError
             request = _Requests(self) if data is None else self._request_of(data)
             if not self._handler.response_streaming:
                 result = behavior(request, self)
-                reply = self._serialize(result) if self._code in (None, OK) and self.is_active() else None
+                self._reply = self._serialize(result) if self._code in (None, OK) and self.is_active() else None
             elif getattr(behavior, "experimental_non_blocking", False):  # so health checks occupy no thread
-                behavior(request, self, send)
+                behavior(request, self, self._write)
                 return
             else:
                 replies, doing = behavior(request, self), "iterating responses"
                 while self.is_active() and (result := next(replies, None)) is not None:
-                    send(result)
+                    self._write(result)
         except BaseException as error:  # noqa: BLE001
             self._failed(error, f"Exception {doing}")
-            self._abortion = None  # its traceback has the handler's variables
-        done(reply)
+            self._abortion = Exception()  # the traceback of the old one has the handler's variables
+        self._write(None)

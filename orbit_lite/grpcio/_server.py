@@ -14,7 +14,6 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
-from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError
 from orbit_lite.grpcio import _interfaces as api
@@ -26,7 +25,7 @@ from orbit_lite.grpcio._install import missing
 from orbit_lite.grpcio._metadata import pairs_of, text_of
 from orbit_lite.grpcio._options import UNLIMITED, Options, encoding_of
 from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, shared_loop
-from orbit_lite.rpc.client.handover import PATIENCE, post
+from orbit_lite.rpc.client.handover import PATIENCE
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import MIB, ServerConfig
 from orbit_lite.rpc.server import serving
@@ -189,23 +188,17 @@ class BaseServer:
 
     async def _answer(self, call: ServerCall[bytes, bytes], handler: Any, behavior: Any, data: bytes | None) -> None:
         """Run a handler in a thread. data: its only request."""
-        loop, context, replies = call.stream.loop, ThreadContext(call, handler, self._packed), []
-        ended, context._no_deadline = Wakeup(loop), self._no_deadline
-
-        def done(reply: bytes | None) -> None:
-            replies.append(reply)
-            post(loop, ended.fire)
-
+        loop, context = call.stream.loop, ThreadContext(call, handler, self._packed)
+        context._no_deadline = self._no_deadline
         pool = getattr(behavior, "experimental_thread_pool", None) or self._pool
         submit = partial(loop.run_in_executor, None) if pool is None else pool.submit
-        job = submit(copy_context().run, context._run, behavior, data, done)
+        job = submit(copy_context().run, context._run, behavior, data)
         try:
-            await ended
-            await context._conclude(replies[0])
+            await context._relay()
         except OrbitError as error:
             context._finish(error)
         finally:
-            if not replies:  # the handler counts until it returns
+            if not context._has_returned and job is not None:  # the handler counts until it returns
                 self._running.add(job)
                 job.add_done_callback(self._running.discard)
             while context._callbacks:

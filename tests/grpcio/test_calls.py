@@ -292,3 +292,78 @@ def test_a_plugin_sees_the_context_variables_from_when_its_credentials_were_made
     user.set("caller")
     sides.serve(lambda _, context: dict(context.invocation_metadata())["user"].encode())
     assert sides.stub(credentials=grpc.local_channel_credentials())(b"", credentials=plugin) == b"maker"
+
+
+@pytest.mark.parametrize("waits_for", ["a request", "the end"])
+def test_an_abort_in_another_thread_ends_a_stream_and_frees_its_handler(ours, waits_for):
+    contexts, requests, ended, freed = Queue(), Queue(), threading.Event(), threading.Event()
+
+    def handler(many, context):
+        context.add_callback(ended.set)
+        yield from [b"a"] * 200
+        contexts.put(context)
+        try:
+            next(many) if waits_for == "a request" else ended.wait()
+        finally:
+            freed.set()
+        yield b"late"
+
+    call = ours.method(handler, "stream_stream")(iter(requests.get, None), timeout=20)
+    with pytest.raises(Exception, match=r"^$"):
+        contexts.get().abort(ours.server.StatusCode.ABORTED, "enough")
+    assert list(itertools.islice(call, 200)) == [b"a"] * 200
+    assert ours.failure(next, call) == ("ABORTED", "enough")
+    assert freed.wait(30)
+    requests.put(None)
+
+
+def test_a_unary_handler_may_add_to_the_abort_of_its_helper(sides):
+    def handler(request, context):
+        error = sides.pool.submit(context.abort, sides.server.StatusCode.ABORTED, "no").exception()
+        context.send_initial_metadata(())
+        context.set_trailing_metadata([("a", "1")])
+        raise error
+
+    assert sides.failure(sides.method(handler), b"") == ("ABORTED", "no")
+    assert sides.error.trailing_metadata() == (("a", "1"),)
+
+
+@pytest.mark.parametrize("status", ["CANCELLED", "RESOURCE_EXHAUSTED"])
+def test_a_stream_that_breaks_has_all_earlier_replies_and_no_later_one(ours, status):
+    replies = [b"%d" % number for number in range(700)]
+
+    def handler(request, context):
+        yield from replies
+        yield (context.cancel() or b"") if status == "CANCELLED" else b"x" * 11
+        yield from replies
+
+    call = ours.method(handler, "unary_stream", options=[("grpc.max_send_message_length", 10)])(b"")
+    assert list(itertools.islice(call, 700)) == replies
+    assert ours.failure(next, call)[0] == status
+
+
+@pytest.mark.parametrize(("size", "ahead"), [(0, 256), (10_000, 6)])
+def test_a_handler_runs_ahead_of_the_transport_but_not_far(ours, size, ahead):
+    is_ahead, is_too_far, seen = threading.Event(), threading.Event(), Queue()
+
+    def hold_up():
+        seen.put((is_ahead.wait(20), is_too_far.wait(0.05)))
+
+    def handler(request, context):
+        yield b"first"
+        ours.channel._link().loop.call_soon_threadsafe(hold_up)
+        yield from [b"x" * size] * (ahead - 2)
+        is_ahead.set()
+        yield from [b"x" * size] * 3
+        is_too_far.set()
+
+    assert len(list(ours.method(handler, "unary_stream")(b""))) == ahead + 2
+    assert seen.get() == (True, False)
+
+
+def test_a_pool_need_not_return_futures(sides):
+    sides.pool = SimpleNamespace(submit=lambda work, *args: threading.Thread(target=work, args=args).start())
+    future = sides.method(hang := Hang()).future(b"")
+    assert hang.began.wait(30)
+    future.cancel()
+    assert hang.ended.wait(20)
