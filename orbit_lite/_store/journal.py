@@ -36,6 +36,7 @@ from orbit_lite._store.machine import ACTORS, MOVED, RecordsMachine
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, Result
 from orbit_lite.background import create_task, report_failure, spawn
+from orbit_lite.codec import decoder_of
 from orbit_lite.converters.records import ENTRY_VERSION, actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.errors import (
     CommitRefused,
@@ -89,6 +90,7 @@ _VERSION_PAUSE: Final = 10.0
 _QUIET_TURNS: Final = 4
 #: Most seconds for which it waits while they keep coming. It waits no longer than the last entry took, either.
 _LONGEST_GATHERING: Final = 0.01
+_MOMENTS, _WAITING, _VERSION = map(attrgetter, ("moments", "waiting", "version"))
 
 
 class Log(Protocol):
@@ -168,6 +170,7 @@ class Journal:
         #: What an entry has for its items.
         self._room = max_bytes - len(Draft().write(name, 0, 0, is_packed=True)) - PER_ITEM
         self._read = read
+        self._read_reply: Callable[[bytes], lite.RecordsReply] = decoder_of(lite.RecordsReply)
         self._version = 1  # all members read entries up to this version
         self._is_packed: bool = getattr(log, "_is_private", False)
         self._may_pack = False  # set by a node whose settings allow packed entries in the Raft log
@@ -374,12 +377,12 @@ class Journal:
                     break
                 began, is_shared, self._arrived = now(), self._arrived > 1, 0
                 try:
-                    with joint("entry", [*chain(*map(attrgetter("moments"), entry.commits))]):
+                    with joint("entry", [*chain(*map(_MOMENTS, entry.commits))]):
                         reply = await self._decide(self._write(entry))
                     if reply.is_moved:
                         raise StateUnavailable(MOVED)
-                    self._refused += len(reply.refused)
-                    self._committed += len(entry.commits) - len(reply.refused)
+                    self._refused += (refused := len(reply.refused))
+                    self._committed += len(entry.commits) - refused
                     entry.settle(reply)
                 except OrbitError as error:
                     self._lose(entry, error)
@@ -433,7 +436,7 @@ class Journal:
         self._commits.extendleft(reversed(passed))
         # No change joins a commit that has its bytes.
         self._last = {actor: last for actor, last in self._last.items() if not last.data} if self._commits else {}
-        entry.draft.version = max([entry.draft.version, *map(attrgetter("version"), entry.commits)])
+        entry.draft.version = max([entry.draft.version, *map(_VERSION, entry.commits)])
         if self._questions:
             self._take_questions(entry)
         return None if entry.is_empty else entry
@@ -503,7 +506,7 @@ class Journal:
         while True:
             try:
                 if reply := await self._log.propose(ACTORS, data, timeout=deadline - loop.time()):
-                    return lite.RecordsReply.FromString(reply)
+                    return self._read_reply(reply)
                 # The entry reached this node in another member's state, without the reply.
                 problem: OrbitError = StateUnknown("the reply was lost", retryable=True)
             except OrbitError as error:
@@ -596,7 +599,7 @@ class Journal:
 
 
 def _waiting(items: Iterable[Commit | _Question]) -> list[Any]:
-    return [*chain(*map(attrgetter("waiting"), items))]
+    return [*chain(*map(_WAITING, items))]
 
 
 def _end(commits: Sequence[Commit], error: OrbitError | None) -> None:

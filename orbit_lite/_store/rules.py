@@ -198,7 +198,12 @@ class RecordsState(Layers):
     def apply(self, index: int, entry: Entry) -> bytes:
         """Apply an entry and return the reply. Afterwards the entry has the commits that its parts stood for."""
         head = self.head
-        self._advance(index, entry.now_ms)
+        head.index = index
+        if entry.now_ms > head.now_ms:
+            head.now_ms, self._span = entry.now_ms, entry.now_ms // SPAN_MS
+        if self._span not in head.spans:
+            self._forget_old()
+        head.spans[self._span] = index
         move = None if entry.number or head.moved_to else entry.move
         if move is not None and not (move.only_if_empty and (head.records or head.calls)):
             head.moved_to = move.store
@@ -218,7 +223,7 @@ class RecordsState(Layers):
                 refused.append(refusal)
         for actor in entry.claims:
             self._claim(actor)
-        outcomes = list(map(self._abort, entry.aborts))
+        outcomes = list(map(self._abort, entry.aborts)) if entry.aborts else []
         for update in entry.updates:
             self._update(update)
         if entry.part is not None:
@@ -229,18 +234,13 @@ class RecordsState(Layers):
         head.authors[entry.journal] = entry.number, self._span, reply
         return reply
 
-    def _advance(self, index: int, now_ms: int) -> None:
+    def _forget_old(self) -> None:
         head = self.head
-        head.index = index
-        head.now_ms = max(head.now_ms, now_ms)
-        span = self._span = head.now_ms // SPAN_MS
-        if span not in head.spans:
-            for old in [old for old in head.spans if not self._is_kept(old)]:
-                head.horizon = max(head.horizon, head.spans.pop(old))
-            for name in [name for name, author in head.authors.items() if not self._is_kept(author[1])]:
-                del head.authors[name]
-                self._take_parts(name)
-        head.spans[span] = index
+        for old in [old for old in head.spans if not self._is_kept(old)]:
+            head.horizon = max(head.horizon, head.spans.pop(old))
+        for name in [name for name, author in head.authors.items() if not self._is_kept(author[1])]:
+            del head.authors[name]
+            self._take_parts(name)
 
     @property
     def oldest_span(self) -> int:

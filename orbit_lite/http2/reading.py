@@ -207,7 +207,7 @@ class FrameReader:
             if self._block is None and (at := pattern.read(h2, events, data, at, _TURN_REQUESTS)) == size:
                 return at
             requests = h2.held - held
-        streams, budgets, largest = h2.streams, h2.budgets, h2.config.max_frame_size
+        streams, largest = h2.streams, h2.config.max_frame_size
         unpack = HEAD.unpack_from
         while size - at >= 9:
             word, flags, stream_id = unpack(data, at)
@@ -243,7 +243,7 @@ class FrameReader:
                     elif flags & (PADDED | PRIORITY_FLAG) or not flags & END_HEADERS:
                         self._read_headers(stream_id, flags, data, begin, end)
                     else:
-                        budgets.useful += end - begin
+                        h2.budgets.useful += end - begin
                         self._head(stream_id, flags, data[begin:end])
                 else:
                     self._read_rare(kind, stream_id, flags, data[begin:end])
@@ -330,7 +330,7 @@ class FrameReader:
     def _add_data(self, stream: Stream, data: bytes, size: int, ends: bool) -> None:
         events = self._events
         last = events[-1] if events and size < _SMALL else None
-        if isinstance(last, DataReceived) and last.stream is stream and len(last.data) < _MERGED:
+        if last and isinstance(last, DataReceived) and last.stream is stream and len(last.data) < _MERGED:
             last.data += data
             last.size += size
             last.ends = ends

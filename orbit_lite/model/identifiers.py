@@ -98,8 +98,6 @@ class NodeId:
         return hash(self.key)
 
     def __eq__(self, other: object) -> bool:
-        if other is self:
-            return True
         if type(other) is not NodeId:
             return NotImplemented
         return self.key == other.key and self.namespace == other.namespace

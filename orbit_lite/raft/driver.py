@@ -242,8 +242,8 @@ class Driver:
             return
         finally:
             self._is_in_turn = False
-        before, self._standing = self._standing, (core.role, core.leader, core.term, core.log.configuration)
-        if self._standing != before or core.fault:
+        if (standing := (core.role, core.leader, core.term, core.log.configuration)) != self._standing or core.fault:
+            self._standing = standing
             self.changes.look(self.failure)
             self.peers.follow(core.configuration)
             self.exchange.follow(core.leader, core.config.heartbeat_interval)

@@ -240,11 +240,12 @@ class Machines:
         self.used.add(name)
         if name in self.large:
             self._last[name] = index
-            if index <= self.large[name].applied_index:
-                if pass_over := getattr(self.large[name], "_pass_over", None):
-                    pass_over(index, command.data)
-                return ProposalLost(f"entry {index} was in the file of {name!r} already, without its result")
-        if not command.client or name in self.large:
+            if index > self.large[name].applied_index:
+                return self._call(name, index, command.data)
+            if pass_over := getattr(self.large[name], "_pass_over", None):
+                pass_over(index, command.data)
+            return ProposalLost(f"entry {index} was in the file of {name!r} already, without its result")
+        if not command.client:
             return self._call(name, index, command.data)
         run = partial(self._call, name, index, command.data)
         try:

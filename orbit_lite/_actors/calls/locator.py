@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
@@ -59,7 +59,9 @@ class Locator:
         call.enter(Stage.SEEKING)
         is_claimed = is_here and known is None and self._claim_early(call, actor_type)
         try:
-            with nullcontext() if call.transaction is None else self._cut_at_failover(call):
+            if call.transaction is None:
+                return await self._find_place(call, actor_type, forwards)
+            with self._cut_at_failover(call):
                 return await self._find_place(call, actor_type, forwards)
         except BaseException as error:
             if not call.was_cut() or (ending := call.ending) is None:

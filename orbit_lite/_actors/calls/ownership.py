@@ -31,7 +31,7 @@ class Ownership:
         self.next_home: Callable[[AddressableReference], NodeId | None] = lambda _: None
         #: Set if one log has both the homes and the records; see `Journal._claim_early`.
         self.claim_early: Callable[[AddressableReference], None] = lambda _: None
-        self.drop_claim = self.claim_early
+        self.drop_claim: Callable[[AddressableReference], None] = lambda _: None
         self._used_up: dict[AddressableReference, int] = {}
 
     def epoch_of(self, reference: AddressableReference) -> int | None:

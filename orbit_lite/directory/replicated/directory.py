@@ -461,7 +461,7 @@ class ReplicatedDirectory:
     @property
     def _is_starting(self) -> bool:
         """Whether this node waits for its first registration. The replica may know only its former life."""
-        return self._registration.info is not None and not self._registration.has_begun.is_set() and bool(self._tasks)
+        return not self._registration.has_begun.is_set() and self._registration.info is not None and bool(self._tasks)
 
     def _is_me(self, node_id: NodeId) -> bool:
         return self._registration.info is not None and node_id == self._registration.info.id

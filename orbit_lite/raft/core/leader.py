@@ -53,6 +53,7 @@ __all__ = [
     "wants_to_send",
 ]
 
+_MATCH = attrgetter("match_index")
 _NOOP = LiteCommand(LiteKind.NOOP, "", 0, b"")
 
 #: Bytes for a command without its data. RaftConfig leaves 64 KiB of an AppendEntries for everything but data.
@@ -195,7 +196,7 @@ def _spared(raft: RaftState, leadership: Leadership) -> Sequence[Progress]:
             spared.append(progress)
     if not spared or room <= 0 or leadership.transfer is not None or raft.is_changing:
         return ()
-    return spared if len(spared) <= room else sorted(spared, key=attrgetter("match_index"))[:room]
+    return spared if len(spared) <= room else sorted(spared, key=_MATCH)[:room]
 
 
 def wants_to_send(raft: RaftState) -> bool:
@@ -303,7 +304,7 @@ def _check_caught_up(raft: RaftState, node_id: NodeId, progress: Progress | None
 def advance_commit(raft: RaftState) -> None:
     """Commit the entries that a majority holds durably, if the last is of this term (§5.3, §5.4.2)."""
     leadership = leadership_of(raft)
-    matches = [progress.match_index for progress in leadership.voters]
+    matches = [*map(_MATCH, leadership.voters)]
     if leadership.counts_itself:
         matches.append(raft.log.durable)
     index = quorum.reached_by_majority(matches)

@@ -55,8 +55,9 @@ class Inbox:
             log.exception("defect while reading from %s", connection.peer)
             connection.close("internal error while reading", ErrorCode.INTERNAL_ERROR)
         finally:
-            if self._woken:
-                self._go_on()
+            if woken := self._woken:
+                self._woken, outbox.is_answering = [], len(woken) > 1  # what several tasks send is still collected
+                fire_all(woken, self._loop)
             outbox.is_reading = outbox.is_answering = False
         if self._h2.out:
             outbox.flush()
@@ -76,12 +77,6 @@ class Inbox:
         else:
             for waiter in waiters:
                 waiter.fire_soon()
-
-    def _go_on(self) -> None:
-        """Wake the collected tasks. If there are several, what they send is still collected."""
-        woken, self._woken = self._woken, []
-        self._outbox.is_answering = len(woken) > 1
-        fire_all(woken, self._loop)
 
     def _receive_more(self) -> None:
         self._more = None

@@ -207,16 +207,15 @@ class Stream:
     def _take(self) -> tuple[bytes, int]:
         """Return DATA as `read` does, with its size in flow control. There must be some."""
         waiting = self._data or []
-        data, size = waiting[0]
         if len(waiting) == 1:
             self._data = ()
-        else:
-            count, bytes_ = 1, len(data)
-            while count < len(waiting) and (bytes_ := bytes_ + len(waiting[count][0])) <= READ:
-                count += 1
-            data = b"".join([piece for piece, _ in waiting[:count]])
-            size = sum([size for _, size in waiting[:count]])
-            del waiting[:count]
+            return waiting[0]
+        count, bytes_ = 1, len(waiting[0][0])
+        while count < len(waiting) and (bytes_ := bytes_ + len(waiting[count][0])) <= READ:
+            count += 1
+        data = b"".join([piece for piece, _ in waiting[:count]])
+        size = sum([size for _, size in waiting[:count]])
+        del waiting[:count]
         return data, size
 
     def take(self) -> tuple[bytes, int] | None:

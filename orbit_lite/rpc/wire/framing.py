@@ -137,6 +137,8 @@ class MessageReader:
                 self._keep(data[begin:], size, has_prefix=False)
                 return
             ready.append(data[begin:stop])
+            if stop == end:
+                return
             begin = stop + _PREFIX_SIZE
         if (begin := begin - _PREFIX_SIZE) < end:
             self._keep(data[begin:], _PREFIX_SIZE, has_prefix=True)
