@@ -18,6 +18,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from benchmarks import report, summary
 from benchmarks.actors.actors import actors
+from benchmarks.actors.burst import burst
 from benchmarks.actors.commit import commit, cost, release, stages
 from benchmarks.actors.durable import durable, many, records, state_in_database, transactions
 from benchmarks.actors.live import live
@@ -84,6 +85,7 @@ SCENARIOS = {
     "live": live,
     "workflows": workflows,
     "runs": runs,
+    "burst": burst,
     "queues": queues,
     "state": state_in_database,
     "failover": failover,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from benchmarks.actors import commit, durable, live, queues, rows, shards, workflows
+from benchmarks.actors import burst, commit, durable, live, queues, rows, shards, workflows
 from benchmarks.cluster import failover
 from benchmarks.network import balancing, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
@@ -116,6 +116,10 @@ def _workflow_targets() -> Iterator[Target]:
     for case in queues.COST.values():
         yield Target(case, value(queues.SCENARIO, case, "figure"), 2, 1.3, more=False)
     yield Target(queues.RATE, value(queues.SCENARIO, queues.RATE, "figure"), 2, 10)
+    for case in (burst.case(nodes, work) for nodes in workflows.CLUSTERS for work in burst.RUNS):
+        yield Target(f"burst on {case}: failures", value(burst.BURST, case, "failed"), 0, 0, more=False, unit="runs")
+        yield Target(f"burst on {case}: rate", value(burst.BURST, case, "rate"), 0.6, 0.9)
+        yield Target(f"burst on {case}: others' p99", value(burst.BURST, case, "p99"), 3, 1.2, more=False)
     yield Target(workflows.MEMORY, value(workflows.SIZE, workflows.MEMORY, "figure"), 30, 5, more=False, unit="MiB")
     yield Target(workflows.STEP_COST, value(workflows.SIZE, workflows.STEP_COST, "figure"), 1.5, 1.1, more=False)
 

@@ -1,0 +1,41 @@
+"""A burst of runs against the same runs with 64 in flight: failures, rate, and the latency of other actors meanwhile.
+
+A client launches all runs of the burst, 64 at a time, and only then asks for results. Its time includes both.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from benchmarks.actors.workflows import CLUSTERS
+from benchmarks.processes import Contender, Process
+from benchmarks.run import OURS, Run, Step
+
+BURST = "burst"
+HOT, MIXED = "one hot actor", "calls and transactions"
+RUNS, QUICK_RUNS = {HOT: 10_000, MIXED: 2_000}, 20
+
+
+def case(nodes: int, work: str) -> str:
+    return f"{CLUSTERS[nodes]}, {work}"
+
+
+def burst(run: Run) -> Iterator[Step]:
+    def measure(contender: Contender, nodes: int) -> None:
+        side = Process(contender.python, "benchmarks.actors.burst_side")
+        try:
+            side.ask("start", nodes=nodes)
+            for work, count in RUNS.items():
+                ask = partial(side.ask, "run", work=work)
+                ask(count=1 if run.quick else 100, is_burst=False)
+                steady = ask(count=QUICK_RUNS if run.quick else 1_500, is_burst=False)
+                found = ask(count=QUICK_RUNS if run.quick else count, is_burst=True)
+                found |= {"rate": found["runs_per_s"] / steady["runs_per_s"], "p99": found["p99_us"] / steady["p99_us"]}
+                run.results.add(BURST, case(nodes, work), contender.name, found)
+        finally:
+            side.end()
+
+    for contender in run.of_kind(OURS):
+        for nodes, text in CLUSTERS.items():
+            yield f"burst: {text}", partial(measure, contender, nodes)
