@@ -41,3 +41,10 @@ def test_a_key_that_changes_is_noticed(monkeypatch):
         Execution, "key_of", lambda self, one: secrets.token_hex() if one.kind == "step" else usual(self, one)
     )
     assert any(run_workflows(seed).rule == "keys" for seed in SEEDS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "nodes"), [(44, 3), (94, 1)])
+def test_bursts_and_backlogs_end(seed, nodes):
+    report = report_of(seed, nodes)
+    assert (report.problem, report.calls) == ("", 32 * nodes)

@@ -5,18 +5,21 @@ from __future__ import annotations
 from typing import Any
 
 from orbit_lite.testing.simulation.actors._programs.run import PROGRAM_EFFECTS, PROGRAM_RULES, run_programs
+from orbit_lite.testing.simulation.actors._workflows.bursts import BURST_RULES, run_bursts
 from orbit_lite.testing.simulation.actors._workflows.model import WORKFLOW_RULES
 from orbit_lite.testing.simulation.actors._workflows.run import WORKFLOW_EFFECTS, run_workflows
 from orbit_lite.testing.simulation.actors.rules import BANK_RULES
 from orbit_lite.testing.simulation.actors.run import BANK_FAULTS, run_bank
 from orbit_lite.testing.simulation.run import Report
 
-ACTOR_RULES = BANK_RULES | PROGRAM_RULES | WORKFLOW_RULES
+ACTOR_RULES = BANK_RULES | PROGRAM_RULES | WORKFLOW_RULES | BURST_RULES
 #: The faults and effects that a batch should have.
 ACTOR_EFFECTS = (*BANK_FAULTS, *PROGRAM_EFFECTS, *WORKFLOW_EFFECTS)
 
 
 def run_actors(seed: int, nodes: int | None = None, **options: Any) -> Report:
     """Run one seed. options: as for `run_bank`."""
+    if seed % 50 == 44:
+        return run_bursts(seed, nodes, **options)
     run = run_workflows if seed % 5 == 4 else run_programs if seed % 2 else run_bank
     return run(seed, nodes, **options)
