@@ -21,7 +21,8 @@ class ActorConfig(Config):
     """
 
     mailbox_size: int = whole(1000, 1, 1_000_000)
-    """Maximum calls queued for one actor, excluding the running one. Further calls fail with OverloadedError."""
+    """Maximum calls queued for one actor, excluding the running one. Further calls fail with OverloadedError, except
+    those of runs and scheduled calls."""
 
     mailbox_bytes: int = size(64 * MIB, 1, 1 << 40)
     """Maximum bytes of arguments queued for one actor. Further calls fail with OverloadedError."""

@@ -34,6 +34,9 @@ CORES = {
     "_values",
 }
 SHELLS = {
+    "orbit_lite._actors.backlog.admission",
+    "orbit_lite._actors.backlog.slots",
+    "orbit_lite._actors.backlog.waits",
     "orbit_lite._actors.calls.at_once",
     "orbit_lite._actors.call",
     "orbit_lite._actors.calls.cell",

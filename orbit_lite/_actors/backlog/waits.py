@@ -7,19 +7,31 @@ cost no message.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import builtins
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from typing import Any, Protocol
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
+from orbit_lite.errors import Executed, TimeoutError
+from orbit_lite.model import JsonText
+from orbit_lite.model._limits import LONGEST_SHARED_STEP
 
 #: Those of the step or scheduled call to which the running code belongs.
 current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default=None)
 
 #: Looks within a time limit, and the most seconds between two.
 _LOOKS, _LONGEST_PAUSE = 10, 5.0
+
+
+class Detector(Protocol):
+    """The node's search for deadlocks, which knows how to ask other nodes."""
+
+    spawn: Callable[[Coroutine[Any, Any, None], str], object]
+
+    async def waits_elsewhere(self, call: ActorCall) -> bool: ...
 
 
 class Waits:
@@ -31,25 +43,39 @@ class Waits:
         self.lend: Callable[..., Future[None]] | None = None  # `Queueing.keep_lending` for the step's run
         self._limit = limit
         self._pause = _LONGEST_PAUSE if seconds is None else min(seconds / _LOOKS, _LONGEST_PAUSE)
-        self._calls: list[ActorCall] = []
+        self._calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
         self._waited: ActorCall | None = None  # the last one that was seen waiting on another node
         self._timer: asyncio.TimerHandle | None = None
         self._has_waited = self._is_closed = False
 
-    def watch(self, call: ActorCall, seconds: float, detector: DeadlockDetector) -> None:
+    def watch(self, call: ActorCall, seconds: float, detector: Detector) -> None:
         """Note a new call, with its time limit."""
         if not self._is_closed and not call.method.endswith("$wait"):
-            self._calls.append(call)
+            self._calls[call] = None
             self._pause = min(self._pause, seconds / _LOOKS)
             if self._timer is None:
                 self._look_later(detector, asyncio.get_running_loop().time())
+
+    async def send(self, call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> JsonText:
+        """Send a call to another node with a long time limit, and keep the true one here, where it can grow."""
+        if call not in self._calls:
+            return await send(timeout=timeout)
+        limit = self._calls[call] = asyncio.timeout(timeout)
+        try:
+            async with limit:
+                return await send(timeout=max(timeout, LONGEST_SHARED_STEP))
+        except builtins.TimeoutError:
+            if not limit.expired():
+                raise
+            self._waited = None  # it has had all its time
+            raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
 
     def has_run_out(self) -> bool:
         """Return whether a call's time has just ended after a wait on another node, where it cannot be extended."""
         now = asyncio.get_running_loop().time()
         return self._waited is not None and abs(now - self._waited.deadline) < self._pause
 
-    def _look_later(self, detector: DeadlockDetector, since: float) -> None:
+    def _look_later(self, detector: Detector, since: float) -> None:
         def look() -> None:
             self._extend([call for call in self._calls if call.is_waiting], loop.time() - since)
             detector.spawn(self._ask(detector, since), "look at waiting calls")
@@ -57,33 +83,30 @@ class Waits:
         loop = asyncio.get_running_loop()
         self._timer = loop.call_at(since + self._pause, look, context=Context())
 
-    async def _ask(self, detector: DeadlockDetector, since: float) -> None:
+    async def _ask(self, detector: Detector, since: float) -> None:
         now = asyncio.get_running_loop().time()
-        calls = [call for call in self._calls if not call.is_over]
-        if not any(call.is_waiting for call in calls):
-            for call in calls:
-                if await detector.waits_elsewhere(call):
-                    self._waited = call
-                    self._extend([call], now - since)
-                    break
-        self._calls, self._timer = [call for call in self._calls if not call.is_over], None
+        has_waited = any(call.is_waiting for call in self._calls)
+        if waiting := [call for call in [*self._calls] if not call.is_over and await detector.waits_elsewhere(call)]:
+            self._waited = waiting[0]
+            self._extend(waiting, now - since, is_counted=has_waited)
+        self._calls, self._timer = {call: limit for call, limit in self._calls.items() if not call.is_over}, None
         if self._calls:
             self._look_later(detector, now)
 
-    def _extend(self, waiting: list[ActorCall], seconds: float) -> None:
-        """Extend the limits of the attempt, of these calls, and of the watched calls that wait for them."""
+    def _extend(self, waiting: list[ActorCall], seconds: float, *, is_counted: bool = False) -> None:
+        """Extend the limits of these calls, of those that wait for them, and of the attempt unless `is_counted`."""
         if not waiting:
             return
         if not self._has_waited:  # for the rest of the wait after the last look
             self._has_waited, seconds = True, seconds + self._pause
         delayed = {*waiting}
-        for call in reversed(self._calls):
-            if call in delayed:
-                call.deadline += seconds if call.away is None else 0
+        for call, limit in reversed(self._calls.items()):
+            if call in delayed and (call.away is None or limit is not None):
+                call.deadline += seconds
+                _postpone(limit, seconds)
                 delayed.add(call.parent or call)
-        if self._limit is not None and (end := self._limit.when()) is not None:
-            with suppress(RuntimeError, AssertionError):  # it has expired
-                self._limit.reschedule(end + seconds)
+        if not is_counted:
+            _postpone(self._limit, seconds)
 
     def close(self) -> None:
         """Note the end of the attempt. Tasks that it has left behind get no more time."""
@@ -91,3 +114,9 @@ class Waits:
         self._calls.clear()
         if self._timer is not None:
             self._timer.cancel()
+
+
+def _postpone(limit: asyncio.Timeout | None, seconds: float) -> None:
+    if limit is not None and (end := limit.when()) is not None:
+        with suppress(RuntimeError, AssertionError):  # it is over
+            limit.reschedule(end + seconds)

@@ -389,7 +389,10 @@ class Dispatcher:
         if sink is None:
             call.id = call.identify() or next(self._ids)
             request = InvocationRequest(call.reference, call.method, text, call_id=call.id, attempt=call.attempt)
-            result = await self._invoker.invoke(node_id, request, attempts=0, timeout=timeout)
+            if (waits := current_waits.get()) is None:
+                result = await self._invoker.invoke(node_id, request, attempts=0, timeout=timeout)
+            else:
+                result = await waits.send(call, partial(self._invoker.invoke, node_id, request, attempts=0), timeout)
             return parse_result(result, peer=peer, method=call.method)
         request = InvocationRequest(call.reference, call.method, text)
         async with aclosing(self._invoker.stream(node_id, request, timeout=timeout)) as values:

@@ -123,3 +123,10 @@ async def test_even_a_call_that_seems_innocent_does_not_meet_ends_forever(orbit_
     with pytest.raises(InvocationFailed, match="4 attempts were lost"):
         await lives.attempt()
     assert lives.runs == 3
+
+
+@virtual_time
+async def test_attempts_that_only_wait_on_a_busy_node_are_not_lost(orbit_node, tmp_path):
+    lives = Lives(orbit_node, tmp_path)
+    lives._ending = "slow"
+    assert await asyncio.gather(*(lives.attempt() for _ in range(6))) == ["1"] * 6
