@@ -252,6 +252,11 @@ class Subscription(Generic[_Item]):
                 yield text.encode()
         except (CursorExpired, SubscriberTooSlow) as error:  # a browser would ask for the same cursor for ever
             yield f"event: expired\nid:\ndata: {render_json(error.message, 'the error')}\n\n".encode()
+        except OrbitError as error:
+            if not is_passing(error):
+                raise
+            _log.warning("%r ends, and its reader may try again: %s", self, error)
+            yield b": try again\n\n"  # a WSGI server would answer 500, after which a browser never reconnects
         except StopAsyncIteration:
             pass
         finally:

@@ -13,6 +13,8 @@ from orbit_lite import (
     CursorExpired,
     DurableList,
     InvocationFailed,
+    OrbitClient,
+    OrbitNode,
     ParseError,
     SubscriberTooSlow,
     Unique,
@@ -512,3 +514,13 @@ async def test_a_wsgi_server_ends_a_subscription_by_closing_its_body():
 
     async with MemoryNode(actors=[Room]) as node:
         await asyncio.to_thread(serve, node.blocking())
+
+
+@pytest.mark.real_loop
+async def test_a_body_ends_without_an_error_only_if_a_browser_should_try_again():
+    async with OrbitNode(port=0, actors=[Room]) as node:
+        url = node.url
+        with pytest.raises(InvocationFailed):
+            await anext(node.watch(node.actor("Room", "lobby"), "misspelt").sse())
+    async with OrbitClient(url, request_timeout=0.05) as client:
+        assert [piece async for piece in client.events(client.actor(Room, "lobby")).sse()] == [b": try again\n\n"]
