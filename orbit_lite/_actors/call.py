@@ -191,8 +191,8 @@ class ActorCall:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the call is in a mailbox of this node."""
-        return self.turn is not None and not self.turn.done()
+        """Whether the call is in a mailbox of this node, or waits for one of its threads."""
+        return (self.turn is not None and not self.turn.done()) or any(job.is_queued for job in self.jobs)
 
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
         """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""

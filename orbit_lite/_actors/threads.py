@@ -63,7 +63,7 @@ class Job:
         self.lane = lane
         self.loop = asyncio.get_running_loop()
         self.done: asyncio.Future[None] = self.loop.create_future()
-        self.is_abandoned = False
+        self.is_queued = self.is_abandoned = False
         self.tasks: set[asyncio.Task[Any]] = set()
         self._threads = threads
         context = copy_context()
@@ -73,14 +73,16 @@ class Job:
         self._error: BaseException | None = None
         self._stopped: tuple[asyncio.Timeout, float] | None = None  # with the seconds that are left
 
-    def stop_limit(self) -> None:
-        """Stop the time limit of the running step, if there is one, until `resume_limit`."""
+    def begin_wait(self) -> None:
+        """Note that the job waits for a thread, and stop the time limit of the running step, if there is one."""
+        self.is_queued = True
         if (limit := step_limit.get()) is not None and (end := limit.when()) is not None:
             self._stopped = limit, end - self.loop.time()
             _reschedule(limit, None)
 
-    def resume_limit(self) -> None:
+    def end_wait(self) -> None:
         """Note that the job no longer waits for a thread."""
+        self.is_queued = False
         if self._stopped is not None:
             (limit, left), self._stopped = self._stopped, None
             _reschedule(limit, self.loop.time() + left)
@@ -185,14 +187,14 @@ class Threads:
         queue[job] = None
         self._dispatch(places)
         if job in queue:
-            job.stop_limit()
+            job.begin_wait()
         return job
 
     def withdraw(self, job: Job) -> bool:
         """Take a job back. Return False if it has started."""
         self._lanes[job.lane].queued.pop(job, None)
         self._lanes[job.lane].nested.pop(job, None)
-        job.resume_limit()
+        job.end_wait()
         return job not in self._started
 
     def update(self, job: Job) -> None:
@@ -212,7 +214,7 @@ class Threads:
             if not queue or (queue is places.queued and places.threads >= self._size * _GROWTH):
                 break
             job, _ = queue.popitem(last=False)
-            job.resume_limit()
+            job.end_wait()
             self._start(job)
         if self._working:
             busy_loops[self] = next(iter(self._working)).loop

@@ -7,7 +7,7 @@ import pytest
 
 from orbit_lite import InvocationFailed, actor, blocking, workflow
 from orbit_lite._actors import threads
-from orbit_lite.testing import MemoryNode
+from orbit_lite.testing import MemoryCluster, MemoryNode
 
 PLACES = 16
 
@@ -22,6 +22,9 @@ class Video:
         other = self.context.actor(Video, f"beside {self.context.key}")
         work = {"function": self.gate.hold, "own": self.convert, "other": other.convert}[how]
         await self.context.step("convert", work, is_slow, timeout=seconds)
+
+    async def plan(self, is_slow: bool) -> None:
+        self.context.later("convert", is_slow, after=0)
 
     @blocking
     def convert(self, is_slow: bool) -> None:
@@ -74,3 +77,30 @@ async def test_steps_that_hang_time_out_and_leave_their_places(node, monkeypatch
     await skip(monkeypatch, 6)
     with pytest.raises(InvocationFailed, match="did not end in 10 s"):
         await hanging[-1].result(0)
+
+
+async def test_a_scheduled_call_uses_up_no_attempt_while_it_waits_for_a_thread(node, monkeypatch):
+    await launch(node, range(PLACES), "own", True, 200)
+    await skip(monkeypatch, 1)
+    await node.actor(Video, "quick").plan(False)
+    await skip(monkeypatch, 100)
+    [waiting] = [one for _, one in await node._wiring.kept.recorded(100) if one.call.method == "convert"]
+    assert waiting.attempts == 0
+
+
+@pytest.mark.real_loop
+def test_a_step_does_not_time_out_while_its_call_waits_for_a_thread_on_another_node(monkeypatch):
+    cluster = MemoryCluster(2)
+    cluster.register(Video, gate=Gate())
+
+    async def scene():
+        held = []
+        with monkeypatch.context() as patch:
+            patch.setattr(threads.Threads, "_dispatch", lambda *pool: held.append(pool))
+            runs = await launch(cluster, range(8), "other", False, 2)
+            await asyncio.sleep(6)
+        for pool, places in held:
+            pool._dispatch(places)
+        assert [await run.result() for run in runs] == [None] * 8
+
+    cluster.play(scene())

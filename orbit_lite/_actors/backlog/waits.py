@@ -1,4 +1,4 @@
-"""Gives a step or a scheduled call back the time that its calls spend in mailboxes, here or on other nodes.
+"""Gives a step or a scheduled call back the time that its calls wait for actors or threads, on any node.
 
 Only the actor's node knows whether a call waits or runs. So calls that last are looked at now and then, and quick ones
 cost no message.

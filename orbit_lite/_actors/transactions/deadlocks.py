@@ -192,6 +192,8 @@ class DeadlockDetector:
                 return replace(trail, waits=(*trail.waits, wait))
             trail = replace(trail, waits=(*trail.waits, wait))
             return None if actor is None else await self._behind(actor, trail)
+        if trail.waits and not trail.waits[0].number and call.is_waiting:
+            return trail  # for a thread, which only `waits_elsewhere` asks
         if call.stage is Stage.RUNNING and call.transaction is None:
             return await self._after(call, trail)
         return None  # calls that a transaction's methods await belong to it, too
@@ -211,7 +213,7 @@ class DeadlockDetector:
         return cycle
 
     async def waits_elsewhere(self, call: ActorCall) -> bool:
-        """Return whether another node says that a call waits in its mailbox. To it, that is the end of a search."""
+        """Return whether another node says that a call waits there. To it, that is the end of a search."""
         if call.away is None or not call.id:
             return False
         decoy = Wait(call.reference, time.time() + 86_400, self.node_id, 0, None)  # the victim, so that no call is
