@@ -197,6 +197,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} scheduled calls have failed too often."
           runbook: docs/guides/alerts.md#orbitcallsparked
+      - alert: OrbitCallsFailing
+        expr: max by (job) (orbit_actor_recorded_calls_failing) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} repeating calls keep failing."
+          runbook: docs/guides/alerts.md#orbitcallsfailing
       - alert: OrbitRunsPaused
         expr: max by (job) (orbit_workflow_runs_paused) > 0
         for: 5m

@@ -122,7 +122,7 @@ class Wiring(Generic[_Hosting]):
             start=lambda: deliveries.start(node.actors),
             drain=lambda _: deliveries.close(),
             close=deliveries.close,
-            samples=self.kept.samples,
+            samples=lambda: [*self.kept.samples(), *deliveries.samples()],
         )
 
     @property

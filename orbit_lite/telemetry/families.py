@@ -85,6 +85,7 @@ HELP: Mapping[str, str] = {
     "orbit_actor_records": "Actors of the cluster that have a saved state.",
     "orbit_actor_recorded_calls": "Scheduled calls, including those that wake runs and delete ended ones.",
     "orbit_actor_recorded_calls_parked": "Scheduled calls that failed too often, and wait for an operator.",
+    "orbit_actor_recorded_calls_failing": "Repeating calls that this node has seen fail 20 times in a row, up to 100.",
     "orbit_actor_recorded_calls_late_seconds": "How long the oldest due scheduled call has waited.",
     "orbit_actor_commits_total": "Changes of actors that this node has committed.",
     "orbit_actor_commits_refused_total": "Changes of actors that were refused, since the actor lives elsewhere by now.",

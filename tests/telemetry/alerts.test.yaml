@@ -147,6 +147,22 @@ tests:
               summary: "orbit: 1 scheduled calls have failed too often."
               runbook: docs/guides/alerts.md#orbitcallsparked
 
+  - name: Only the node that makes a repeating call knows that it keeps failing
+    interval: 1m
+    input_series:
+      - series: orbit_actor_recorded_calls_failing{job="orbit", instance="a"}
+        values: 0x10
+      - series: orbit_actor_recorded_calls_failing{job="orbit", instance="b"}
+        values: 2x10
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: OrbitCallsFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: orbit }
+            exp_annotations:
+              summary: "orbit: 2 repeating calls keep failing."
+              runbook: docs/guides/alerts.md#orbitcallsfailing
+
   - name: A backup that has stopped stays noticed when the nodes restart, and beside one that goes on
     interval: 1m
     input_series:

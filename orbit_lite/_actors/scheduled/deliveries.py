@@ -3,7 +3,7 @@
 Only the next calls are in memory. A call is made at least once. A durable receiver applies it once, because it
 disappears in the entry that commits the receiver's answer. A failed call is retried as `scheduled_pause` says, and
 then parked: kept, but no longer retried. An operator can start another round of attempts; see `RecordsAdministration`.
-A call that repeats is tried at each of its times, and is parked only if it ends nodes.
+A call that repeats is tried at each of its times and at least hourly, and is parked only if it ends nodes.
 """
 
 from __future__ import annotations
@@ -25,9 +25,10 @@ from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
 from orbit_lite.errors import AddressableNotFound, Executed, InvocationFailed, OrbitError, OverloadedError, TimeoutError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
-from orbit_lite.model._retries import GIVEN_UP, scheduled_pause
+from orbit_lite.model._retries import SCHEDULED_ATTEMPTS, scheduled_pause
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_id
+from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
 __all__ = ["Deliveries", "is_paused_run"]
@@ -55,6 +56,8 @@ _GATHER: Final = 0.005
 _BUSY: Final = 4
 #: Milliseconds by which a call may be due before this node has its entry, and the least between two leaders.
 _LAG_MS, _TAKEOVER_MS = 1_000, 150
+#: Most failing calls that a node counts, and the least seconds between two looks whether they still fail.
+_MOST_FAILING, _RECOUNT = 100, 10.0
 #: Maximum length of a stored problem.
 _PROBLEM: Final = 500
 #: The attempt whose pause, about a minute, repeats while a run waits for its class.
@@ -68,6 +71,10 @@ def is_paused_run(call: lite.RecordedCall) -> bool:
 
 def _drives_run(call: lite.RecordedCall) -> bool:
     return call.method == WORKFLOW and not call.arguments.startswith('["once"')
+
+
+def _keeps_failing(call: lite.RecordedCall | lite.RecordedCallUpdate) -> bool:
+    return call.at_ms > 0 and call.attempts >= SCHEDULED_ATTEMPTS
 
 
 class Deliveries:
@@ -106,6 +113,7 @@ class Deliveries:
         # The calls that drive and cancel runs are short, and do not queue behind the others.
         self._for_methods, self._for_runs = Admission(1, _AT_ONCE), Admission(_AT_ONCE, _AT_ONCE)
         self._begun = 0  # attempts so far
+        self._failing: set[int] = set()  # calls that would be parked if they did not repeat
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
@@ -119,11 +127,14 @@ class Deliveries:
 
     async def _work(self, calls: InvocationHandler) -> None:
         loop = asyncio.get_running_loop()
-        scanned, vain = loop.time(), 0
+        scanned, counted, vain = loop.time(), loop.time(), 0
         while True:
             self._news.clear()
             begun, is_held = self._begun, self._last_held() is not None
             try:
+                if self._failing and loop.time() >= counted + _RECOUNT:
+                    await self._recount()
+                    counted = loop.time()
                 if self._leads():
                     pause = await self._begin_due(calls)
                 else:
@@ -247,12 +258,25 @@ class Deliveries:
         is_patient = _drives_run(call) and isinstance(error, AddressableNotFound)  # a run outlasts any deploy
         if is_patient:
             update.problem = f"no node hosts {update.problem}"
-        attempts = min(update.attempts, _PATIENT) if is_patient else update.attempts
-        if (pause := scheduled_pause(error, attempts, random.random())) is not None:
-            update.at_ms = self._now() + int(pause * 1000)
-        else:
+        most = _PATIENT if is_patient else SCHEDULED_ATTEMPTS - 1 if call.every else update.attempts
+        if (pause := scheduled_pause(error, min(update.attempts, most), random.random())) is not None:
+            retry = self._now() + int(pause * 1000)
+            update.at_ms = min(retry, update.next_ms or retry)
+        is_news = call.every and _keeps_failing(update) and call.number not in self._failing
+        if is_news and len(self._failing) < _MOST_FAILING:
+            self._failing.add(call.number)
+        if is_news or pause is None:
             _log.error(
                 "the call %r that %s scheduled has failed %d times: %s", call.name, actor, update.attempts, error
             )
-        if update.next_ms and GIVEN_UP not in error.message:
-            update.at_ms = min(update.at_ms or update.next_ms, update.next_ms)
+
+    async def _recount(self) -> None:
+        """Forget the failing calls that have succeeded, or were cancelled or parked. Raises OrbitError."""
+        for number in self._failing - self._under_way.keys():
+            stored = await self._store.read(partial(RecordsState.call, number=number))
+            if stored is None or not _keeps_failing(stored[1]):
+                self._failing.discard(number)
+
+    def samples(self) -> list[Sample]:
+        """Return the metric of the repeating calls that keep failing."""
+        return [Sample("orbit_actor_recorded_calls_failing", len(self._failing))]

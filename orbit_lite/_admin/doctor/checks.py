@@ -75,6 +75,8 @@ class Patient:
     is_held: bool = False
     #: The scheduled calls that are no longer retried. Each paused run has one.
     parked: int = 0
+    #: The repeating calls that it has seen fail too often.
+    failing: int = 0
     #: The actor types that it hosts.
     types: frozenset[str] = frozenset()
 
@@ -413,6 +415,9 @@ def _calls(cluster: _Cluster) -> _Found:
         calls = "1 scheduled call is" if parked == 1 else f"{parked:,} scheduled calls are"
         fix = "`orbit-lite actors list --parked`, and `actors show` says why; then `actors retry`, or `actors cancel`"
         yield Verdict.BAD, f"{calls} parked: no longer retried after too many failures", fix
+    if (worst := max(cluster.patients, key=lambda patient: patient.failing, default=None)) and worst.failing:
+        calls = "1 repeating call keeps" if worst.failing == 1 else f"{worst.failing} repeating calls keep"
+        yield Verdict.BAD, f"{calls} failing", f"the log of {worst.name} names the actors, and `actors show` says why"
 
 
 def _types(cluster: _Cluster) -> _Found:

@@ -51,8 +51,7 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         raft = None  # a node without consensus
     status = await AdminClient(channel).status(timeout=timeout)
     is_overdue = any("certificate" in warning for warning in status.warnings)
-    counts = (one.value for one in status.samples if one.name == "orbit_actor_recorded_calls_parked")
-    parked = int(next((count for count in counts if isinstance(count, float)), 0))
+    counts = {one.name: one.value for one in status.samples if isinstance(one.value, float)}
     stuck = lite.CountPausedRunsResponse()
     with suppress(OrbitError):  # an older release, or a database that is down, which the node reports itself
         runs = lite.RunsStub(channel)
@@ -65,7 +64,8 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         is_overdue=is_overdue,
         paused=stuck.count,
         failed=stuck.failed,
-        parked=parked,
+        parked=int(counts.get("orbit_actor_recorded_calls_parked", 0)),
+        failing=int(counts.get("orbit_actor_recorded_calls_failing", 0)),
         is_held=any("`orbit-lite resume`" in warning for warning in status.warnings),
         types=frozenset(map(quote, status.node.capabilities.addressable_types)),
     )

@@ -291,3 +291,19 @@ async def test_a_repeating_call_that_fails_is_tried_at_each_of_its_times(world):
     world.answer = Mock()
     assert await world.at(world.now + 60_000) == ["sweep"]
     assert world.left() == [("sweep", world.now + 60_000, 0)]
+
+
+@pytest.mark.parametrize("end", ["success", "cancel"])
+async def test_a_repeating_call_that_keeps_failing_is_reported_and_tried_hourly(world, monkeypatch, end):
+    monkeypatch.setattr(deliveries_module, "_RECOUNT", 0.0)
+    world.answer = Mock(side_effect=InvocationFailed.because("no"))
+    await world.commit(later("bill", world.now, "30d"))
+    for failures in range(1, ATTEMPTS + 3):
+        assert await world.at(world.now + DAY // 12) == ["bill"]
+        assert samples(world.deliveries) == {"orbit_actor_recorded_calls_failing": failures >= ATTEMPTS}
+    assert await world.at(world.now + 60_000) == []
+    if end == "cancel":
+        await world.commit(cancelled=("bill",))
+    world.answer = Mock()
+    await world.at(world.now + DAY // 12)
+    assert samples(world.deliveries) == {"orbit_actor_recorded_calls_failing": 0}

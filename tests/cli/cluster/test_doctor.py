@@ -188,6 +188,11 @@ def test_a_node_without_consensus_has_no_quorum_to_judge() -> None:
     assert "quorum" not in {found.check for found in examine([lone])}
 
 
+def test_repeating_calls_that_keep_failing_need_repair() -> None:
+    found = wrong(patient(A), replace(patient(B), failing=2), patient(C))
+    assert (found["calls"].verdict, found["calls"].evidence) == (Verdict.BAD, "2 repeating calls keep failing")
+
+
 def test_parked_calls_need_repair_and_those_of_paused_runs_count_once() -> None:
     found = wrong(replace(patient(A), parked=3, paused=1), patient(B), patient(C))
     assert (found["calls"].verdict, found["calls"].evidence[:30]) == (Verdict.BAD, "2 scheduled calls are parked: ")
