@@ -338,10 +338,6 @@ class ActorRegistry:
             self._indexes[actor_type.name] = indexes
             self._schedules += schedules
             self._queues = queues
-            if queues and QUEUE_TYPE not in self._types:
-                from orbit_lite._actors.queues.keeper import Keeper  # noqa: PLC0415  # clients need none of it
-
-                self._register_here(actor(QUEUE_TYPE, key=KeyKind.STRING)(Keeper), {})
             for watcher in list(self._watchers):
                 watcher()
         elif known.cls is not cls:

@@ -28,6 +28,7 @@ from orbit_lite._actors.calls.places import Places
 from orbit_lite._actors.calls.population import HOOKS_AT_ONCE, Population
 from orbit_lite._actors.ports import OtherCoordinators, OtherNodes
 from orbit_lite._actors.queries.answering import Queries
+from orbit_lite._actors.queues.keeper import host_queues
 from orbit_lite._actors.reference import ActorRef
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.subscriptions.subscribers import Subscribers
@@ -121,6 +122,7 @@ class ActorSystem(Dispatcher):
         wound = lambda attempt: self.transactions.ask(attempt, wound=True)  # noqa: E731
         self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound=wound, spawn=tasks.spawn)
         self._workflows = Workflows(self)
+        host_queues(registry)
         around = Surroundings(
             node_id,
             self,

@@ -8,14 +8,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, cast
 
-from orbit_lite._actors.queues.declaring import Ticket
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Ticket
 from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.table import Table
+from orbit_lite._actors.registry import ActorRegistry, actor
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.runs import RunRows
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
-from orbit_lite.model import LaterCall
+from orbit_lite.model import KeyKind, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
 
@@ -37,7 +38,7 @@ class Pace:
 
 
 class Keeper:
-    """A registry adds this class with its first queue. Its only method is WORKFLOW, which only nodes may call."""
+    """Its only method is WORKFLOW, which only nodes may call."""
 
     context: Any
     state: Pace
@@ -133,3 +134,16 @@ class Keeper:
 
 
 setattr(Keeper, WORKFLOW, Keeper._serve)
+actor(QUEUE_TYPE, key=KeyKind.STRING)(Keeper)
+
+
+def host_queues(registry: ActorRegistry) -> None:
+    """Let a registry have the type of the queues, from its first queue on."""
+
+    def add() -> None:
+        if registry._queues:
+            registry._watchers.pop(add, None)
+            registry._register_here(Keeper, {})
+
+    registry._watchers[add] = None
+    add()

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, cast
 
 from orbit_lite._actors.collections.discovery import declare_collections
 from orbit_lite._actors.idempotency import key_mark, read_mark
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, ActorType
 from orbit_lite._actors.state import StateCodec
@@ -125,7 +126,7 @@ class Check:
         self._steps.clear()
 
     def _is_wanted(self, actor: AddressableReference) -> bool:
-        return not self._types or actor.addressable_type in self._types
+        return actor.addressable_type != QUEUE_TYPE and (not self._types or actor.addressable_type in self._types)
 
     def _note(self, subject: str, problem: str, *, is_warning: bool = False) -> None:
         if (subject, is_warning) not in self._told:

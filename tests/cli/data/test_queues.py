@@ -51,6 +51,8 @@ async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind,
         await until(lambda: has(2, 0))
         assert (await ask("queues list")).splitlines()[-1].split()[:4] == ["mail", "paused", "2", "0"]
         assert "error" not in await ask(f"actors export --type Mail {tmp_path}/queued")
+        checked = await ask(f"actors check --actors {__name__}")
+        assert ("2 open runs" in checked, "orbit.Queue" in checked) == (True, False), checked
         await ask("queues resume mail")
         await until(lambda: has_begun("b"))
         assert "error" not in await ask("actors delete Mail b --yes")
