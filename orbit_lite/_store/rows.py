@@ -89,17 +89,16 @@ class Rows:
 
     def apply(self, change: StoredChange) -> None:
         """Change the spaces of an actor."""
-        spaces = dict(self.spaces(change.actor))
+        recent = self._layers.recent
+        spaces = recent.spaces[change.actor] = {**(recent.spaces.get(change.actor) or self.spaces(change.actor))}
         for name, changed in change.spaces.items():
             space = spaces.pop(name, NO_SPACE)
             if changed.is_cleared and space is not NO_SPACE:
-                self._layers.recent.dropped[space.id] = None
+                recent.dropped[space.id] = None
                 space = NO_SPACE
             space = self._change(space.id or new_space_id(change, name), space, changed)
-            if space.size != 0 or space.header:
+            if space.header or space.size != 0:
                 spaces[name] = space
-        recent = self._layers.recent
-        recent.spaces[change.actor] = spaces
         recent.weight += OVERHEAD * len(spaces)
 
     def delete(self, actor: str) -> None:

@@ -38,10 +38,10 @@ class Clock:
     def now(self) -> int:
         """Return the median of the clocks, in Unix milliseconds."""
         own = unix_ms()
-        if not self.readings:
+        if not (readings := self.readings.values()):
             return own
-        moment = monotonic_ms()
-        times = [own]
-        for base, error in self.readings.values():
-            times.append(own if abs(moment + base - own) <= TOLERANCE_MS + error else moment + base)
-        return sorted(times)[(len(times) - 1) // 2]
+        base = own - monotonic_ms()
+        if max(readings)[0] - TOLERANCE_MS <= base <= min(readings)[0] + TOLERANCE_MS:
+            return own
+        leads = [0 if abs(other - base) <= TOLERANCE_MS + error else other - base for other, error in readings]
+        return own + sorted([0, *leads])[len(leads) // 2]

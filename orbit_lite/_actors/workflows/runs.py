@@ -23,6 +23,7 @@ drops them when it writes the row again, so each needs a safe meaning for its ab
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -269,12 +270,7 @@ class StepRow(_Row):
         added = known = ""
         if any(values := _rare_values(self)):
             added, known = self._members(compress(zip(_RARE, values, strict=True), values))
-        return (
-            f'[{_VERSION},{{"kind":{{"hint":"{self.hint}","branch":"{self.branch}","anchor":{self.anchor},'
-            f'"after":{self.after}{added}}},"kind":"{self.kind}","name":{_quoted(self.name)},"count":{self.count},'
-            f'"number":{self.number},"status":"{self.status}","digest":"{self.digest}","attempts":{self.attempts},'
-            f'"began":{self.began},"at":{self.at}{known}}}]\n{self.result}'
-        ).encode()
+        return (_STEP % (self.after, added, *_usual_values(self), _quoted(self.name), known, self.result)).encode()
 
     @property
     def is_outcome(self) -> bool:
@@ -282,6 +278,11 @@ class StepRow(_Row):
         return self.status in ("completed", "failed")
 
 
+_STEP: Final = (
+    f'[{_VERSION},{{"kind":{{"after":%d%s,"anchor":%d,"branch":"%s","hint":"%s"}},"kind":"%s","count":%d,"number":%d,'
+    '"status":"%s","digest":"%s","attempts":%d,"began":%d,"at":%d,"name":%s%s}]\n%s'
+)
+_usual_values = attrgetter(*re.findall(r'(\w+)":"?%', _STEP)[1:-1])
 _RARE: Final = StepRow.__match_args__[StepRow.__match_args__.index("result") + 1 :]
 _rare_values = attrgetter(*_RARE)
 
@@ -355,7 +356,8 @@ class RunRows:
                 change = SpaceChange(rows, floor=_STEPS_FLOOR if space == STEPS else b"", header=_IN_USE)
             else:
                 change = SpaceChange(rows, header=header)
-            if problem := self._buffer.problem_with(space, change):
+            is_little = len(rows) <= 2 and not self._buffer.has_pending
+            if not is_little and (problem := self._buffer.problem_with(space, change)):
                 raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
             self._buffer.write(space, change)
 

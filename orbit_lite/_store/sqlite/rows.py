@@ -159,13 +159,14 @@ class RowTables:
         self._write_packed("spaces", {actor: pack_spaces(all) for actor, all in recent.spaces.items()})
         written = []
         for space, rows in recent.rows.items():
-            gone = [key for key, value in rows.items() if value is None]
-            for_keys(writer, "DELETE FROM rows WHERE space = ? AND key IN", gone, space)
-            written += [
-                (space, key, crc32(value, crc32(space + key)), value)
-                for key, value in sorted(rows.items())
-                if value is not None
-            ]
+            gone, seed = [], crc32(space)
+            for key, value in sorted(rows.items()):
+                if value is None:
+                    gone.append(key)
+                else:
+                    written.append((space, key, crc32(value, crc32(key, seed)), value))
+            if gone:
+                for_keys(writer, "DELETE FROM rows WHERE space = ? AND key IN", gone, space)
         update = " ON CONFLICT (space, key) DO UPDATE SET checksum = excluded.checksum, value = excluded.value"
         put(writer, "INSERT INTO rows (space, key, checksum, value) VALUES", written, update)
         garbage = [(space, _ALL if floor is None else floor) for space, floor in recent.dropped.items()]
