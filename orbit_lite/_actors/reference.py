@@ -8,6 +8,7 @@ import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
@@ -25,6 +26,7 @@ from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._values.arguments import render_arguments
+from orbit_lite._values.changes.stamps import doubt_listeners
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
 from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId, Outcome, RecordedCall
@@ -49,6 +51,14 @@ _INDEXES = "__orbit_indexes__"
 _KEY = "an idempotency key"
 
 _log = logging.getLogger("orbit_lite.actors")
+
+
+@lru_cache(256)  # so each is logged once
+def _log_doubt(doubt: str) -> None:
+    _log.warning("a saved value %s; `orbit-lite actors check` lists them", doubt)
+
+
+doubt_listeners.append(_log_doubt)  # nodes and clients both load this module
 
 
 class _Durable(Protocol[_State]):

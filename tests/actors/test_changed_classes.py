@@ -14,11 +14,11 @@ from hypothesis import strategies as st
 
 from orbit_lite import DurableList, Indexed, OrbitClient, OrbitError, OrbitNode, actor, workflow
 from orbit_lite._actors import state
+from orbit_lite._actors.reference import _log_doubt
 from orbit_lite._admin.data.checking import Check
 from orbit_lite._admin.data.exporting import kept_answers
 from orbit_lite._admin.data.repair import with_fields
 from orbit_lite._admin.data.saved import scan
-from orbit_lite._values.changes.stamps import _log_doubt
 from orbit_lite._values.forms import Form
 from orbit_lite.converters.records import change_from_proto
 from orbit_lite.testing import MemoryNode

@@ -8,7 +8,6 @@ A value without a whole stamp may have two readings. It gets that of an unchange
 
 from __future__ import annotations
 
-import logging
 from base64 import b64encode
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -25,14 +24,16 @@ INPUT: Final = "_input"
 UNSTAMPED: Final = repeat(BLANK)
 #: Ends the error for such a value in a run, which has an operator to ask.
 UNDECIDED: Final = "if it has, `resume` the run; if not, let the run end under code without that upgrade"
+#: They hear of the doubts for which no check listens. This package has no log of its own.
+doubt_listeners: Final[list[Callable[[str], None]]] = []
 
 
-@lru_cache(256)  # so each is logged once
-def _log_doubt(doubt: str) -> None:
-    logging.getLogger("orbit_lite.actors").warning("a saved value %s; `orbit-lite actors check` lists them", doubt)
+def _tell_listeners(doubt: str) -> None:
+    for listener in doubt_listeners:
+        listener(doubt)
 
 
-on_doubt: ContextVar[Callable[[str], None]] = ContextVar("orbit_lite.on_doubt", default=_log_doubt)
+on_doubt: ContextVar[Callable[[str], None]] = ContextVar("orbit_lite.on_doubt", default=_tell_listeners)
 
 
 def cut(stamp: str, size: int) -> str:
