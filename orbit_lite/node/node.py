@@ -43,6 +43,7 @@ from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
 from orbit_lite.background import create_task
 from orbit_lite.config import Duration, limit_of, seconds_of, suggestion
+from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode, NodeState
@@ -188,6 +189,8 @@ class OrbitNode(LocalNode, ActorAccess):
             )
         if supervisor is not None:
             supervisor.extend(self._hosting, wiring.homes, wiring.records)
+            if isinstance(self.directory, ReplicatedDirectory):
+                supervisor.assured, self.consensus._before_add = self.directory._assured, supervisor.expect_others
 
     async def _check_clock(self) -> None:
         await self._timekeeper.catch_up()

@@ -88,6 +88,8 @@ class RaftConsensus:
         self._is_stopped = False
         self._thread: StoreThread | None = None
         self._driver: Driver | None = None
+        #: Awaited with a timeout before a node is added. It may raise ChangeRefused.
+        self._before_add: Callable[[float], Awaitable[None]] | None = None
 
     # ------------------------------------------------------------ life
 
@@ -358,7 +360,10 @@ class RaftConsensus:
         catch up in time. Raises NotLeader, ChangeRefused.
         """
         timeout = seconds_of(timeout, "timeout")
-        await Operations(self._running()).add(Member(node_id, address, voter=not learner), _deadline(timeout))
+        operations, deadline = Operations(self._running()), _deadline(timeout)
+        if self._before_add is not None:
+            await self._before_add(timeout)
+        await operations.add(Member(node_id, address, voter=not learner), deadline)
 
     async def promote(self, node_id: NodeId, *, timeout: Duration = 60.0) -> None:
         """Make a learner a voter once it has caught up. Raises NotLeader, ChangeRefused."""

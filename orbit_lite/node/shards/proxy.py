@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from time import monotonic
 from typing import Final
@@ -28,12 +28,16 @@ _log = logging.getLogger("orbit_lite.shards")
 #: Grants that one tick checks, and homes that are released at a time.
 _CHECKED_AT_ONCE: Final = 500
 _RELEASED_AT_ONCE: Final = 64
+#: The end of the lease of a lone node's shards. Infinity would mean that nodes have no leases.
+_UNTIL_REVOKED: Final = 1e18
 
 
 class Proxy:
     """Serves one `shard` of `count`. silence: seconds for which the shard may run actors after a `tick`."""
 
     def __init__(self, shard: NodeId, count: int, directory: Directory, records: Records, *, silence: float) -> None:
+        #: Returns whether no other node can take over the actors before this shard has heard of it.
+        self.is_alone: Callable[[], bool] = lambda: False
         self._node_id, self._index = split_shard(shard)
         self._count = count
         self._directory = directory
@@ -118,7 +122,7 @@ class Proxy:
 
     def _tell_state(self) -> None:
         lease = min(self._directory.lease_ends + self._clock_offset, self._ticked + self._silence)
-        self._tell_change("set_lease", lease)
+        self._tell_change("set_lease", _UNTIL_REVOKED if lease > -math.inf and self.is_alone() else lease)
         self._tell_change("set_index", self._records.index)
 
     def _tell_change(self, name: str, value: float) -> None:

@@ -12,7 +12,7 @@ import shutil
 import socket
 import sys
 import tempfile
-from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
@@ -34,6 +34,7 @@ from orbit_lite.node.shards.reports import Report, levels, merge
 from orbit_lite.node.shards.shard import Plan
 from orbit_lite.node.shards.slot import Slot, carrier_of
 from orbit_lite.node.shards.system import NodeActors
+from orbit_lite.raft import ChangeRefused
 from orbit_lite.rpc.server._binding import listen
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.telemetry import Sample
@@ -83,6 +84,9 @@ class Supervisor:
         self._refusals: dict[int, str] = {}
         self._members: dict[NodeId, NodeInfo] = {}
         self._is_held = self._is_draining = False
+        #: Returns more than 0 while the node is the only member, and sure of its lease.
+        self.assured: Callable[[], float] = lambda: 0.0
+        self._expects_others = self._has_promised = False
         self._sockets: list[str] = []
         self._folder = contextlib.ExitStack()
         self._owned = contextlib.ExitStack()
@@ -133,6 +137,7 @@ class Supervisor:
         tcp = self._owned.enter_context(listen(config.bind, port, option="--shard-port"))
         self._ports.append(tcp.getsockname()[1])
         proxy = Proxy(self._ids[index], len(self._ids), self._directory, self._records, silence=lease * _SILENCE)
+        proxy.is_alone = self._is_alone
         return Slot(index, (unix, tcp), proxy, carry=self._carry, set_up=self._set_up, patience=lease)
 
     async def _set_up(self, slot: Slot, link: Link) -> None:
@@ -187,6 +192,22 @@ class Supervisor:
             for slot in self.slots:
                 slot.tick(interval)
             await asyncio.sleep(interval)
+
+    def _is_alone(self) -> bool:
+        is_alone = not self._expects_others and self.assured() > 0
+        self._has_promised |= is_alone
+        return is_alone
+
+    async def expect_others(self, timeout: float) -> None:
+        """Give the shards leases that end, and wait until each has its own. Raises ChangeRefused."""
+        self._expects_others = True
+        if self._has_promised:
+            running = [slot for slot in self.slots if slot.carrier is not None]
+            for slot in running:
+                slot.proxy.tick()
+            if len(await self._ask("report", timeout=timeout)) < len(running):
+                raise ChangeRefused("a shard of the only member does not answer, and must hear of a new one first")
+            self._has_promised = False
 
     def _tell_members(self, nodes: Sequence[NodeInfo]) -> None:
         before, self._members = self._members, {node.id: dataclasses.replace(node, lease=None) for node in nodes}

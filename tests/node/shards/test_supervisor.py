@@ -39,6 +39,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, InvocationRequest, NodeId
 from orbit_lite.model.shards import read_ports, shard_of, shard_tags
+from orbit_lite.raft import ChangeRefused
 from orbit_lite.rpc import Channel, current_call, current_deadline
 from orbit_lite.security import JoinToken
 from orbit_lite.security.enrolment import join
@@ -433,6 +434,23 @@ async def test_a_blocked_shard_does_not_hold_up_a_drain(monkeypatch: pytest.Monk
             new = write_call(AddressableReference.of("Probe", key(Probe, 1)), "bump", "[]")
             with pytest.raises(DrainingError):
                 await ActorPeer(channel).invoke(new, timeout=30)
+
+
+async def test_the_shards_of_a_lone_node_need_no_word_from_shard_0_until_another_joins(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("orbit_lite.node.shards.supervisor._SILENCE", 0.0)  # any silence is too long
+    async with sharded(data_dir=tmp_path) as node:
+        probe = node.actor(Probe, key(Probe, 1), timeout=20)
+        assert await probe.bump() == 1
+        call = asyncio.ensure_future(probe.block())
+        await until(ENTERED.is_set)
+        with pytest.raises(ChangeRefused, match="shard"):
+            await node.consensus.add_node(NodeId("b"), learner=True, timeout=0.05)
+        assert node.consensus.get_cluster_nodes() == [node.node_id]
+        GO_ON.set()
+        await call
+        await node.consensus.add_node(NodeId("b"), learner=True)
+        with pytest.raises(OrbitError):
+            await node.actor(Probe, key(Probe, 1), timeout=0.2).bump()
 
 
 async def test_a_shard_stops_its_actors_by_its_own_clock_while_shard_0_is_frozen(tmp_path: Path) -> None:
