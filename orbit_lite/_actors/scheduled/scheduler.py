@@ -81,6 +81,8 @@ class Scheduler:
     async def _advance(self, schedule: Schedule, version: str, due: int) -> Any:
         """Wait until this node should change the row, and propose that."""
         is_ours, seen = version == schedule.version, [version, due]
+        if not is_ours:  # a missed time of the old rule may be no time of this one
+            due = schedule.next(due - 1, due - 1)
         while True:
             if self.is_held() or (not is_ours and self._is_declared(version)):
                 await asyncio.sleep(_LOOK_AGAIN)

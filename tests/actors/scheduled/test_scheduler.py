@@ -125,6 +125,19 @@ async def test_it_keeps_its_time_through_restarts_and_fires_once_after_downtime(
     assert gaps(fired) == [60, 600, 60]
 
 
+@pytest.mark.parametrize(("every", "minutes"), [("7 0 29 2 *", []), ("7 * * * *", [7])])
+@virtual_time
+async def test_a_new_rule_makes_up_only_for_a_time_of_its_own(every, minutes):
+    await asyncio.sleep(-time.time() % 86_400 + 3660)  # to 1:01
+    async with MemoryNode(actors=[reports(fired := [], every="30 * * * *")]) as node:
+        await asyncio.sleep(1)
+        await node.restart(actors=[reports(fired)])
+        await asyncio.sleep(3 * 3600)
+        await node.restart(actors=[reports(fired, every=every)])
+        await asyncio.sleep(5)
+    assert [due.minute for due in fired] == minutes
+
+
 @virtual_time
 async def test_it_waits_while_a_restore_has_paused_the_cluster():
     async with MemoryNode(actors=[reports(fired := [], every="1m")]) as node:
