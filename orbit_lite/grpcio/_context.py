@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
 from threading import get_ident
@@ -29,7 +29,7 @@ from orbit_lite.rpc.wire.metadata import NOTHING
 
 _ALTERNATIVE, _COMMON = "x509_subject_alternative_name", "x509_common_name"
 #: Bytes of replies after which a thread waits until they are sent, and what each counts beyond its length.
-_AHEAD, _OVERHEAD = 65536, 256
+_AHEAD, _OVERHEAD = 512 * 1024, 2048
 
 
 class Context:
@@ -170,12 +170,9 @@ class Context:
         self._finish()
 
 
-class _Requests:
+class _Requests(Iterator[Any]):
     def __init__(self, context: ThreadContext) -> None:
         self._context = context
-
-    def __iter__(self) -> _Requests:
-        return self
 
     def __next__(self) -> Any:
         context = self._context

@@ -342,7 +342,7 @@ def test_a_stream_that_breaks_has_all_earlier_replies_and_no_later_one(ours, sta
     assert ours.failure(next, call)[0] == status
 
 
-@pytest.mark.parametrize(("size", "ahead"), [(0, 256), (10_000, 6)])
+@pytest.mark.parametrize(("size", "ahead"), [(0, 256), (100_000, 5)])
 def test_a_handler_runs_ahead_of_the_transport_but_not_far(ours, size, ahead):
     is_ahead, is_too_far, seen = threading.Event(), threading.Event(), Queue()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, suppress
 from functools import partial
 from types import FunctionType
@@ -20,12 +20,9 @@ from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.wire.errors import UnknownError
 
 
-class _Requests:
+class _Requests(AsyncIterator[Any]):
     def __init__(self, context: _Context) -> None:
         self._read = context.read
-
-    def __aiter__(self) -> _Requests:
-        return self
 
     async def __anext__(self) -> Any:
         if (request := await self._read()) is api.EOF:
