@@ -86,7 +86,7 @@ def _hint(error: OrbitError) -> str:
         if isinstance(error, kind):
             return _NOT_EXECUTED if error.executed is Executed.NO else text
     if error.orb_code == ClusterError.orb_code and (error.method or "").startswith(_DATA_METHODS):
-        return KEY_HINT if error.code is Status.NOT_FOUND else ""
+        return KEY_HINT if error.code is Status.NOT_FOUND and error.method != "/orbit.lite.Runs/ChangeQueue" else ""
     return "" if isinstance(error, _CLEAR) else _explained(error.orb_code)
 
 

@@ -216,10 +216,9 @@ class OrbitNode(LocalNode, ActorAccess):
             voters=wiring.membership.stuck_contacts,
             make_pool=lambda: make_pool(self.config, protection),
         )
-        runs = Runs(
-            self.actors, wiring.records, wiring.kept, protection.allow, allow_remote=self.config.allow_remote_drain
-        )
         data = self._data = DataService(self, wiring.records, wiring.storage.store)
+        hosted, allow_remote = data.editor.hosted_types, self.config.allow_remote_drain
+        runs = Runs(self.actors, wiring.records, wiring.kept, protection.allow, hosted, allow_remote=allow_remote)
         self._visibility = Visibility(self, wiring.kept, runs, examiner.recorder, examiner.stalls, editor=data.editor)
         self._timekeeper = Timekeeper(self.node_id, self._clock, self.directory, self.pool, wiring.followers)
         self.health = HealthState()

@@ -5,7 +5,7 @@
     AGES                a waiting ticket's id   when it came
     _WAITING + lane     priority, id            the ticket
     _CHILDREN + lender  priority, id            the ticket again, if it has a lender
-    _HOLDERS            id                      the ticket, and whether the rates have yet to count it
+    HOLDERS             id                      the ticket, and whether the rates have yet to count it
     _LANES              lane                    its group and key in one of the next two, and its last starts
     _READY              priority, turn          a queue key whose limits let its first ticket go
     _TIMED              edition, time, lane     a queue key that waits for its rate, or to be forgotten
@@ -26,7 +26,8 @@ from orbit_lite._actors.queues.table import Table
 
 SUMMARY: Final = "a"
 AGES: Final = "b"
-_WAITING, _CHILDREN, _HOLDERS, _LANES, _READY, _TIMED = "wchlrt"
+HOLDERS: Final = "h"
+_WAITING, _CHILDREN, _LANES, _READY, _TIMED = "wclrt"
 
 #: The starts in one such part of a rate's period count as if they were all its last, which bounds their list.
 _PARTS = 50
@@ -71,7 +72,7 @@ class Line:
         self.summary = Summary(**await self._table.get(SUMMARY) or {})
         async for _, fields in self._table.scan(_CHILDREN):
             self._waiting_children[Ticket(*fields).lender] += 1
-        async for _, (fields, is_starting) in self._table.scan(_HOLDERS):
+        async for _, (fields, is_starting) in self._table.scan(HOLDERS):
             self._hold(Ticket(*fields), is_starting=is_starting)
 
     def save(self) -> None:
@@ -107,7 +108,7 @@ class Line:
             group, key, starts = await self._table.get(_LANES, lane) or ("", "", [])
             summary.starts = self._with_start("rate", summary.starts)
             self._table.put(_LANES, lane, [group, key, self._with_start("rate_per_key", starts)])
-            self._table.put(_HOLDERS, ticket.id, [self.holders[ticket.id], False])
+            self._table.put(HOLDERS, ticket.id, [self.holders[ticket.id], False])
             self._changed[ticket.key] = None
 
     async def end(self, ticket: Ticket) -> None:
@@ -118,7 +119,7 @@ class Line:
     async def drop(self, ticket: Ticket) -> None:
         """Remove a ticket."""
         if (held := self.holders.pop(ticket.id, None)) is not None:
-            self._table.put(_HOLDERS, held.id, None)
+            self._table.put(HOLDERS, held.id, None)
             self.starting.pop(held.id, None)
             for groups, name in ((self._keys, held.key), (self._children, held.lender)):
                 groups[name].remove(held.id)
@@ -289,7 +290,7 @@ class Line:
             is_counted = bool(summary.limits["rate"] or summary.limits["rate_per_key"])
             self._set_waiting(ticket, waits=False)
             self._hold(ticket, is_starting=is_counted)
-            self._table.put(_HOLDERS, ticket.id, [ticket, is_counted])
+            self._table.put(HOLDERS, ticket.id, [ticket, is_counted])
             await self._place(ticket.key, was_served=True)
             granted.append(ticket)
         return granted, self.now

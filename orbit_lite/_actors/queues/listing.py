@@ -11,8 +11,15 @@ from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue
 from orbit_lite._actors.queues.line import AGES, SUMMARY, Summary
 from orbit_lite._actors.queues.table import SPACE
 from orbit_lite._actors.workflows.control.reading import latest_rows
-from orbit_lite.model import Records
-from orbit_lite.model._rows import ActorPage, ScanActors, ScanRows
+from orbit_lite.model import AddressableReference, Records
+from orbit_lite.model._rows import ActorPage, GetRows, ScanActors, ScanRows
+
+
+async def saved_row(records: Records, queue: str, key: str) -> Any:
+    """Return the value of one row of a queue, or None. Raises OrbitError."""
+    question = partial(GetRows, space=SPACE, keys=[key.encode()])
+    page = await latest_rows(records, AddressableReference.of(QUEUE_TYPE, queue), question)
+    return json.loads(dict(page.rows).get(key.encode()) or "null")
 
 
 async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[dict[str, Any]]:

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.queues.courier import BATCH
 from orbit_lite._actors.queues.declaring import Queue, Ticket, place_of, queue_of
+from orbit_lite._actors.queues.line import HOLDERS, SUMMARY
+from orbit_lite._actors.queues.listing import saved_row
 from orbit_lite._actors.workflows.control.reading import saved_run
-from orbit_lite._actors.workflows.runs import RunRow
+from orbit_lite._actors.workflows.runs import CANCEL, RunRow
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
@@ -98,7 +100,7 @@ class Queueing:
         return Context().run(asyncio.run_coroutine_threadsafe, repeat(), self._runs.cell.loop)
 
     def leave(self, run: RunRow) -> None:
-        """Let a paused or queued run clean up without a slot, since a cancellation must not wait for one."""
+        """Let a run clean up without a slot, since a cancellation must not wait for one."""
         self.report(ticket := Ticket(*run.ticket))
         run.status, run.ticket = "running" if run.status == "queued" else run.status, [*ticket._replace(id="")]
         self._runs.rows.save(run)
@@ -121,6 +123,23 @@ class Queueing:
             runs.rows.save(run)
         else:
             self._begin(run, is_new=is_new)
+
+    async def requeue_if_lost(self, run: RunRow) -> bool:
+        """Queue a run that wakes without its slot, as after a restore. Return whether it must wait."""
+        runs, ticket = self._runs, Ticket(*run.ticket)
+        if not ticket.id or await saved_row(runs.turns.records, ticket.queue, HOLDERS + ticket.id):
+            return False
+        if await runs.rows.first_signal(run, CANCEL):
+            self.leave(run)
+        elif await self.enter(run):
+            runs.rows.save(run)
+        return run.status == "queued"
+
+    async def problem(self, run: RunRow) -> str:
+        """Return why a queued run will not begin by itself, if so."""
+        summary = run.ticket and await saved_row(self._runs.turns.records, run.ticket[0], SUMMARY)
+        is_paused = summary and summary["is_paused"]
+        return f"the queue {run.ticket[0]!r} is paused: see `orbit-lite queues resume`" if is_paused else ""
 
     async def take_slot(self, ticket: Ticket) -> str:
         """Begin the run of a ticket. Return the news for its queue; empty if the run has no such ticket."""

@@ -233,6 +233,10 @@ class Execution:
                 rows.save_step(run, row, earlier.get((row.kind, row.name, row.count)))
                 self.activation.record(receipt_name(run, row))
             return True
+        may_have_lost = run.ticket and run.status != "paused" and not self._is_new
+        if may_have_lost and await Queueing(self.activation).requeue_if_lost(run):
+            self._leave()
+            return False
         self._take_up(run, history)
         if self._was_lost:
             run.losses, run.lost_at = run.losses + 1 if run.lost_at == self._next else 1, self._next

@@ -398,6 +398,8 @@ class Runs:
                 return Steering(self).spread(operation, run.id, run.view())
         if waits and run.status not in ENDED and not self.workflows.is_draining:
             self._add_waiter(call, run.id)
+        elif operation == "status" and run.status == "queued":
+            return run.view() | {"problem": await Queueing(self).problem(run)}
         elif operation == "status" and run.waits_for_children and not run.problem.startswith("the step"):
             findings = await look_at(self, [ChildRun(*child) for child in run.children])
             run.problem = next((one.problem for one in findings if one.problem), "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -61,6 +61,7 @@ class Runs(lite.RunsBase):
         records: Records,
         kept: RecordsAdministration,
         allow: AllowCall | None,
+        hosted_types: Callable[[], set[str]],
         *,
         allow_remote: bool,
     ) -> None:
@@ -69,6 +70,7 @@ class Runs(lite.RunsBase):
         self._kept = kept
         self._rows = partial(latest_rows, records)
         self._allow = allow
+        self._hosted_types = hosted_types
         self._paused = self._failed = 0
         self._counted_for: object = None
         self._tasks = Tasks()
@@ -168,7 +170,8 @@ class Runs(lite.RunsBase):
 
     async def list_queues(self, list_queues_request: lite.ListQueuesRequest) -> lite.ListQueuesResponse:
         self._check_caller("see queues")
-        return lite.ListQueuesResponse([lite.RunQueue(**one) for one in await self.queues()])
+        note = {} if QUEUE_TYPE in self._hosted_types() else {"limits": "no node has a queue, so these figures are old"}
+        return lite.ListQueuesResponse([lite.RunQueue(**one | note) for one in await self.queues()])
 
     async def queues(self) -> Sequence[dict[str, Any]]:
         """Return the fields of each `RunQueue`. Raises OrbitError."""

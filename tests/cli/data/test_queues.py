@@ -16,6 +16,9 @@ class Mail:
     async def send(self) -> None:
         await self.context.wait("sent")
 
+    async def confirm(self) -> None:
+        self.context.signal("sent", True)
+
 
 async def until(condition):
     while not await condition():  # noqa: ASYNC110
@@ -61,3 +64,33 @@ async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind,
         assert "error" not in await ask("actors delete Mail a --yes")
         assert "error" not in await ask(f"actors import {tmp_path}/queued")
         await until(lambda: has(1, 1))
+
+
+async def test_a_restored_run_queues_again_and_a_deploy_removes_the_last_queue(orbit, tmp_path):
+    async def ask(words):
+        found = await asyncio.to_thread(orbit, *words.split(), "-e", node.url, "--timeout", 50)
+        return found.out + found.err
+
+    async def has(run, *statuses):
+        return await run.status() in statuses
+
+    async with OrbitNode(port=0, actors=[Mail], data_dir=tmp_path / "n") as node:
+        first, second = [await node.launch(node.actor(Mail, key).send) for key in "ab"]
+        await until(lambda: has(first, "waiting"))
+        assert "2 open runs: no problem" in await ask(f"actors check --actors {__name__}")
+        assert "orbit.Queue" not in await ask("actors check --actors orbit_lite.cli.demo.bank")
+        await ask(f"actors export --actor Mail:a {tmp_path}/a")
+        await node.actor(Mail, "a").confirm()
+        await until(lambda: has(second, "waiting"))
+        await ask(f"actors import --replace {tmp_path}/a")
+        await node.actor(Mail, "a").confirm()
+        await until(lambda: has(first, "queued", "completed"))
+        assert await first.status() == "queued"
+        await ask("queues pause mail")
+        assert "queues resume" in (await first.status()).problem
+        await ask("queues resume mail")
+        assert "--key-kind" not in await ask("queues resume mial")
+        await node.actor(Mail, "b").confirm()
+        await first.result(50)
+    async with OrbitNode(port=0, data_dir=tmp_path / "n") as node:
+        assert "no node has a queue" in await ask("queues list")

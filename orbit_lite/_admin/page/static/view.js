@@ -257,7 +257,7 @@ function waiting(state) {
   if (more > 0) rows.push(`and ${whole.format(more)} more`);
   if (state.waiting_count === null) rows.push(`${count(state.recorded_count, "scheduled call", "scheduled calls")} in all, including one to delete each ended run`);
   const queues = (state.queues ?? []).filter(queue => queue.depth || queue.running || queue.is_paused).map(queue => {
-    const oldest = queue.depth ? `, the oldest for ${whole.format(queue.oldest_wait_ms / 1000)} s` : "";
+    const oldest = queue.depth ? `, the oldest for ${span(Math.round(queue.oldest_wait_ms / 1000))}` : "";
     return `Queue ${queue.name}${queue.is_paused ? " is paused" : ""}: ${whole.format(queue.running)} running, ${whole.format(queue.depth)} queued${oldest}`;
   });
   return [...queues, ...rows];
