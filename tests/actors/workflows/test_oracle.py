@@ -342,6 +342,8 @@ def test_an_edit_does_no_harm_or_pauses_the_run_until_it_is_rolled_back(code, pl
         started, world = await start(node, code)
         await asyncio.sleep(max(plain.ended.values(), default=5) * tenths / 10 + 0.0005)
         running = [runs.executions.get(started.id) for runs in node.system._workflows._active()]
+        for execution in filter(None, running):
+            execution.stop()  # the time may move during the check
         deploy(node, world, new)
         world.deployed, effects = world.time(), set(world.begun)
         is_reported = bool(await findings_for(node))
