@@ -13,6 +13,7 @@ from heapq import merge
 from itertools import repeat
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
+from orbit_lite.model.identifiers import actor_caches
 from orbit_proto.orbit import lite
 
 #: epoch, version, state. Version 0: the actor was claimed and has no record yet.
@@ -184,11 +185,12 @@ class Layers:
         self.before = Recent(index)
         self.skipped = 0
         self._versions: dict[str, Record | None] = {}  # records of the layers before `before`, without their states
+        self._generation = actor_caches.generation
 
     def begin_layer(self, index: int) -> None:
         """Make the recent changes those before. The tables must have all earlier ones."""
-        if len(self._versions) > _MOST_VERSIONS:
-            self._versions.clear()
+        if len(self._versions) > _MOST_VERSIONS or self._generation != actor_caches.generation:
+            self._versions, self._generation = {}, actor_caches.generation
         self._versions |= {actor: one and (one[0], one[1], None) for actor, one in self.before.records.items()}
         self.before, self.recent, self.skipped = self.recent, Recent(index), 0
 

@@ -32,7 +32,7 @@ from orbit_lite.model import (
     NoKey,
     StringKey,
 )
-from orbit_lite.model.identifiers import REMEMBERED_ACTORS
+from orbit_lite.model.identifiers import REMEMBERED_ACTORS, actor_caches
 from orbit_lite.model.messages import PREPARE, WORKFLOW
 
 __all__ = [
@@ -230,3 +230,6 @@ def _key(state: Mapping[str, Any]) -> Key:
         if name in state:
             return domain(name, make, state[name])
     return NoKey()
+
+
+actor_caches.clears += _KNOWN.clear, _named.cache_clear

@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 import uuid
 from binascii import crc32
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import lru_cache, total_ordering
@@ -367,3 +368,22 @@ class TransactionId:
 
     def __str__(self) -> str:
         return f"{self.id}@{self.coordinator}"
+
+
+class ActorCaches:
+    """Lets a process's caches of actors follow the number of active ones. generation: grows when they are emptied."""
+
+    def __init__(self) -> None:
+        self.generation = self._deactivated = 0
+        self.clears: list[Callable[[], None]] = [_referred_once.cache_clear]
+
+    def note_deactivation(self, active: int) -> None:
+        """Empty the caches once they are mostly about actors that have left."""
+        self._deactivated += 1
+        if self._deactivated > 1_000 + active:
+            self.generation, self._deactivated = self.generation + 1, 0
+            for clear in self.clears:
+                clear()
+
+
+actor_caches = ActorCaches()

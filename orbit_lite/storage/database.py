@@ -94,7 +94,10 @@ _PRAGMAS: Final = (
     "temp_store=MEMORY",
 )
 _CHECKPOINT_BYTES: Final = 4 << 20  # size of the -wal file, roughly; SQLite's own default
-_ROWS_AT_ONCE: Final = 128  # beside a busy event loop, each statement may wait 5 ms for the GIL
+_ROWS_AT_ONCE: Final = 64  # beside a busy event loop, each statement may wait 5 ms for the GIL
+#: Fewer rows are filled up with zeros. A statement for each number would keep a copy of its last values in memory.
+_PLACES: Final = ",".join(["(?,?,?,?,?)"] * _ROWS_AT_ONCE)
+_INSERT_MANY: Final = f"INSERT INTO entries SELECT * FROM (VALUES {_PLACES}) WHERE column1"  # noqa: S608
 _WRITE_BYTES: Final = 16 << 10  # what a write adds to it besides its data, because it writes whole pages
 
 ADVICE: Final = (
@@ -120,9 +123,10 @@ class Transaction:
 
     def _insert(self, rows: Sequence[EntryRow]) -> None:
         for at in range(0, len(rows), _ROWS_AT_ONCE):
-            some = rows[at : at + _ROWS_AT_ONCE]
-            places = ",".join(["(?,?,?,?,?)"] * len(some))
-            self.connection.execute(f"INSERT INTO entries VALUES {places}", [*chain(*some)])  # noqa: S608
+            if len(some := rows[at : at + _ROWS_AT_ONCE]) == 1:
+                self.connection.execute("INSERT INTO entries VALUES (?, ?, ?, ?, ?)", some[0])
+            else:
+                self.connection.execute(_INSERT_MANY, [*chain(*some), *[0] * 5 * (_ROWS_AT_ONCE - len(some))])
         self.data_bytes += sum(len(row[3]) for row in rows)
 
 

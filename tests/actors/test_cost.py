@@ -7,11 +7,11 @@ from typing import Annotated
 import pytest
 from hypothesis import settings
 
-from orbit_lite import ActorContext, Indexed, actor, read_only, workflow
+from orbit_lite import ActorContext, AddressableReference, Indexed, actor, read_only, workflow
 from orbit_lite._actors.queries.query import Query
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.workflows.handle import WorkflowRun
-from orbit_lite.testing import MemoryNode
+from orbit_lite.testing import MemoryNode, virtual_time
 from tests.actors.collections.test_cost import counted_lines
 
 SIZE = 15 if settings().max_examples < 100 else 90
@@ -153,3 +153,19 @@ async def test_the_work_grows_in_step_with_the_job(job):
                     await (item.method if job in METHODS else item.flow)(job, n)
                 await asyncio.sleep(3)
     assert counts[2] < 12 * counts[1]
+
+
+@virtual_time
+async def test_the_names_of_actors_that_have_left_are_forgotten():
+    @actor("Guest")
+    class Guest:
+        async def visit(self) -> None:
+            pass
+
+    async with MemoryNode(actors=[Guest]) as node:
+        first = AddressableReference.of("Guest", 0)
+        assert AddressableReference.of("Guest", 0) is first
+        for key in range(1_001):
+            await node.actor(Guest, key).visit()
+        await asyncio.sleep(3_600)
+        assert AddressableReference.of("Guest", 0) is not first

@@ -17,6 +17,7 @@ from orbit_lite._actors.registry import ActorType
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference
+from orbit_lite.model.identifiers import actor_caches
 
 __all__ = ["HOOKS_AT_ONCE", "Population"]
 
@@ -103,6 +104,7 @@ class Population:
     def forget(self, cell: Cell) -> None:
         """Forget a cell that has closed, and release its home."""
         del self.cells[cell.reference]
+        actor_caches.note_deactivation(len(self.cells))
         self.by_type[cell.reference.addressable_type] -= 1
         move = self.moving.pop(cell, None)
         self._ownership.drop_claim(cell.reference)

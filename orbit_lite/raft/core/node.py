@@ -66,6 +66,9 @@ __all__ = ["RaftCore"]
 #: Most entries that one Ready hands out to be applied, so that a node that catches up stays responsive.
 _MAX_COMMITTED = 1024
 
+#: The fewest bytes of entries for which a snapshot is taken before it must be.
+_EARLY_BYTES = 2 << 20
+
 
 class RaftCore(RaftState):
     """One node of a cluster.
@@ -346,10 +349,11 @@ class RaftCore(RaftState):
 
     def is_snapshot_due(self, since: int, index: int) -> bool:
         """Return whether to take a snapshot at `index` after one at `since`: not while a follower receives that."""
-        config = self.config
-        return (
-            index - since >= config.snapshot_entries or self.log.wire_bytes(since, index) >= config.snapshot_bytes
-        ) and not leader.is_sending_snapshot(self)
+        config, size = self.config, self.log.wire_bytes(since, index)
+        is_due = index - since >= config.snapshot_entries or size >= config.snapshot_bytes
+        if size >= _EARLY_BYTES and not is_due:  # the log takes memory, so a small state is saved sooner
+            is_due = size >= max(config.snapshot_bytes // 8, 64 * self.snapshot.size if self.snapshot else 0)
+        return is_due and not leader.is_sending_snapshot(self)
 
     def first_index_after(self, meta: SnapshotMeta) -> int:
         """Return where the log begins after this snapshot: some entries stay for followers that are behind."""

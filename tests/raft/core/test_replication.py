@@ -451,3 +451,12 @@ def test_requests_are_counted_until_they_are_acknowledged() -> None:
     assert progress.acknowledge(5)
     assert not progress.acknowledge(3)
     assert (progress.inflight_appends, progress.inflight_bytes, progress.match_index) == (1, 30, 5)
+
+
+def test_a_small_state_is_saved_before_the_log_has_grown_to_its_limit(solo):
+    node = solo().lead()
+    node.propose(*["x" * 450_000] * 4)
+    assert not node.core.is_snapshot_due(2, 5)
+    assert node.core.is_snapshot_due(2, 6)
+    node.core.snapshot = replace(compacted(node, 1), size=100_000)
+    assert not node.core.is_snapshot_due(2, 6)
