@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks.actors import actors, durable, live, shards, workflows
+from benchmarks.actors import actors, burst, durable, live, queues, shards, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import etcd, failover, raft
 from benchmarks.network import balancing, drop_in, first_reply, memory, stream, telemetry, tls, unary
@@ -108,6 +108,15 @@ TABLES = {
     "workflows": tuple(
         Figure(f"five-step workflows/s, {case}", workflows.SPEED, case, peers=(workflows.RESTATE,))
         for case in (workflows.case(nodes, count) for nodes in workflows.CLUSTERS for count in workflows.IN_FLIGHT)
+    ),
+    "backlogs": (
+        *(
+            Figure(f"a burst, {case}: {text}", burst.BURST, case, metric)
+            for case in (burst.case(nodes, work) for nodes in workflows.CLUSTERS for work in burst.RUNS)
+            for text, metric in (("rate", "rate"), ("others' p99", "p99"))
+        ),
+        *(Figure(case, queues.SCENARIO, case, "figure") for case in (*queues.COST.values(), queues.RATE)),
+        Figure(f"{queues.MEMORY}, MiB", queues.SCENARIO, queues.MEMORY, "figure"),
     ),
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in FAULTS),
