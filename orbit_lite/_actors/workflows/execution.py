@@ -594,7 +594,8 @@ class Execution:
             row.calls = request.row.calls
         if request.kind == "child" and (request.row is not None or status == "started"):
             row.child = [*self._child_of(request)]
-        earlier, request.row, self._newest = request.row, row, row if request.row is None else None
+        earlier, request.row = request.row, row
+        self._newest = row if earlier is None else None
         return row, earlier
 
     # ------------------------------------------------------------ leaving memory

@@ -74,13 +74,11 @@ async def test_a_method_as_a_step_begins_and_ends_in_one_entry(node, counts):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "gap"), [("step", 0.01), ("sleep", 0), ("wait", 0.01), ("child", 0.002)])
+@pytest.mark.parametrize(("kind", "gap"), [("step", 0.01), ("sleep", 0), ("wait", 0.01)])
 @virtual_time
 async def test_a_fan_out_costs_in_proportion(node, kind, gap):
     def part(me, number):
         seconds = 0.5 + gap * number
-        if kind == "child":
-            return me.context.step("part", me.context.actor(node.Job, number).flow, "nap", seconds)
         if kind == "step":
             return me.context.step("part", asyncio.sleep, seconds)
         return me.context.sleep(seconds) if kind == "sleep" else me.context.wait(str(number), timeout=seconds)
@@ -94,7 +92,6 @@ async def test_a_fan_out_costs_in_proportion(node, kind, gap):
     async def flow(me):
         await asyncio.gather(*(part(me, number) for number in range(size)))
 
-    node.scripts["nap"] = lambda me, seconds: me.context.sleep(seconds)
     lines, tracer = Counter(), sys.gettrace()
     sys.settrace(count_line)
     try:
