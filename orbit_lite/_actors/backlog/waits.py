@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, ContextVar
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite.errors import Executed, TimeoutError
@@ -26,12 +26,11 @@ current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default
 _LOOKS, _LONGEST_PAUSE = 10, 5.0
 
 
-class Detector(Protocol):
-    """The node's search for deadlocks, which knows how to ask other nodes."""
+class Detector(NamedTuple):
+    """What the node's search for deadlocks lends, since it knows how to ask other nodes."""
 
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
-
-    async def waits_elsewhere(self, call: ActorCall) -> bool: ...
+    waits_elsewhere: Callable[[ActorCall], Awaitable[bool]]
 
 
 class Waits:

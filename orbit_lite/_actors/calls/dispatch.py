@@ -18,7 +18,7 @@ from functools import cached_property, partial
 from time import monotonic
 from typing import Any, TypeVar
 
-from orbit_lite._actors.backlog.waits import current_waits
+from orbit_lite._actors.backlog.waits import Detector, current_waits
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
@@ -311,7 +311,9 @@ class Dispatcher:
             call.caller = caller
         self._in_flight.add(call)
         if (waits := current_waits.get()) is not None and timeout > 0.9 * self._time_limit(reference):
-            waits.watch(call, timeout, self._deadlocks)  # a shorter limit is its caller's choice, and stands
+            waits.watch(
+                call, timeout, Detector(self._deadlocks.spawn, self._deadlocks.waits_elsewhere)
+            )  # a shorter limit is its caller's choice, and stands
         return call
 
     async def _dispatch(

@@ -15,6 +15,8 @@ from orbit_lite.config import seconds_of
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
 
+__all__ = ["Queue"]
+
 #: The type of the queues' actors, whose keys are their names.
 QUEUE_TYPE: Final = "orbit.Queue"
 #: The attribute of a workflow that has its queue.

@@ -237,7 +237,8 @@ class StepAttempt:
     async def _in_cluster(self, limit: asyncio.Timeout) -> None:
         """Run a step that needs actors, once they have room. If the node drains by then, leave it to another."""
         activation, step, workflows = self._activation, self._step, self._activation.workflows
-        cell, timer = activation.cell, None
+        cell = activation.cell
+        timer: asyncio.TimerHandle | None = None
         slots = self._slots = Slots(workflows.turns, workflows.locks, cell.reference, self._request.began, step.callee)
 
         async def in_turn(call: ActorCall) -> None:
