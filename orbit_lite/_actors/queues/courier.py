@@ -21,7 +21,7 @@ BATCH = 100
 
 
 class Courier:
-    """serial: of the last ticket, which orders those of one millisecond."""
+    """serial: of the last ticket, which orders those of one millisecond. news: by queue, what is unanswered."""
 
     def __init__(self, system: Any) -> None:
         self.serial = 0
@@ -29,7 +29,7 @@ class Courier:
         self.is_held: Callable[[], bool] = lambda: False
         self._system = system
         self._tasks = Tasks()
-        self._news: dict[str, list[tuple[str, Ticket, asyncio.Future[int | None]]]] = {}
+        self.news: dict[str, list[tuple[str, Ticket, asyncio.Future[int | None]]]] = {}
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Do work outside of any turn. If it fails, a scheduled call makes up for it."""
@@ -52,14 +52,14 @@ class Courier:
 
     def tell(self, what: str, ticket: Ticket) -> asyncio.Future[int | None]:
         """Have `Line` run its method of this name. The result is its depth; None: the ticket may not be waiting."""
-        if ticket.queue not in self._news:
-            self._news[ticket.queue] = []
+        if ticket.queue not in self.news:
+            self.news[ticket.queue] = []
             self.spawn(self._send(ticket.queue))
-        self._news[ticket.queue].append((what, ticket, answer := asyncio.get_running_loop().create_future()))
+        self.news[ticket.queue].append((what, ticket, answer := asyncio.get_running_loop().create_future()))
         return answer
 
     async def _send(self, name: str) -> None:
-        left, queue = self._news[name], AddressableReference.of(QUEUE_TYPE, name)
+        left, queue = self.news[name], AddressableReference.of(QUEUE_TYPE, name)
         declared = self._system.registry._queues.get(name)
         try:
             while batch := left[:BATCH]:
@@ -70,6 +70,6 @@ class Courier:
                     if not answer.done():
                         answer.set_result(None if ticket.id in granted else depth)
         finally:
-            for *_, answer in self._news.pop(name):
+            for *_, answer in self.news.pop(name):
                 if not answer.done():
                     answer.set_result(None)

@@ -28,10 +28,16 @@ if TYPE_CHECKING:
 _UNANSWERED, _PER_REPORT = 5_000, 10
 #: The same once it has: at least, at most because of its age, and for each run that waits.
 _FIRST_LOOK, _LAST_LOOK, _PER_RUN = 10_000, 3_600_000, 50
+#: More for each of the first runs, and for all of those: most backlogs drain before a look can slow them.
+_PER_FIRST_RUN, _FIRST_RUNS = 1_000, 600_000
 #: Up to this depth a run will begin soon: its actor stays active, and its first look is not put off.
 _SHORT = 100
 #: Seconds between two offers of a slot to a run that a step awaits, at first and at most.
 _FIRST_OFFER, _LAST_OFFER = 0.05, 60.0
+
+
+def _pause(age: int, depth: int = 0) -> int:
+    return max(_FIRST_LOOK, min(age // 2, _LAST_LOOK), _PER_RUN * depth, min(_PER_FIRST_RUN * depth, _FIRST_RUNS))
 
 
 class Queueing:
@@ -64,7 +70,8 @@ class Queueing:
             is_new,
         )
         run.status, run.ticket = "queued", [*ticket]
-        runs.schedule_run("wake", run.id, runs.now() + _UNANSWERED + _PER_REPORT * len(runs.reports))
+        before = len(runs.reports) + len(self._courier.news.get(queue.name, ()))
+        runs.schedule_run("wake", run.id, runs.now() + _UNANSWERED + _PER_REPORT * before)
         self.report(ticket)
         return True
 
@@ -115,10 +122,11 @@ class Queueing:
     async def look(self, run: RunRow) -> None:
         """See that a queued run is known to the queue which its workflow has now."""
         runs, ticket = self._runs, Ticket(*run.ticket) if run.ticket else None
-        if ticket:
+        # A second report would void the answer to the first, so a slow queue would get ever more of them.
+        if ticket and (self._is_outdated(run) or not runs.reports.get(ticket)):
             self.report(ticket)
         if not self._is_outdated(run):
-            runs.schedule_run("wake", run.id, runs.now() + _FIRST_LOOK)
+            runs.schedule_run("wake", run.id, runs.now() + _pause(runs.now() - Ticket(*run.ticket).since))
         elif await self.enter(run, is_new=(is_new := bool(ticket and ticket.is_new))):
             runs.rows.save(run)
         else:
@@ -215,7 +223,7 @@ class Queueing:
         for ticket, answer in answers.items():
             depth, age = await answer, runs.now() - ticket.since
             if depth is not None and (depth > _SHORT or age >= _UNANSWERED):
-                looks[ticket] = runs.now() + max(_FIRST_LOOK, min(age // 2, _LAST_LOOK), _PER_RUN * depth)
+                looks[ticket] = runs.now() + _pause(age, depth)
         if looks:
             await runs.save(put_off)
         return len(looks) < len(answers)

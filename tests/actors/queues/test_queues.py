@@ -8,7 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import Queue, actor, workflow
+from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode, clock
 
@@ -284,3 +286,19 @@ async def test_a_place_that_would_be_misread_is_refused():
         with pytest.raises(ParseError, match="whole number"):
             await node.launch(job.work, "a", priority=0.5)
         assert await job.wait(priority=1) is None
+
+
+@pytest.mark.parametrize(("delay", "most"), [(0, 2), (11, 4)])
+async def test_a_backlog_seldom_wakes_its_runs_even_if_its_queue_is_slow(monkeypatch, delay, most):
+    async def slowly(self, count, grant=Line.grant):
+        await asyncio.sleep(delay)
+        return await grant(self, count)
+
+    monkeypatch.setattr(Line, "grant", slowly)
+    look, looks = Queueing.look, []
+    monkeypatch.setattr(Queueing, "look", lambda self, run: looks.append(run.id) or look(self, run))
+    cls = jobs(Queue("q", rate="1/1h"), Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        await launch(node, cls, "a" * 60)
+        await asyncio.sleep(80)
+    assert len(looks) <= 60 * most
