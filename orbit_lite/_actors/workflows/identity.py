@@ -6,7 +6,7 @@ import dis
 import enum
 import sys
 from collections import Counter, defaultdict, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -239,7 +239,7 @@ def _may_repeat(name: str, loop: WorkflowLoop) -> bool:
 def _outline(code: CodeType) -> tuple[Counter[str], list[range]]:
     """Return at how many places code has each text and each "name()", and the offsets of its loops."""
     places, loops, is_cold = set(), [], False
-    for one in dis.get_instructions(code):
+    for one in _pypy_instructions(code) if sys.implementation.name == "pypy" else dis.get_instructions(code):
         # Python 3.12 puts handlers last, and jumps back from them as from a loop.
         is_cold |= sys.version_info[:2] == (3, 12) and one.opname in ("CLEANUP_THROW", "PUSH_EXC_INFO")
         if one.opname.startswith("LOAD") and type(one.argval) is str:
@@ -247,3 +247,16 @@ def _outline(code: CodeType) -> tuple[Counter[str], list[range]]:
         elif "JUMP" in one.opname and "INTERRUPT" not in one.opname and not is_cold and one.argval < one.offset:
             loops.append(range(one.argval, one.offset))
     return Counter(name for name, _ in places), loops
+
+
+def _pypy_instructions(code: CodeType) -> Iterator[Any]:
+    """Yield the loads and the absolute jumps. PyPy's `dis` misreads names, and raises for closures."""
+    tables: dict[str, Any] = dict.fromkeys(("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD"), code.co_names)
+    tables.update(LOAD_CONST=code.co_consts, LOAD_FAST=code.co_varnames, LOAD_DEREF=code.co_cellvars + code.co_freevars)
+    high = 0
+    for offset, positions in zip(range(0, len(code.co_code), 2), code.co_positions(), strict=False):
+        name, argument = dis.opname[operation := code.co_code[offset]], high | code.co_code[offset + 1]
+        high = argument << 8 if name == "EXTENDED_ARG" else 0
+        if argument < len(tables.get(name, ())) or operation in dis.hasjabs:
+            value = tables[name][argument] if name in tables else 2 * argument
+            yield SimpleNamespace(opname=name, argval=value, offset=offset, positions=positions)
