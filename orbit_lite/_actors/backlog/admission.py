@@ -17,7 +17,7 @@ from orbit_lite.errors import OverloadedError, quote
 #: Seconds in a slot from which its actor counts as slow, and gets fewer slots.
 _SLOW = 1.0
 #: With so many waiting in all, a line of this length takes no more: the rest waits on disk.
-_MOST_WAITING, _LONG_LINE = 5_000, 100
+_MOST_WAITING, _LONG_LINE = 10_000, 100
 
 
 @dataclass(slots=True)

@@ -90,6 +90,8 @@ _PATIENCE, _LONGEST_WAIT = 1.0, 43_200.0
 _FIRST_LOOK, _LONGEST_LOOK = 2_000, 15_000
 #: Least milliseconds until then for each step that waits on this node, so that a backlog causes no more looks.
 _PER_WAITING = 5
+#: Waiting steps from which launches are answered one at a time, and the most answers that wait for that.
+_LONG_BACKLOG, _MOST_PACED = 100, 256
 #: Seconds before a turn asks again for a place in a full mailbox.
 _PAUSE = 0.05
 
@@ -106,6 +108,7 @@ class Workflows:
         self.is_draining = False
         #: For the steps that need a turn of their own actor, and for those that lock another one.
         self.turns, self.locks = Admission(1, 1), Admission(4, 8)
+        self._pace, self._paced = asyncio.Lock(), 0
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
         self._system = system
@@ -126,6 +129,20 @@ class Workflows:
     def executions(self) -> int:
         """How many runs are in memory."""
         return sum(len(runs.executions) for runs in self._active())
+
+    @property
+    def backlog(self) -> int:
+        """How many steps wait in memory for an actor."""
+        return self.turns.waiting + self.locks.waiting
+
+    async def _give_way(self) -> None:
+        """Let one launcher go on in each round of the event loop, so that a burst leaves room for other calls."""
+        self._paced += 1
+        try:
+            async with self._pace:
+                await asyncio.sleep(0)
+        finally:
+            self._paced -= 1
 
     def is_working(self, cell: Cell) -> bool:
         """Return whether the end of an actor would interrupt a step."""
@@ -159,6 +176,9 @@ class Workflows:
         try:
             result = await serving.run_saved(cell, call, give, None)
             if (end := self.waits.get(call)) is None:
+                is_launch = operation == "start" and call.transaction is None
+                if is_launch and self.backlog >= _LONG_BACKLOG and self._paced < _MOST_PACED:
+                    await _while_running(call, self._give_way())
                 if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
                     runs.rest()
                 return result
@@ -339,7 +359,7 @@ class Runs:
     def guard(self, id: str, since: int) -> None:
         """Schedule the recovery of a run. since: when it began to run."""
         now = self.now()
-        backlog = (self.workflows.turns.waiting + self.workflows.locks.waiting) * _PER_WAITING
+        backlog = self.workflows.backlog * _PER_WAITING
         self.schedule_run("recover", id, now + max(min((now - since) // 2, _LONGEST_LOOK), _FIRST_LOOK, backlog))
 
     def halt(self, run: RunRow) -> None:

@@ -163,3 +163,16 @@ async def test_one_signal_wakes_many_parents_whose_children_share_an_actor(orbit
     await orbit.actor(Order, 0).go()
     results = await asyncio.gather(*(run.result() for run in runs))
     assert sorted(number for result in results for number in result) == [*range(1, 41)]
+
+
+@pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
+@virtual_time
+async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeypatch):
+    monkeypatch.setattr("orbit_lite._actors.workflows.service._LONG_BACKLOG", 1)
+    await asyncio.gather(*(orbit.launch(orbit.actor(Order, n).buy, "call", 1) for n in range(6)))
+    await asyncio.sleep(0.5)
+    launches = [asyncio.ensure_future(orbit.launch(orbit.actor(Order, n).buy, "call", 0)) for n in range(40)]
+    await launches[0]
+    await orbit.actor(Stock, 1).take(0)
+    assert not launches[-1].done()
+    await asyncio.gather(*launches)
