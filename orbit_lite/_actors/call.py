@@ -97,6 +97,7 @@ class ActorCall:
         "has_counted",
         "hold",
         "id",
+        "is_accepted",
         "is_over",
         "is_reading",
         "jobs",
@@ -136,6 +137,7 @@ class ActorCall:
         self.is_over: bool = False
         #: Whether the call may run beside other readers. Set it before `Mailbox.admit`.
         self.is_reading = False
+        self.is_accepted = False  # `Waits` watches it
         self.stage: Stage = SEEKING
         #: The running loop, if known: looking it up costs a system call.
         self.loop: asyncio.AbstractEventLoop | None = None

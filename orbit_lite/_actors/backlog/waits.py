@@ -1,7 +1,8 @@
 """Gives a step or a scheduled call back the time that its calls wait for actors or threads, on any node.
 
 Only the actor's node knows whether a call waits or runs. So calls that last are looked at now and then, and quick ones
-cost no message.
+cost no message. A deadline that is sent cannot move, so such a call travels with `SPARE` seconds more. Its sender keeps
+the true limit, and its receiver watches it in turn, with the calls that it makes.
 """
 
 from __future__ import annotations
@@ -15,42 +16,52 @@ from contextvars import Context, ContextVar
 from typing import Any, NamedTuple
 
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.idempotency import step_of
 from orbit_lite.errors import Executed, TimeoutError
-from orbit_lite.model import JsonText
-from orbit_lite.model._limits import LONGEST_SHARED_STEP
+from orbit_lite.model import InvocationRequest, JsonText
+from orbit_lite.model.records import is_scheduled
 
 #: Those of the step or scheduled call to which the running code belongs.
 current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default=None)
 
 #: Looks within a time limit, and the most seconds between two.
 _LOOKS, _LONGEST_PAUSE = 10, 5.0
+#: The longest wait on another node, in seconds.
+SPARE = 86_400.0
+
+
+def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
+    """Return whether another node has added `SPARE` to a call's limit. An inherited deadline may have cut some off."""
+    return timeout > SPARE / 2 and bool(
+        request.transaction or step_of(request.call_id) or is_scheduled(request.call_id)
+    )
 
 
 class Detector(NamedTuple):
     """What the node's search for deadlocks lends, since it knows how to ask other nodes."""
 
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
+    waits_here: Callable[[ActorCall], bool]
     waits_elsewhere: Callable[[ActorCall], Awaitable[bool]]
 
 
 class Waits:
     """The calls of one attempt. limit, seconds: its own time limit, if any. `close` must follow."""
 
-    __slots__ = ("_calls", "_has_waited", "_is_closed", "_limit", "_pause", "_timer", "_waited", "lend")
+    __slots__ = ("_calls", "_has_waited", "_is_closed", "_pause", "_timer", "lend", "limits")
 
     def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
         self.lend: Callable[..., Future[None]] | None = None  # `Queueing.keep_lending` for the step's run
-        self._limit = limit
+        self.limits = [] if limit is None else [limit]  # and those of its running transactions
         self._pause = _LONGEST_PAUSE if seconds is None else min(seconds / _LOOKS, _LONGEST_PAUSE)
         self._calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
-        self._waited: ActorCall | None = None  # the last one that was seen waiting on another node
         self._timer: asyncio.TimerHandle | None = None
         self._has_waited = self._is_closed = False
 
     def watch(self, call: ActorCall, seconds: float, detector: Detector) -> None:
         """Note a new call, with its time limit."""
         if not self._is_closed and not call.method.endswith("$wait"):
-            self._calls[call] = None
+            self._calls[call], call.is_accepted = None, True
             self._pause = min(self._pause, seconds / _LOOKS)
             if self._timer is None:
                 self._look_later(detector, asyncio.get_running_loop().time())
@@ -62,21 +73,15 @@ class Waits:
         limit = self._calls[call] = asyncio.timeout(timeout)
         try:
             async with limit:
-                return await send(timeout=max(timeout, LONGEST_SHARED_STEP))
+                return await send(timeout=timeout + SPARE)
         except builtins.TimeoutError:
             if not limit.expired():
                 raise
-            self._waited = None  # it has had all its time
             raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
-
-    def has_run_out(self) -> bool:
-        """Return whether a call's time has just ended after a wait on another node, where it cannot be extended."""
-        now = asyncio.get_running_loop().time()
-        return self._waited is not None and abs(now - self._waited.deadline) < self._pause
 
     def _look_later(self, detector: Detector, since: float) -> None:
         def look() -> None:
-            self._extend([call for call in self._calls if call.is_waiting], loop.time() - since)
+            self._extend([*filter(detector.waits_here, self._calls)], loop.time() - since)
             detector.spawn(self._ask(detector, since), "look at waiting calls")
 
         loop = asyncio.get_running_loop()
@@ -84,9 +89,8 @@ class Waits:
 
     async def _ask(self, detector: Detector, since: float) -> None:
         now = asyncio.get_running_loop().time()
-        has_waited = any(call.is_waiting for call in self._calls)
+        has_waited = any(map(detector.waits_here, self._calls))
         if waiting := [call for call in [*self._calls] if not call.is_over and await detector.waits_elsewhere(call)]:
-            self._waited = waiting[0]
             self._extend(waiting, now - since, is_counted=has_waited)
         self._calls, self._timer = {call: limit for call, limit in self._calls.items() if not call.is_over}, None
         if self._calls:
@@ -98,18 +102,19 @@ class Waits:
             return
         if not self._has_waited:  # for the rest of the wait after the last look
             self._has_waited, seconds = True, seconds + self._pause
-        delayed = {*waiting}
+        delayed, busy = {*waiting}, {call.reference for call in waiting}
+        transactions = {call.transaction for call in waiting} - {None}  # their calls do not know who has made them
         for call, limit in reversed(self._calls.items()):
-            if call in delayed and (call.away is None or limit is not None):
+            if call in delayed or (call.transaction in transactions and call.reference not in busy):
                 call.deadline += seconds
                 _postpone(limit, seconds)
-                delayed.add(call.parent or call)
-        if not is_counted:
-            _postpone(self._limit, seconds)
+                delayed.add(call.parent or call.caller or call)
+        for limit in () if is_counted else self.limits:
+            _postpone(limit, seconds)
 
     def close(self) -> None:
         """Note the end of the attempt. Tasks that it has left behind get no more time."""
-        self._is_closed, self._limit, self.lend = True, None, None
+        self._is_closed, self.limits, self.lend = True, [], None
         self._calls.clear()
         if self._timer is not None:
             self._timer.cancel()

@@ -18,7 +18,7 @@ from functools import cached_property, partial
 from time import monotonic
 from typing import Any, TypeVar
 
-from orbit_lite._actors.backlog.waits import Detector, current_waits
+from orbit_lite._actors.backlog.waits import SPARE, Detector, Waits, current_waits, has_spare_time
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
@@ -100,7 +100,8 @@ class Dispatcher:
         #: The calls that were served here, as `Type.method`.
         self.stats = CallStats()
         self._cells, self._in_flight, self._ownership = population.cells, around.in_flight, around.ownership
-        self._queries, self._deadlocks = around.queries, around.deadlocks
+        self._queries = around.queries
+        self._detector = Detector(around.deadlocks.spawn, around.deadlocks.waits_here, around.deadlocks.waits_elsewhere)
         self._transactions = transactions
         self._invoker = invoker
         self._backoff = backoff
@@ -204,6 +205,11 @@ class Dispatcher:
         if self._gate is not None and request.transaction is None:
             await self._gate.wait()
         reference, method, call, began = request.reference, request.method, None, monotonic()
+        waits = None
+        if timeout is not None and has_spare_time(request, timeout) and current_waits.get() is None:
+            current_waits.set(waits := Waits())
+            if request.transaction is None:  # else only the coordinator sees the waits of its calls
+                timeout = max(timeout - SPARE, self._time_limit(reference))
         try:
             if self._is_draining and request.transaction is None and source is not self.node_id:
                 raise self._draining()
@@ -230,6 +236,9 @@ class Dispatcher:
         finally:
             if call is not None:
                 self._in_flight.remove(call)
+            if waits is not None:
+                waits.close()
+                current_waits.set(None)
 
     def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
         """Serve a call in one step; see `PassingHandler` and `at_once`. Raises as `handle`."""
@@ -311,9 +320,7 @@ class Dispatcher:
             call.caller = caller
         self._in_flight.add(call)
         if (waits := current_waits.get()) is not None and timeout > 0.9 * self._time_limit(reference):
-            waits.watch(
-                call, timeout, Detector(self._deadlocks.spawn, self._deadlocks.waits_elsewhere)
-            )  # a shorter limit is its caller's choice, and stands
+            waits.watch(call, timeout, self._detector)  # a shorter limit is its caller's choice, and stands
         return call
 
     async def _dispatch(
@@ -346,7 +353,8 @@ class Dispatcher:
                     elif request is None:
                         return await self._send(call, place.node_id, sink)
                     else:
-                        return await self._forward(call, place, request, pass_on)
+                        forward = partial(self._forward, call, place, request, pass_on)
+                        return await _sent(call, forward, self._hand_over(call, place.node_id))
                 if self._is_draining and is_own and is_new_work():
                     raise self._draining()
                 give = json_copy if is_own else render_json
@@ -391,10 +399,7 @@ class Dispatcher:
         if sink is None:
             call.id = call.identify() or next(self._ids)
             request = InvocationRequest(call.reference, call.method, text, call_id=call.id, attempt=call.attempt)
-            if (waits := current_waits.get()) is None:
-                result = await self._invoker.invoke(node_id, request, attempts=0, timeout=timeout)
-            else:
-                result = await waits.send(call, partial(self._invoker.invoke, node_id, request, attempts=0), timeout)
+            result = await _sent(call, partial(self._invoker.invoke, node_id, request, attempts=0), timeout)
             return parse_result(result, peer=peer, method=call.method)
         request = InvocationRequest(call.reference, call.method, text)
         async with aclosing(self._invoker.stream(node_id, request, timeout=timeout)) as values:
@@ -404,10 +409,9 @@ class Dispatcher:
         return None
 
     def _forward(
-        self, call: ActorCall, to: Forward, request: InvocationRequest, pass_on: PassOn | None
+        self, call: ActorCall, to: Forward, request: InvocationRequest, pass_on: PassOn | None, timeout: float
     ) -> Awaitable[JsonText]:
         """Forward a peer's call to the actor's node."""
-        timeout = self._hand_over(call, to.node_id)
         # The attempt differs if the method began here, and yielded to a transaction.
         if pass_on is not None and call.attempt is request.attempt:
             return pass_on(to.node_id, to.attempts, timeout)
@@ -527,9 +531,11 @@ class Dispatcher:
         if self._is_draining and is_new_work():
             raise self._draining()
         timeout = self.config.invocation_timeout if timeout is None else timeout
+        waits = current_waits.get()
+        limits = waits.limits if waits is not None and timeout >= self.config.invocation_timeout else None
         if (turn := current_turn.get()) is not None and turn.call is call and turn.call.owner is self:
-            return await transact_in(turn, self.transactions, function, args, id=id, timeout=timeout)
-        return await self.transactions.transact(function, args, transaction=id, timeout=timeout)
+            return await transact_in(turn, self.transactions, function, args, id=id, timeout=timeout, limits=limits)
+        return await self.transactions.transact(function, args, transaction=id, timeout=timeout, limits=limits)
 
     async def outcome(self, id: str) -> Outcome:
         """Return how a transaction ended. See `ActorCaller`."""
@@ -561,6 +567,10 @@ class Dispatcher:
                     raise
             await asyncio.sleep(pause)
             left = deadline - loop.time()
+
+
+def _sent(call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> Awaitable[JsonText]:
+    return send(timeout=timeout) if (waits := current_waits.get()) is None else waits.send(call, send, timeout)
 
 
 def is_new_work() -> bool:

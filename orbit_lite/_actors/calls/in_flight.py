@@ -28,7 +28,7 @@ class Forwarded:
 
     __slots__ = ("away", "id")
 
-    parent = transaction = None
+    parent = caller = transaction = None
 
     def __init__(self, id: str, away: NodeId) -> None:
         self.id = id

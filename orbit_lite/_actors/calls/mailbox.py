@@ -333,7 +333,7 @@ class Mailbox:
 
 def _is_new(call: ActorCall) -> bool:
     """Return whether a call is new work: it neither comes from a run or a scheduled call, nor awaits or ends a run."""
-    if call.method == WORKFLOW or call.method.endswith(("$wait", "$cancel", "$terminate")):
+    if call.is_accepted or call.method == WORKFLOW or call.method.endswith(("$wait", "$cancel", "$terminate")):
         return False
     return not (step_of(id := call.identify()) or is_scheduled(id))
 

@@ -23,7 +23,7 @@ from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, StoredCall
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text
-from orbit_lite.errors import AddressableNotFound, Executed, InvocationFailed, OrbitError, OverloadedError, TimeoutError
+from orbit_lite.errors import AddressableNotFound, Executed, InvocationFailed, OrbitError, OverloadedError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
 from orbit_lite.model._retries import SCHEDULED_ATTEMPTS, scheduled_pause
 from orbit_lite.model.messages import WORKFLOW
@@ -232,8 +232,7 @@ class Deliveries:
             await calls.handle(request, source=None)
             update.is_done = True
         except OrbitError as error:
-            is_refused = isinstance(error, OverloadedError) and error.executed is Executed.NO
-            if is_refused or (isinstance(error, TimeoutError) and waits.has_run_out()):  # that was no attempt
+            if isinstance(error, OverloadedError) and error.executed is Executed.NO:  # that was no attempt
                 pause = min(max((self._now() - call.due_ms) // 2, _SOONEST_MS), _LATEST_MS)
                 update.at_ms, update.attempts, update.problem = self._now() + pause, call.attempts, call.problem
             else:

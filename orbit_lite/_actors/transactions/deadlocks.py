@@ -41,6 +41,9 @@ _MOST_LOOKS = 20
 _PER_CALL = 2e-5
 #: Maximum waits that a search follows.
 _LONGEST = 32
+#: The numbers of a trail's first wait if it is a question, which ends no call: whether a call leads to any wait, or to
+#: a cycle. Both also follow the calls of a method's tasks, for which it may or may not wait.
+_ANY_WAIT, _ANY_CYCLE = 0, 1
 
 
 def victim_of(cycle: Trail) -> Wait:
@@ -53,17 +56,22 @@ def _priority(wait: Wait) -> tuple[bool, int, str, float, str, int]:
     return (not age[1].startswith(STEP_CALL), *age, wait.since, str(wait.node_id), wait.number)
 
 
+def _asks(trail: Trail, *questions: int) -> bool:
+    return bool(trail.waits) and trail.waits[0].number in questions
+
+
 @dataclass(slots=True)
 class _Look:
     """An observation of a busy actor: the call that ran, or the transaction that held it.
 
-    count: checks with the same result. next: the count at which we search.
+    count: checks with the same result. next: the count at which we search. is_stuck: it may be in a cycle.
     """
 
     culprit: object
     count: int = 0
     next: int = 1
     is_searched: bool = False
+    is_stuck: bool = False
 
 
 @dataclass(eq=False, repr=False)
@@ -122,6 +130,8 @@ class DeadlockDetector:
         try:
             cycle = await self._behind(actor, Trail(actor.reference))
             if cycle is None:
+                if look.count >= _MOST_LOOKS:
+                    look.is_stuck = bool(await self._behind(actor, self._question(actor.reference, _ANY_CYCLE)))
                 return
             victim = victim_of(cycle)
             if victim.transaction is not None:
@@ -153,14 +163,14 @@ class DeadlockDetector:
         return None
 
     def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Forwarded]:
-        """Return the calls that a method awaits, or those of a transaction, or those with an id.
+        """Return the calls that a method has made, or those of a transaction, or those with an id.
 
         All searches of one turn of the loop share one pass over the calls: an overloaded node has many of both.
         """
         if self._known is None:
             self._known = {}
             for call in self.in_flight.all_calls():
-                for key in (call.parent, call.transaction, call.id):
+                for key in (call.parent or call.caller, call.transaction, call.id):
                     if key:
                         self._known.setdefault(key, []).append(call)
             asyncio.get_running_loop().call_soon(self._forget, context=contextvars.Context())
@@ -172,13 +182,16 @@ class DeadlockDetector:
     async def _after(self, whom: ActorCall | TransactionContext | str, trail: Trail) -> Trail | None:
         """Follow each call that `_calls_of` returns, up to the first cycle."""
         for nested in self._calls_of(whom):
-            if (cycle := await self._follow(nested, trail)) is not None:
+            is_of_task = nested.caller is whom and nested.parent is None
+            if (not is_of_task or _asks(trail, _ANY_WAIT, _ANY_CYCLE)) and (cycle := await self._follow(nested, trail)):
                 return cycle
         return None
 
     async def _follow(self, call: ActorCall | Forwarded, trail: Trail) -> Trail | None:
         if call.away is not None:
             return None if self.others is None else await self.others.follow(call.away, call.id, trail)
+        if _asks(trail, _ANY_WAIT) and (call.is_waiting or call.stage is Stage.WAITING):
+            return trail if self.waits_here(call) else None
         if call.stage is Stage.WAITING:
             wait = Wait(call.reference, call.waits_since, self.node_id, id(call), call.transaction)
             if wait in trail.waits or len(trail.waits) >= _LONGEST:
@@ -192,9 +205,9 @@ class DeadlockDetector:
                 return replace(trail, waits=(*trail.waits, wait))
             trail = replace(trail, waits=(*trail.waits, wait))
             return None if actor is None else await self._behind(actor, trail)
-        if trail.waits and not trail.waits[0].number and call.is_waiting:
-            return trail  # for a thread, which only `waits_elsewhere` asks
         if call.stage is Stage.RUNNING and call.transaction is None:
+            if _asks(trail, _ANY_WAIT) and (actor := self.cells.get(call.reference)) and actor.mailbox.holder:
+                return await self._behind(actor, trail)  # its own transaction
             return await self._after(call, trail)
         return None  # calls that a transaction's methods await belong to it, too
 
@@ -212,13 +225,21 @@ class DeadlockDetector:
             self.end_victim(cycle)
         return cycle
 
+    def waits_here(self, call: ActorCall) -> bool:
+        """Return whether a call waits on this node, unless perhaps for ever: then its time limit must end it."""
+        look = None if (actor := self.cells.get(call.reference)) is None else self._looks.get(actor)
+        return call.is_waiting and not (look is not None and look.is_stuck)
+
+    def _question(self, goal: AddressableReference, number: int) -> Trail:
+        """Return a trail whose first wait is the latest, and so the victim of any cycle."""
+        return Trail(goal, (Wait(goal, time.time() + 86_400, self.node_id, number, None),))
+
     async def waits_elsewhere(self, call: ActorCall) -> bool:
-        """Return whether another node says that a call waits there. To it, that is the end of a search."""
+        """Return whether another node says that a call waits, or one that it has made."""
         if call.away is None or not call.id:
             return False
-        decoy = Wait(call.reference, time.time() + 86_400, self.node_id, 0, None)  # the victim, so that no call is
         try:
-            return await self._follow(call, Trail(call.reference, (decoy,))) is not None
+            return await self._follow(call, self._question(call.reference, _ANY_WAIT)) is not None
         except OrbitError:
             return False
 

@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from orbit_lite._actors.backlog.waits import SPARE, current_waits, has_spare_time
 from orbit_lite._actors.call import ActorCall, call_ids, current_call
 from orbit_lite._actors.idempotency import step_of
 from orbit_lite._actors.ports import OtherCoordinators
@@ -117,6 +118,7 @@ class Transactions:
         *,
         transaction: str | None,
         timeout: float,
+        limits: list[asyncio.Timeout] | None = None,
     ) -> _Result:
         """Run the function as a transaction; see `ActorCaller.run_transaction`."""
 
@@ -130,7 +132,9 @@ class Transactions:
             return run
 
         settle = None if transaction is None else partial(self.settle, transaction)
-        return await run_transaction(begin, function, args, id=transaction, settle=settle, timeout=timeout)
+        return await run_transaction(
+            begin, function, args, id=transaction, settle=settle, timeout=timeout, limits=limits
+        )
 
     async def begin(
         self, transaction: str | None, since: int | None = None, *, name: str = "", first: int | None = None
@@ -193,7 +197,7 @@ class Transactions:
         self, call: ActorCall, attempt: TransactionContext, run_in_cell: Callable[[ActorCall], Awaitable[JsonText]]
     ) -> JsonText:
         """Run a call of a transaction in its cell. The calls that the method makes belong to the transaction, too."""
-        call.caller = None
+        call.caller = call.caller if call.is_accepted and call.id else None  # it must not take its id from it
         run = self.find(attempt) if attempt.coordinator == self.node_id else RemoteRun(self.owner, self.others, attempt)
         scope = Scope(run)
         token, has_returned = current_scope.set(scope), False
@@ -329,6 +333,7 @@ class LocalRun:
         self.save: Callable[[ChangeSet], Awaitable[None]] | None = None
         self._transactions = transactions
         self._is_named = is_named
+        self._waits = current_waits.get()
         #: Is asked before each call. If it says no, the attempt yields.
         self.may_call: Callable[[AddressableReference], bool] | None = None
         self.has_yielded = False
@@ -417,6 +422,9 @@ class LocalRun:
             raise RuntimeError("a transaction's calls need a task")
         cancels = task.cancelling()
         self._callers.append(task)
+        if has_joined := self._waits is not None and current_waits.get() is None:  # see `RemoteRun.invoke`
+            current_waits.set(self._waits)
+            timeout = None if timeout and has_spare_time(request, timeout) else timeout
         try:
             return await self._transactions.call(request, timeout)
         except asyncio.CancelledError:
@@ -427,6 +435,8 @@ class LocalRun:
             raise
         finally:
             self._callers.remove(task)
+            if has_joined:
+                current_waits.set(None)
 
     # ------------------------------------------------------------ the end
 
@@ -596,6 +606,8 @@ class RemoteRun:
     ) -> Json:
         """See `Joined.invoke`."""
         request = InvocationRequest(reference, method, render_arguments(args), transaction=self._attempt)
+        if timeout is None and current_waits.get() is not None:
+            timeout = SPARE  # the coordinator keeps the limit
         try:
             result = await self._others.join(request, timeout=timeout)
         except BaseException as error:

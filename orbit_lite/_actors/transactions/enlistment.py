@@ -37,6 +37,7 @@ async def transact_in(
     *,
     id: str | None,
     timeout: float,
+    limits: list[asyncio.Timeout] | None = None,
 ) -> _Result:
     """Run a transaction for a method or one of its tasks; see `ActorCaller.run_transaction`."""
     call, cell = turn.call, turn.turns.host
@@ -79,7 +80,15 @@ async def transact_in(
     settle = None if id is None else partial(transactions.settle, id)
     try:
         return await run_transaction(
-            begin, function, args, id=id, settle=settle, timeout=timeout, may_retry=may_retry, queued=lambda: queued
+            begin,
+            function,
+            args,
+            id=id,
+            settle=settle,
+            timeout=timeout,
+            may_retry=may_retry,
+            limits=limits,
+            queued=lambda: queued,
         )
     except TransactionAborted as error:
         if turn.instance is not None and last is not None:

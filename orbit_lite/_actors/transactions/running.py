@@ -71,31 +71,34 @@ async def run_transaction(
     timeout: float,
     may_retry: Callable[[int], bool] = lambda _: True,
     queued: Callable[[], float] = lambda: 0.0,
+    limits: list[asyncio.Timeout] | None = None,
 ) -> _Result:
     """Return what the function returned in the attempt that committed.
 
     begin: starts an attempt; takes `since` of the first one. id, settle: the caller's id, if it chose one, and the
     `Records.settle` for it. Then the cluster keeps the result, and returns it when the same id comes again. timeout:
     seconds for all attempts. may_retry: takes the number of attempts that have failed. queued: returns the seconds
-    that the last `begin` has waited for its turn, which do not count.
+    that the last `begin` has waited for its turn, which do not count. limits: see `Waits.limits`.
     """
     is_named = settle is not None
     form = result_form(function) if is_named else None
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout
     since: int | None = None
-    attempts = 0
+    attempts, limits = 0, [] if limits is None else limits
     while True:
         run = await _begin(begin, since, deadline)
         if isinstance(run, Outcome):
             return cast(_Result, _read(run.result, form))
-        deadline += queued()
+        limits.append(limit := asyncio.timeout_at(deadline + queued()))
         try:
             try:
-                result = await _call(run, scope := Scope(run, id), function, args, deadline)
+                result = await _call(run, scope := Scope(run, id), function, args, limit)
                 written = _write(result, form) if is_named else "null"
                 outcome = await _end(run.commit(written))
             finally:
+                limits.remove(limit)
+                deadline = limit.when() or deadline
                 await run.abandon()
             for work in [*scope.afterwards]:
                 await work(deadline)
@@ -194,10 +197,9 @@ class _Again(Exception):
 
 
 async def _call(
-    run: Run, scope: Scope, function: Callable[..., Awaitable[_Result]], args: Sequence[object], deadline: float
+    run: Run, scope: Scope, function: Callable[..., Awaitable[_Result]], args: Sequence[object], limit: asyncio.Timeout
 ) -> _Result:
     """Run the function once. Raises what it raises, once the attempt is undone, or _Again."""
-    limit = asyncio.timeout_at(deadline)
     try:
         async with limit:
             return await _run_in(scope, function, args)

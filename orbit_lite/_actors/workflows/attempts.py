@@ -131,7 +131,7 @@ class StepAttempt:
         self._entries = 0  # how often its transaction has begun
         self._raised: BaseException | None = None  # in its turn
         self._calls = [] if request.row is None else request.row.calls
-        self._is_put_off = self._has_run_out = False
+        self._is_put_off = False
         self._transaction: LocalRun | None = None  # its last one
         self._made: MadeCalls | None = None
         self._receipt: LocalRun | None = None  # the transaction that commits one
@@ -168,7 +168,6 @@ class StepAttempt:
             if self._receipt is not None and isinstance(error, TransactionInDoubt):
                 raise
             failure = self._late() if limit.expired() and isinstance(error, builtins.TimeoutError) else error
-            self._has_run_out = isinstance(error, OrbitError) and self._waits.has_run_out()
             await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired()))
         else:
             if self._receipt is not None:
@@ -395,8 +394,7 @@ class StepAttempt:
         self._calls, is_applied = calls or [], calls is None or self._row is not None or isinstance(error, _Unsaved)
         if is_late and step.timeout is None and step.place is not Place.TURN:
             retries = max(retries, _AFTER_SILENCE)
-        has_only_waited = self._is_put_off or (self._has_run_out and not is_applied and step.place is not Place.OUTSIDE)
-        if is_passing := has_only_waited or self._is_passing(error, is_late=is_late):
+        if is_passing := self._is_put_off or self._is_passing(error, is_late=is_late):
             least = _ON_DISK if self._is_put_off else _SHORTEST_PAUSE
             pause = min(max((now - request.began) // 2, least), _LONGEST_PAUSE)
         elif self._number <= retries and not is_applied and self._is_worth_retry(error):

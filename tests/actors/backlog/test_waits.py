@@ -1,0 +1,93 @@
+"""A wait for a busy actor counts against no limit, however deep the call is. A hang still meets its limit."""
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import InvocationFailed, actor, workflow
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+
+WAYS = ["call", "task", "transaction", "deep transaction"]
+begun = Counter()
+
+
+@dataclass
+class Count:
+    taken: int = 0
+
+
+@actor("Shop", mailbox_size=2)
+class Shop:
+    state: Count
+
+    async def take(self, seconds: float = 0) -> int:
+        await asyncio.sleep(seconds)
+        self.state.taken += 1
+        return self.state.taken
+
+    async def buy(self, way: str, key: int) -> None:
+        begun[way, key] += 1
+        stock, agent = self.context.actor(Shop, "stock"), self.context.actor(Shop, f"agent {key}")
+        match way:
+            case "call":
+                await stock.take()
+            case "task":
+                await asyncio.gather(agent.buy("call", -key))
+            case "transaction":
+                await self.context.transact(stock.take)
+            case "deep transaction":
+                await self.context.transact(agent.buy, "call", -key)
+            case "cycle":
+                await asyncio.gather(agent.buy("back", key))
+            case "back":
+                await self.context.actor(Shop, key).take()
+            case "hang":
+                await asyncio.gather(agent.take(1e6), agent.take())
+
+    async def plan(self, way: str, key: int) -> None:
+        self.context.later("buy", way, key)
+
+    @workflow
+    async def order(self, way: str, key: int, is_own: bool) -> None:
+        shop = self if is_own else self.context.actor(Shop, f"other {key}")
+        await self.context.step("buy", shop.buy, way, key, timeout=20)
+
+
+@pytest.fixture(params=[MemoryNode, pytest.param(MemoryCluster, marks=pytest.mark.slow)])
+def orbit(request):
+    begun.clear()
+    return request.param(actors=[Shop])
+
+
+@pytest.mark.parametrize("origin", ["method", "call", "scheduled"])
+@virtual_time
+async def test_nested_calls_outwait_a_busy_actor(orbit, origin):
+    stock = orbit.actor(Shop, "stock", timeout=100)
+    busy = asyncio.ensure_future(stock.take(45))
+    for key, way in enumerate(WAYS * 3, 1):
+        await asyncio.sleep(0.2)
+        shop = orbit.actor(Shop, key)
+        await (shop.plan(way, key) if origin == "scheduled" else orbit.launch(shop.order, way, key, origin == "method"))
+    await busy
+    await asyncio.sleep(3)
+    assert await stock.take() == 14
+    assert set(begun.values()) == {1}
+
+
+@pytest.mark.parametrize("way", ["cycle", "hang"])
+@virtual_time
+async def test_a_step_that_waits_for_itself_ends(orbit, way):
+    for run in [await orbit.launch(orbit.actor(Shop, key).order, way, key, True) for key in range(3)]:
+        with pytest.raises(InvocationFailed):
+            await run.result(timeout=70)
+
+
+@pytest.mark.parametrize("way", ["cycle", "hang"])
+@virtual_time
+async def test_a_scheduled_call_that_waits_for_itself_ends(orbit, way):
+    for key in range(3):
+        await orbit.actor(Shop, key).plan(way, key)
+    await asyncio.sleep(70)
+    assert all(begun[way, key] > 1 for key in range(3))
