@@ -25,7 +25,7 @@ class ActorConfig(Config):
     those of runs and scheduled calls."""
 
     mailbox_bytes: int = size(64 * MIB, 1, 1 << 40)
-    """Maximum bytes of arguments queued for one actor. Further calls fail with OverloadedError."""
+    """Maximum bytes of arguments queued for one actor. Further calls fail as with `mailbox_size`."""
 
     call_memory_bytes: int = size(256 * MIB, 1 << 16, 1 << 40)
     """Maximum total memory of running and waiting calls on this node. Further calls fail with OverloadedError. Parsed

@@ -123,7 +123,7 @@ class Mailbox:
     def admit(self, call: ActorCall) -> bool:
         """Take a call. Return True if it has its turn, and `finish` must follow; False if it waits.
 
-        Raises OverloadedError, and changes nothing, when the mailbox is full. Only its bytes limit accepted work.
+        Raises OverloadedError, and changes nothing, when the mailbox is full. Accepted work may overfill it.
         """
         if self.state is IDLE:
             self.state = BUSY
@@ -143,7 +143,8 @@ class Mailbox:
         waiting = len(self._waiting)
         has_turn = self.state is BUSY or self.state is MailboxState.LOCKED
         room = self._capacity if has_turn else self._capacity + 1  # one of them runs next
-        if (waiting >= room and _is_new(call)) or (waiting and self._bytes + call.size > self._capacity_bytes):
+        is_too_large = waiting and self._bytes + call.size > self._capacity_bytes and not call.is_accepted
+        if (waiting >= room and _is_new(call)) or is_too_large:
             what = f"mailbox of {quote(str(call.reference))} is full"
             raise OverloadedError(f"{what}: {waiting} calls wait, with {self._bytes} bytes")
         self._waiting[call] = None

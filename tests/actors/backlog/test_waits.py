@@ -39,12 +39,17 @@ class Shop:
                 await self.context.transact(stock.take)
             case "deep transaction":
                 await self.context.transact(agent.buy, "call", -key)
+            case "large":
+                await stock.file("x" * 8_000_000)
             case "cycle":
                 await asyncio.gather(agent.buy("back", key))
             case "back":
                 await self.context.actor(Shop, key).take()
             case "hang":
                 await asyncio.gather(agent.take(1e6), agent.take())
+
+    async def file(self, text: str) -> None:
+        self.state.taken += len(text)
 
     async def plan(self, way: str, key: int) -> None:
         self.context.later("buy", way, key)
@@ -91,3 +96,11 @@ async def test_a_scheduled_call_that_waits_for_itself_ends(orbit, way):
         await orbit.actor(Shop, key).plan(way, key)
     await asyncio.sleep(70)
     assert all(begun[way, key] > 1 for key in range(3))
+
+
+@virtual_time
+async def test_large_arguments_of_steps_wait_beyond_the_bytes_of_a_mailbox():
+    async with MemoryNode(actors=[Shop]) as node:
+        busy = asyncio.ensure_future(node.actor(Shop, "stock").take(1))
+        await asyncio.gather(busy, *(node.actor(Shop, key).order("large", key, True) for key in range(9)))
+        assert await node.actor(Shop, "stock").take() == 72_000_002
