@@ -31,8 +31,8 @@ def reservations_of(index: str) -> str:
 
 def entries_of(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
     """Return the stored name of the index and the key for each entry of an actor. packed: None if it is not saved."""
-    if not packed:
-        return set() if packed is None else {(signatures_of(actor), b"")}
+    if packed is None:
+        return set()
     prefix, keys = signatures_of(actor), unpack_index_keys(packed)
     entries = {(prefix, _signature(frozenset([key.name for key in keys if not key.is_reserved])))}
     for name, key, _, is_reserved in keys:

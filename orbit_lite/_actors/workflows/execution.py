@@ -558,7 +558,7 @@ class Execution:
     def _fitting(self) -> int:
         """Return how many of the unsaved requests one turn takes."""
         size = 0
-        for count, one in enumerate(self._unsaved if len(self._unsaved) > 2 else ()):  # any two fit
+        for count, one in enumerate(self._unsaved):
             text = one.work.arguments if one.kind == "child" else one.outcome.result if one.outcome else ""
             if (size := size + _PER_REQUEST + 4 * len(text)) > _AT_ONCE and count:
                 return count
@@ -568,7 +568,8 @@ class Execution:
         """Save as many results, new requests and cancelled ones as fit, and tell the children among them."""
         if self._slots:  # one of them may have an outcome by now
             return
-        unsaved, self._unsaved = self._unsaved[: (count := self._fitting())], self._unsaved[count:]
+        count = self._fitting() if len(self._unsaved) > 2 else 2  # any two fit
+        unsaved, self._unsaved = self._unsaved[:count], self._unsaved[count:]
         rows = []
         for request in dict.fromkeys(unsaved):
             if request.outcome is not None:

@@ -84,7 +84,8 @@ class Replay:
         self.visits: list[tuple[str, object, int, Request | None]] = []
         self.misfit = ""
         self.flaw: Misuse | None = None
-        self.is_behind, self.is_live = bool(rows), not rows
+        self.is_behind = self._has_rows = bool(rows)
+        self.is_live = not rows
         self.is_cancelled = self._is_closed = False
         self._rows, self._clock, self._is_trial = list(rows), clock, is_trial
         #: Returns a trial: another replay, with the outcomes up to now.
@@ -375,7 +376,7 @@ class Replay:
         self._newest = None
         is_at_rest = self.loop.run_ready()
         asked, self._asked = [one for one in self._asked if not one.future.done()], []
-        rows = self.history.match(asked)
+        rows = self.history.match(asked) if self._has_rows else {}  # else their counts are right already
         for request in asked:
             self._take_up(request, row := rows.get(request))
             if request.fields:

@@ -102,7 +102,7 @@ class _Row:
         """Return the JSON of the later fields and of the others, with a comma before each."""
         members = ["", ""]
         for name, value in fields:  # for speed: a call of the JSON encoder costs more than all of this
-            if value and name not in self._texts:
+            if name not in self._texts:
                 text = value if type(value) is int else _WRITERS.get(type(value), _encode)(value)
                 members[name not in self._added] += f',"{name}":{text}'
         return members

@@ -15,7 +15,7 @@ from collections.abc import Collection, Generator, Iterator, Mapping
 from contextlib import closing
 from typing import Any, Final
 
-from orbit_lite._store.index_entries import entries_of
+from orbit_lite._store.index_entries import entries_of, signatures_of
 from orbit_lite._store.layers import OVERHEAD, Position, Recent, StoredSpace
 from orbit_lite._store.rows import pack_spaces, unpack_spaces
 from orbit_lite._store.sqlite.sql import COPY, batches, first, for_keys, put
@@ -187,7 +187,9 @@ class RowTables:
         changed: dict[str, bytes | None] = {}
         added, removed = [], []
         for actor, packed in index_keys.items():
-            earlier = stored.get(actor, b"")
+            if packed == (earlier := stored.get(actor, b"")) == b"":  # it may be a new record
+                added.append((signatures_of(actor), b"", actor))
+                continue
             if (packed or b"") != earlier:
                 changed[actor] = packed
             elif packed:
