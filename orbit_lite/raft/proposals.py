@@ -137,6 +137,8 @@ class Proposals:
 
     def fail_all(self, error: OrbitError) -> None:
         """Fail all callers, later ones too, because nothing will be applied any more."""
+        if error.executed is Executed.NO:  # the others may yet commit these entries
+            error = ProposalLost(f"this node has left consensus: {error.message}", retryable=False)
         self._end = error
         self.deadlines.stop()
         settle([result for results in self._waiting.values() for result in results], error)

@@ -16,6 +16,7 @@ from orbit_lite.errors import ConfigurationError, Executed, InternalError, Orbit
 from orbit_lite.model import HeartBeat, LiteCommand, LiteKind, LogEntry, NodeId, RaftCommand
 from orbit_lite.raft import (
     ChangeRefused,
+    ClusterMismatch,
     Configuration,
     InstallSnapshotRequest,
     Member,
@@ -802,5 +803,27 @@ def test_a_caller_that_learns_its_index_just_as_the_node_fails_gets_the_failure_
             assert late.done()
             assert late.exception() is node.failure
         await node.stop()
+
+    run(main())
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+def test_a_node_that_its_cluster_refuses_does_not_deny_a_proposal_under_way(is_leader: bool) -> None:
+    async def main() -> None:
+        lab = Lab()
+        leader = await lab.start()
+        await lab.check()
+        node = leader if is_leader else lab.followers()[0]
+        proposal = asyncio.create_task(node.propose("data", b"under way"))
+        while not node.pending_proposals:
+            await asyncio.sleep(lab.network.delay / 2)
+        await asyncio.sleep(lab.network.delay * 0.75 if is_leader else 0)  # its followers get the entry
+        node.fail(ClusterMismatch("the node belongs to another cluster"))
+        with pytest.raises(OrbitError, match="another cluster") as failed:
+            await proposal
+        await lab.network.stop(node)
+        assert b"under way" in await lab.check()
+        assert failed.value.executed is Executed.MAYBE
+        await lab.close()
 
     run(main())
