@@ -815,9 +815,8 @@ def test_a_node_that_its_cluster_refuses_does_not_deny_a_proposal_under_way(is_l
         await lab.check()
         node = leader if is_leader else lab.followers()[0]
         proposal = asyncio.create_task(node.propose("data", b"under way"))
-        while not node.pending_proposals:
-            await asyncio.sleep(lab.network.delay / 2)
-        await asyncio.sleep(lab.network.delay * 0.75 if is_leader else 0)  # its followers get the entry
+        await asyncio.sleep(lab.network.delay * (1.5 if is_leader else 2.5))  # another member has the entry
+        assert node.pending_proposals
         node.fail(ClusterMismatch("the node belongs to another cluster"))
         with pytest.raises(OrbitError, match="another cluster") as failed:
             await proposal
