@@ -103,9 +103,8 @@ class Check:
                 self._add_space(hosted, name, space)
             if part.answers:
                 (call_id, text), (_, mark) = part.answers.items()
-                name, stamp = read_mark(
-                    mark
-                )  # without a key, only a retry asks again, and a busy actor always has some
+                name, stamp = read_mark(mark)
+                # Without a key, only a retry asks again, and a busy actor always has some.
                 self._check_result(
                     f"kept answer of `{quote(name)}`", hosted, name, text, stamp, is_warning=not key_mark(call_id)
                 )
