@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import step_of
 from orbit_lite.errors import Executed, TimeoutError
-from orbit_lite.model import InvocationRequest, JsonText
+from orbit_lite.model import AddressableReference, InvocationRequest, JsonText
 from orbit_lite.model.records import is_scheduled
 
 #: Those of the step or scheduled call to which the running code belongs.
@@ -111,6 +111,12 @@ class Waits:
                 delayed.add(call.parent or call.caller or call)
         for limit in () if is_counted else self.limits:
             _postpone(limit, seconds)
+
+    @property
+    def busy_actor(self) -> AddressableReference | None:
+        """An actor for which a call waits here, or has had to wait on another node."""
+        calls = (call for call in self._calls if not call.is_over)
+        return next((call.reference for call in calls if call.is_waiting or (call.away and self._has_waited)), None)
 
     def close(self) -> None:
         """Note the end of the attempt. Tasks that it has left behind get no more time."""

@@ -45,7 +45,7 @@ from orbit_lite.errors import (
     UniqueViolation,
     quote,
 )
-from orbit_lite.model import Attempt
+from orbit_lite.model import AddressableReference, Attempt
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.participation import STEP_CALL
@@ -132,6 +132,7 @@ class StepAttempt:
         self._raised: BaseException | None = None  # in its turn
         self._calls = [] if request.row is None else request.row.calls
         self._is_put_off = False
+        self._in_line_for: AddressableReference | None = None
         self._transaction: LocalRun | None = None  # its last one
         self._made: MadeCalls | None = None
         self._receipt: LocalRun | None = None  # the transaction that commits one
@@ -154,6 +155,7 @@ class StepAttempt:
         if owner.run.ticket or owner.run.parent:
             self._waits.lend = partial(Queueing(activation).keep_lending, owner.run)
         current_waits.set(self._waits)
+        owner.under_way[self] = None
         try:
             with owner.observer.attempt(activation.cell.reference, owner.run, self._request.name):
                 if step.place is Place.OUTSIDE:
@@ -173,9 +175,16 @@ class StepAttempt:
             if self._receipt is not None:
                 await activation.save(self._redeem)
         finally:
+            del owner.under_way[self]
             self._waits.close()
             call.end()
         return self._row
+
+    @property
+    def problem(self) -> str:
+        """For which busy actor it waits, if any."""
+        actor = self._in_line_for or self._waits.busy_actor
+        return "" if actor is None else f"the {self._request} waits in the backlog of {quote(str(actor))}"
 
     def _identify(self, call: ActorCall) -> None:
         """Give the step's own calls the ids that they had before a crash, as a retried method does."""
@@ -243,7 +252,11 @@ class StepAttempt:
         async def in_turn(call: ActorCall) -> None:
             if timer is not None:
                 timer.cancel()
-            await self._in_turn(call, limit)
+            activation.step_in_turn = self._key
+            try:
+                await self._in_turn(call, limit)
+            finally:
+                activation.step_in_turn = ""
 
         try:
             while await self._admit():
@@ -260,11 +273,14 @@ class StepAttempt:
 
     async def _admit(self) -> bool:
         """Wait for the next slot, and return whether the step may begin. Raises OverloadedError."""
+        self._in_line_for = self._slots.wanted or self._slots.own
         try:
             await self._slots.enter()
         except OverloadedError:
             self._is_put_off = True
             raise
+        finally:
+            self._in_line_for = None
         while not self._activation.workflows.is_draining:
             # A run takes its cancellation only between two outcomes, so a line of its steps must leave a gap.
             if not self._owner.has_unread_cancel:

@@ -117,6 +117,8 @@ class Execution:
         self._is_new, self._was_lost = is_new, was_lost
         #: The steps that an earlier execution may have begun.
         self.doubtful: set[Request] = set()
+        self.under_way: dict[StepAttempt, None] = {}
+        self._is_cancel_first = False  # `cancel` has returned, so new requests must start no children
         self._was_paused = self._is_stopped = False
         self._history: Sequence[StepRow] | None = None
         self._next = 0  # the number of the next row
@@ -174,7 +176,19 @@ class Execution:
     @property
     def has_unread_cancel(self) -> bool:
         """Whether the run may have a cancellation that it has not looked at."""
-        return CANCEL in self._unread
+        return CANCEL in self._unread and self.run.uid not in self.activation.receipts.stops
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the run is at a step, and no child must hear of its cancellation."""
+        if not self.under_way or self._is_stopped or self._agenda.children:
+            return False
+        return not any(one.kind == "child" for one in self._unsaved)
+
+    def expect_stop(self) -> None:
+        """Begin nothing before the run has looked for a cancellation."""
+        self._is_cancel_first = True
+        self.poke(CANCEL)
 
     def poke(self, signal: str | None = None) -> None:
         """Have the execution look at the time, and for a signal of this name."""
@@ -233,6 +247,9 @@ class Execution:
                 rows.save_step(run, row, earlier.get((row.kind, row.name, row.count)))
                 self.activation.record(receipt_name(run, row))
             return True
+        if "terminate" in self.activation.receipts.stops.get(run.uid, ()):
+            for operation in self.activation.receipts.stops.pop(run.uid):
+                self.activation.stop_soon(run, operation)
         may_have_lost = run.ticket and run.status != "paused" and not self._is_new
         if may_have_lost and await Queueing(self.activation).requeue_if_lost(run):
             self._leave()
@@ -300,6 +317,12 @@ class Execution:
                 await prove(replay)
                 continue
             self._note_requests()
+            if self.run.uid in activation.receipts.stops and not activation.workflows.is_draining:
+                await self._finish_passed_step()
+                continue
+            if self._id in activation.stopping:
+                await self._wait(None)
+                continue
             if self._unsaved and not (self._unread or self._slots or self.is_parked):
                 await activation.save(self._save_requests)
                 if self._unsaved or self._results or self._slots or self._is_stopped:
@@ -394,6 +417,20 @@ class Execution:
             if request not in self._slots:
                 self._agenda.add(request)
         self._attempts.pop(request, None)
+
+    async def _finish_passed_step(self) -> None:
+        """Repeat an interrupted step that a cancellation has passed, since it may be half done. Then stop the run."""
+        activation, steps = self.activation, self._agenda.steps
+        stops = activation.receipts.stops[self.run.uid]
+        for entry in [entry for entry in steps if self.key_of(entry[2]) == stops.get("cancel")]:
+            if entry[0] <= activation.now() and (one := entry[2]) in self._replay.pending:
+                steps.remove(entry)
+                steps.sort()
+                self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
+                await self._attempts[one]
+        if not activation.workflows.is_draining:
+            for operation in activation.receipts.stops.pop(self.run.uid):
+                activation.stop_soon(self.run, operation)
 
     def _cancel_attempt(self, request: Request) -> None:
         """Cancel a step, unless it may have taken effect in the cluster."""
@@ -499,14 +536,21 @@ class Execution:
         activation, rows, run = self.activation, self.activation.rows, self.run
         if self._slots:  # an outcome that the code has not seen may cancel a wait, which then must take no signal
             return
+        if self._id in activation.stopping:
+            return
         if self.is_parked:
             run.status, run.due, run.waits, run.problem = "running", 0, [], ""
             self.is_parked, self.since = False, activation.now()
             rows.save(run)
             activation.guard(run.id, self.since)
+        held = [one for one in self._unsaved if one.kind == "child" and not one.row] if self._is_cancel_first else []
+        if held:
+            self._unsaved = [one for one in self._unsaved if one.kind != "child" or one.row]
         self._save_requests()
-        if self._unsaved:
+        self._unsaved += held
+        if len(self._unsaved) > len(held):
             return
+        self._is_cancel_first = False
         if rows.inbox:
             await self.activation.distribute()
         expired = None if rows.inbox else self._agenda.expired(activation.now())

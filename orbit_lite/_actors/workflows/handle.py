@@ -104,7 +104,7 @@ def _put_off(ask: Callable[..., Awaitable[Any]]) -> bool:
 class RunStatus(str):
     """One of "queued", "running", "waiting", "paused", "completed", "failed" and "cancelled".
 
-    problem: why the run is paused, has failed, waits to try a step again, or what keeps a child from ending.
+    problem: why the run is paused, has failed, waits for a retry or a busy actor, or why a child does not end.
     """
 
     __slots__ = ("problem",)

@@ -40,13 +40,14 @@ from orbit_lite._actors.workflows.control.children import (
     stop_children,
     tell_parents,
 )
+from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.control.steering import Steering
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.execution import Execution
 from orbit_lite._actors.workflows.handle import Target, failure_of, run_id, start_id
 from orbit_lite._actors.workflows.launchers import Launchers
-from orbit_lite._actors.workflows.receipts import Receipts
+from orbit_lite._actors.workflows.receipts import Receipts, receipt_name
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
 from orbit_lite._actors.workflows.telemetry import Telemetry
@@ -70,13 +71,15 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.fast import FAST
-from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, Json, LaterCall
+from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, ChangeSet, Json, LaterCall
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE, delivery_of
 
 _Result = TypeVar("_Result")
 _View = dict[str, Any]
+#: An operation, the workflow if named, the run's id, and whether it only asks after an earlier request.
+_Urgent = tuple[str, str | None, Any, bool]
 
 #: The name of the scheduled call that empties the inbox after a crash, and the milliseconds until it is due.
 _INBOX, _INBOX_DELAY = "signals of workflows", 1_000
@@ -94,6 +97,10 @@ _PER_WAITING = 5
 _LONG_BACKLOG, _MOST_PACED = 100, 256
 #: Seconds before a turn asks again for a place in a full mailbox.
 _PAUSE = 0.05
+#: Seconds after which a call that asks about a run, or stops it, passes a step that holds the actor.
+_BEHIND_STEP = 0.5
+#: Characters of arguments that such a call has at most.
+_SHORT_CALL = 8_192
 
 
 class Workflows:
@@ -174,7 +181,11 @@ class Workflows:
             cell.life.close_unused()
             raise DrainingError("the node is shutting down: wait for the run on another one")
         try:
-            result = await serving.run_saved(cell, call, give, None)
+            may_pass = not cell.mailbox.is_idle and call.transaction is None
+            if may_pass and (asked := _urgent_request(call)) is not None:
+                result = await _run_or_pass(cell, call, give, asked)
+            else:
+                result = await serving.run_saved(cell, call, give, None)
             if (end := self.waits.get(call)) is None:
                 is_launch = operation == "start" and call.transaction is None
                 if is_launch and self.backlog >= _LONG_BACKLOG and self._paced < _MOST_PACED:
@@ -223,6 +234,44 @@ class Workflows:
             cell.life.close_unused()
 
 
+def _urgent_request(call: ActorCall) -> _Urgent | None:
+    """Return what a call asks, if somebody waits to see or stop a run."""
+    name, _, operation = call.method.partition("$")
+    if operation in ("start", "wait") or call.size > _SHORT_CALL or delivery_of(call.id):
+        return None
+    with suppress(OrbitError):  # its turn reports that
+        arguments = call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
+        match [*arguments] if call.method == WORKFLOW else [operation, *arguments]:
+            case ["status" | "cancel" | "terminate" as asked, id, *flag]:
+                return str(asked), None if call.method == WORKFLOW else name, id, any(flag)
+            case ["child", _, id, _, _, True | "terminate" as how]:
+                return "cancel" if how is True else "terminate", None, id, False
+    return None
+
+
+async def _run_or_pass(cell: Cell, call: ActorCall, give: Callable[[object, str], _Result], asked: _Urgent) -> _Result:
+    """Run such a call in its turn, or without one if a step keeps the actor for long."""
+    operation, method, id, is_repeat = asked
+    plain_id = str(id[0] if isinstance(id, list) and id else id)
+    passed, runs = OverloadedError("a step holds the actor"), None
+
+    def look() -> None:
+        nonlocal timer, runs
+        runs = _runs_in(cell)
+        if not (runs and runs.may_pass(operation, plain_id, is_repeat=is_repeat) and call.take_turn(passed)):
+            timer = cell.loop.call_later(_BEHIND_STEP, look)
+
+    timer = cell.loop.call_later(_BEHIND_STEP, look, context=Context())
+    try:
+        return await serving.run_saved(cell, call, give, None)
+    except OverloadedError as error:
+        if error is not passed:
+            raise
+    finally:
+        timer.cancel()
+    return give(await _while_running(call, cast(Runs, runs).serve_beside(operation, method, id)), "the result")
+
+
 async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
     """Await work for a call that holds no turn, until the call is cut off or expires."""
     call.enter(RUNNING)
@@ -265,6 +314,8 @@ class Runs:
         self.cell, self.turns, self.rows = turns.host, turns, RunRows(turns)
         self.receipts = Receipts(turns)
         self.spreading: dict[tuple[str, str], list[Callable[[], object]]] = {}  # see `Steering.spread`
+        self.step_in_turn = ""  # the key of the step that holds the actor
+        self.stopping: dict[str, set[str]] = {}  # by run, the operations of `stop_soon`
         self.tasks = Tasks()
         self.reports: dict[Ticket, object] = {}  # a token for each open `Queueing.report`; None: its run has begun
         self._is_called = False  # a turn that empties the inbox will follow
@@ -384,6 +435,60 @@ class Runs:
         run.status, run.raised = "cancelled", ""
         run.problem = InvocationFailed.of(run.method, self.cell.actor_type.name, reason).message
 
+    # ------------------------------------------------------------ calls that pass a step
+
+    def may_pass(self, operation: str, id: str, *, is_repeat: bool = False) -> bool:
+        """Return whether a step holds the actor, and a call can keep its promise without a turn."""
+        if not self.step_in_turn or self.is_closed or not self.cell.may_run():
+            return False
+        if is_repeat:  # the first request may have been rolled back
+            return operation in self.stopping.get(id, ()) and self.may_pass(operation, id)
+        execution = self.executions.get(id)
+        return operation == "status" or (execution is not None and execution.is_alone and self.workflows.has_receipts())
+
+    async def serve_beside(self, operation: str, method: str | None, id: Any) -> _View:
+        """Answer from the saved row. The step is not interrupted, since its calls may have had their effects."""
+        await self.saved()
+        id, *callers = id if isinstance(id, list) and len(id) == 2 else [id]
+        found = await saved_run(self.turns.records, self.cell.reference, id := run_id(id))
+        for caller in callers:
+            _check_launcher(found, caller)
+        run = self._expect(found, id, method)
+        if operation == "status":
+            return await self._status(run)
+        if operation not in self.stopping.get(id, ()):
+            await self.receipts.commit(run, operation, ChangeSet(()), self.step_in_turn)
+            self.stop_soon(run, operation)
+        return run.view() | {"is_spreading": not self.may_pass(operation, id)}
+
+    def stop_soon(self, run: RunRow, operation: str) -> None:
+        """Exchange the receipt for "cancel" or "terminate" in a turn. Until then the run begins nothing."""
+
+        async def steer(_: object) -> None:
+            self.record(receipt_name(run, operation))
+            if (found := await self.rows.run(run.id)) is not None and found.uid == run.uid:
+                await Steering(self).steer(operation, found, is_repeat=True)
+
+        async def work() -> None:
+            while not self.is_closed:
+                with suppress(OrbitError):
+                    await self.turn(steer)
+                    break
+                await asyncio.sleep(_BEHIND_STEP)
+            operations.remove(operation)
+            if not operations:
+                del self.stopping[run.id]
+            tell()
+
+        def tell() -> None:
+            if (execution := self.executions.get(run.id)) is not None:
+                execution.expect_stop()
+
+        if not self.is_closed and operation not in (operations := self.stopping.setdefault(run.id, set())):
+            operations.add(operation)
+            Context().run(self.tasks.spawn, work(), f"{operation} a run of {self.cell.reference}")
+            tell()
+
     # ------------------------------------------------------------ calls, each in its turn
 
     async def serve_caller(
@@ -394,9 +499,7 @@ class Runs:
         with _for_caller(method, self.cell.actor_type.name):
             if isinstance(id, list) and len(id) == 2:  # see `check_invocation`
                 id, caller = id
-                if id is not None and (found := await self.rows.run(run_id(id))) and not found.is_launched_by(caller):
-                    problem = f"{quote(str(caller))} has not launched run {quote(found.id)!r}, and has `own_runs`"
-                    raise AuthenticationError(problem, code=Status.PERMISSION_DENIED)
+                _check_launcher(None if id is None else await self.rows.run(run_id(id)), caller)
             if operation == "start":
                 place, waits = (waits, False) if isinstance(waits, dict) else (None, waits)  # see `Target.start`
                 run = await self.start(method, None if id is None else run_id(id), arguments, key=call.id, place=place)
@@ -418,9 +521,16 @@ class Runs:
                 return Steering(self).spread(operation, run.id, run.view())
         if waits and run.status not in ENDED and not self.workflows.is_draining:
             self._add_waiter(call, run.id)
-        elif operation == "status" and run.status == "queued":
+        return await self._status(run) if operation == "status" else run.view()
+
+    async def _status(self, run: RunRow) -> _View:
+        if run.status == "queued":
             return run.view() | {"problem": await Queueing(self).problem(run)}
-        elif operation == "status" and run.waits_for_children and not run.problem.startswith("the step"):
+        if run.status == "running" and (execution := self.executions.get(run.id)) is not None:
+            run.problem = next(filter(None, (one.problem for one in [*execution.under_way])), run.problem)
+            if run.id in self.stopping:
+                run.problem = f"it stops once its actor's running step has ended; {run.problem}".removesuffix("; ")
+        elif run.waits_for_children and not run.problem.startswith("the step"):
             findings = await look_at(self, [ChildRun(*child) for child in run.children])
             run.problem = next((one.problem for one in findings if one.problem), "")
         return run.view()
@@ -487,7 +597,10 @@ class Runs:
             raise told from error.__cause__
 
     async def _find(self, id: str, method: str | None) -> RunRow:
-        if (run := await self.rows.run(id)) is None:
+        return self._expect(await self.rows.run(id), id, method)
+
+    def _expect(self, run: RunRow | None, id: str, method: str | None) -> RunRow:
+        if run is None:
             problem = f"{quote(str(self.cell.reference))} has no run {quote(id)!r}, or it has expired"
             raise RunNotFound(problem)
         return _of_method(run, method)
@@ -678,6 +791,12 @@ class Runs:
         wake = LaterCall(f"workflow {id}", self.cell.reference, WORKFLOW, render_arguments(["wake", id]), self.now())
         with suppress(InvocationFailed):  # there are too many, and its recovery does it
             self.turns.activation.record(wake)
+
+
+def _check_launcher(run: RunRow | None, caller: Any) -> None:
+    if run is not None and not run.is_launched_by(caller):
+        problem = f"{quote(str(caller))} has not launched run {quote(run.id)!r}, and has `own_runs`"
+        raise AuthenticationError(problem, code=Status.PERMISSION_DENIED)
 
 
 def _of_method(run: RunRow, method: str | None) -> RunRow:

@@ -155,7 +155,7 @@ async def spread(runs: Runs, id: str, operation: str) -> bool:
             child = children.pop()
             call = child.call(runs, run, operation)
             with suppress(AddressableNotFound, InvocationFailed):  # it cannot run, and its scheduled call stays
-                while await runs.system.invoke(child.reference, WORKFLOW, call) == {"is_spreading": True}:
+                while (await runs.system.invoke(child.reference, WORKFLOW, call) or {}).get("is_spreading"):
                     pass
 
     children = [ChildRun(*row.child) async for row in saved_steps(records, actor, run) if row.child and is_stopped(row)]
