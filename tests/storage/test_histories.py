@@ -14,6 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
 from orbit_lite.raft import HardState, LogStore, SnapshotChunk
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
+from orbit_lite.storage._inspection import reading
 from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
 
 
@@ -92,8 +93,8 @@ class StoreMachine(RuleBasedStateMachine):
     def holds_what_was_written(self) -> None:
         stored = self.model.load()
         copy = shutil.copytree(self.store.directory, self.folder / "copy")  # loading would empty the tail
-        with SqliteLogStore.open(copy, create=False) as killed:
-            assert killed.load() == stored
+        with reading(copy) as (after_a_kill, _):
+            assert after_a_kill == stored
         shutil.rmtree(copy)
         assert self.store.peers() == self.model.peers()
         if (meta := stored.snapshot) is not None:
