@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import Any
 
@@ -27,6 +27,8 @@ class Courier:
         self.serial = 0
         #: Whether a restore has paused the work that it brought back.
         self.is_held: Callable[[], bool] = lambda: False
+        #: The same for a shard that must ask shard 0.
+        self.ask_if_held: Callable[[], Awaitable[bool]] | None = None
         self._system = system
         self._tasks = Tasks()
         self.news: dict[str, list[tuple[str, Ticket, asyncio.Future[int | None]]]] = {}

@@ -65,7 +65,8 @@ class Keeper:
         takes = {"enter": line.enter, "begin": line.begin, "end": line.end, "drop": line.drop}
         for what, fields in news:
             await takes[what](Ticket(*fields))
-        is_held = self._has_old_runs and self._courier.is_held()
+        ask = self._courier.ask_if_held
+        is_held = self._has_old_runs and (await ask() if ask else self._courier.is_held())
         granted, due = await line.grant(0 if is_held else _GRANTS - len(self._granting))
         line.save()
         if granted or news:

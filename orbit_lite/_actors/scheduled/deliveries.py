@@ -17,6 +17,7 @@ from typing import Final
 
 from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.backlog.waits import Waits, current_waits
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.scheduled.schedule import next_time
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
@@ -232,7 +233,13 @@ class Deliveries:
             await calls.handle(request, source=None)
             update.is_done = True
         except OrbitError as error:
-            if isinstance(error, OverloadedError) and error.executed is Executed.NO:  # that was no attempt
+            # No node has a queue now. Its tick stays, since one may come back with runs that need it.
+            is_dormant = (
+                isinstance(error, AddressableNotFound) and actor_from_text(actor).addressable_type == QUEUE_TYPE
+            )
+            if is_dormant or (
+                isinstance(error, OverloadedError) and error.executed is Executed.NO
+            ):  # that was no attempt
                 pause = min(max((self._now() - call.due_ms) // 2, _SOONEST_MS), _LATEST_MS)
                 update.at_ms, update.attempts, update.problem = self._now() + pause, call.attempts, call.problem
             else:

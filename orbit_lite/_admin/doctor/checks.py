@@ -71,6 +71,8 @@ class Patient:
     #: The paused and the failed runs of the cluster, as far as the node knows.
     paused: int = 0
     failed: int = 0
+    #: The names and depths of the paused queues in which runs wait.
+    paused_queues: tuple[tuple[str, int], ...] = ()
     #: A restore has paused all scheduled calls.
     is_held: bool = False
     #: The scheduled calls that are no longer retried. Each paused run has one.
@@ -402,6 +404,9 @@ def _workflows(cluster: _Cluster) -> _Found:
     if failed := max((patient.failed for patient in cluster.patients), default=0):
         fix = "`orbit-lite workflows list --status failed` says why; correct the cause and `retry`, or `terminate`"
         yield Verdict.ADVICE, "1 run has failed" if failed == 1 else f"{failed:,} runs have failed", fix
+    for name, depth in dict(queue for patient in cluster.patients for queue in patient.paused_queues).items():
+        fix = f"`orbit-lite queues resume {name}` lets its runs begin"
+        yield Verdict.ADVICE, f"the queue {name!r} is paused, with {depth:,} waiting", fix
 
 
 def _calls(cluster: _Cluster) -> _Found:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._admin.doctor.checks import Patient
 from orbit_lite._admin.status.diagnosis import DiagnosisClient, Examination
 from orbit_lite._admin.status.service import AdminClient
@@ -52,10 +53,12 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
     status = await AdminClient(channel).status(timeout=timeout)
     is_overdue = any("certificate" in warning for warning in status.warnings)
     counts = {one.name: one.value for one in status.samples if isinstance(one.value, float)}
-    stuck = lite.CountPausedRunsResponse()
+    stuck, queues = lite.CountPausedRunsResponse(), lite.ListQueuesResponse()
     with suppress(OrbitError):  # an older release, or a database that is down, which the node reports itself
         runs = lite.RunsStub(channel)
         stuck = await runs.count_paused_runs(lite.CountPausedRunsRequest(), timeout=min(timeout, 2.0))
+        if QUEUE_TYPE in status.node.capabilities.addressable_types:
+            queues = await runs.list_queues(lite.ListQueuesRequest(), timeout=min(timeout, 2.0))
     return Patient(
         name=name,
         address=address,
@@ -64,6 +67,7 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         is_overdue=is_overdue,
         paused=stuck.count,
         failed=stuck.failed,
+        paused_queues=tuple((quote(one.name), one.depth) for one in queues.queues if one.is_paused and one.depth),
         parked=int(counts.get("orbit_actor_recorded_calls_parked", 0)),
         failing=int(counts.get("orbit_actor_recorded_calls_failing", 0)),
         is_held=any("`orbit-lite resume`" in warning for warning in status.warnings),

@@ -96,6 +96,7 @@ class Supervisor:
         """Let the actor system of shard 0 speak for all shards, which use this directory and these records."""
         self._directory, self._records, self._ports = directory, records, hosting.ports
         cast(NodeActors, hosting.actors).others = self
+        self._courier = hosting.actors._workflows.courier
         hosting.routes.sockets = self._sockets
         hosting.routes.on_members = self._tell_members
         hosting.peers.on_forget = lambda node_id: self._tell("forget", node_id)
@@ -145,6 +146,7 @@ class Supervisor:
         await link.ask("build", self._plan(slot.index))
         # Without an `await` from here on, so that the shard misses no change.
         slot.attach(link)
+        link.serve(self._holds_queues)
         link.tell("set_members", self._members, ())
         link.tell("set_certificates", self._certificates.record.snapshot())
         if self._is_held:
@@ -154,6 +156,9 @@ class Supervisor:
         self._refusals.pop(slot.index, None)
         for registration in self._registrations:
             self._register(slot, registration)
+
+    def _holds_queues(self) -> bool:
+        return self._courier.is_held()
 
     def _plan(self, index: int) -> Plan:
         files = self._certificates.files

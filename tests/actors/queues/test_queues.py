@@ -11,6 +11,7 @@ from orbit_lite import Queue, actor, workflow
 from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode, clock
 
@@ -236,6 +237,21 @@ async def test_queued_runs_follow_a_deploy(before, after, most):
         await node.restart(actors=[jobs(after, seen)])
         await finish(runs, 30)
     assert seen.most == most
+
+
+async def test_removing_the_last_queue_leaves_no_failing_call(monkeypatch):
+    cls, failures, put_off = jobs(Queue("q", concurrency=1), seen := Seen()), [], Deliveries._put_off
+    monkeypatch.setattr(Deliveries, "_put_off", lambda *call: (failures.append(call[-1]), put_off(*call)))
+    async with MemoryNode(actors=[cls]) as node:
+        runs = await launch(node, cls, "abc")
+        await runs[0].result()
+        await node.restart(actors=[jobs(None, seen)])
+        await finish(runs)
+        await asyncio.sleep(600)
+        assert not failures
+        await node.restart(actors=[cls])
+        await asyncio.sleep(120)
+        assert await left_in(node.system) == 0
 
 
 async def test_new_work_does_not_set_off_the_runs_that_a_restore_holds():

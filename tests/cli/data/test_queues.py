@@ -6,6 +6,10 @@ import json
 import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
+from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite.model import AddressableReference
+from orbit_lite.model.shards import shard_of
 
 pytestmark = pytest.mark.slow
 
@@ -49,9 +53,11 @@ async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind,
 
         assert "no queue 'mial'" in await ask("queues pause mial")
         assert "paused" in await ask("queues pause mail")
+        assert "the queue 'mail'" not in await ask("doctor")
         assert "is queued" in await ask("workflows start Mail a send --id 1 --priority -1")
         assert "is queued" in await ask("workflows start Mail b send --id 1 --queue-key x")
         await until(lambda: has(2, 0))
+        assert "the queue 'mail' is paused, with 2 waiting" in await ask("doctor")
         assert (await ask("queues list")).splitlines()[-1].split()[:4] == ["mail", "paused", "2", "0"]
         assert "error" not in await ask(f"actors export --type Mail {tmp_path}/queued")
         checked = await ask(f"actors check --actors {__name__}")
@@ -94,3 +100,35 @@ async def test_a_restored_run_queues_again_and_a_deploy_removes_the_last_queue(o
         await first.result(50)
     async with OrbitNode(port=0, data_dir=tmp_path / "n") as node:
         assert "no node has a queue" in await ask("queues list")
+
+
+@actor("Post")
+class Post:
+    @workflow(queue=Queue("post", concurrency=1))
+    async def send(self) -> None:
+        await self.context.wait("sent")
+
+
+async def test_a_paused_restore_holds_a_queue_on_another_shard(orbit, tmp_path):
+    async def ask(*words):
+        assert (await asyncio.to_thread(orbit, *words)).status == 0
+
+    async def figures():
+        [queue] = await list_queues(node.actors.transactions.records, {})
+        return queue["depth"], queue["running"]
+
+    async def has(*expected):
+        return await figures() == expected
+
+    assert shard_of(AddressableReference.of(QUEUE_TYPE, "post"), 2) == 1
+    async with OrbitNode(port=0, actors=[Post], data_dir=tmp_path / "old") as node:
+        await ask("queues", "pause", "post", "-e", node.url)
+        await node.launch(node.actor(Post, "a").send)
+        await until(lambda: has(1, 0))
+        await ask("backup", tmp_path / "backup", "-e", node.url)
+    await ask("restore", tmp_path / "backup", "--data-dir", tmp_path / "new", "--paused")
+    async with OrbitNode(port=0, actors=[Post], data_dir=tmp_path / "new", shards=2, shard_carrier="thread") as node:
+        await ask("queues", "resume", "post", "-e", node.url)
+        assert await figures() == (1, 0)
+        await ask("resume", "-e", node.url)
+        await until(lambda: has(0, 1))
