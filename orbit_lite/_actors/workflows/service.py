@@ -254,6 +254,7 @@ async def _run_or_pass(cell: Cell, call: ActorCall, give: Callable[[object, str]
     operation, method, id, is_repeat = asked
     plain_id = str(id[0] if isinstance(id, list) and id else id)
     passed, runs = OverloadedError("a step holds the actor"), None
+    timer: asyncio.TimerHandle
 
     def look() -> None:
         nonlocal timer, runs
