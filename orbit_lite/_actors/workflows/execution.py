@@ -47,7 +47,7 @@ from orbit_lite._actors.workflows.loop import step_context, workflow_context
 from orbit_lite._actors.workflows.proof import prove, replayed
 from orbit_lite._actors.workflows.receipts import receipt_name
 from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.requests import Place, check_size
+from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, CHILD, ENDED, MOST_WAITS, RunRow, Signal, StepRow
 from orbit_lite._values.arguments import parse_arguments, render_json
 from orbit_lite.background import create_task
@@ -390,7 +390,7 @@ class Execution:
             if one.row is None or one.row.status != "cancelled":
                 unsaved.append(one)
         is_lone = len(unsaved) == len(replay.pending) == 1 and (one := unsaved[0]) in replay.pending
-        if is_lone and (one.work is None or (one.kind == "step" and one.work.place is not Place.OUTSIDE)):
+        if is_lone and (one.work is None or (one.kind == "step" and not one.work.needs_row)):
             self._lone = unsaved.pop()
         replay.fresh.clear()
         replay.dropped.clear()
@@ -604,7 +604,7 @@ class Execution:
         size = 0
         for count, one in enumerate(self._unsaved):
             text = one.work.arguments if one.kind == "child" else one.outcome.result if one.outcome else ""
-            if (size := size + _PER_REQUEST + 4 * len(text)) > _AT_ONCE and count:
+            if (size := size + _PER_REQUEST + 4 * len(text) + 2 * len(str(one.fields))) > _AT_ONCE and count:
                 return count
         return len(self._unsaved)
 

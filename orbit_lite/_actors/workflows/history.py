@@ -60,7 +60,7 @@ class Request:
 
     Attributes:
         maker, waiter: the branches that have made it and that await it. context: the variables of the latter.
-        serial: its number among the requests of its maker.
+        serial: its number among the requests of its maker. place: the calls that have led to it, if it has `fields`.
         depth: how many calls of `asyncio.wait_for` surround it, if the run has rows of release 0.2.0.
         form, returns: the form of its result, and the annotation.
         work: what a step or a child does. holders: for each of `fields`, the mutable objects around it, by id.
@@ -83,6 +83,8 @@ class Request:
     fields: Mapping[str, str] = field(default_factory=dict)
     holders: dict[str, dict[int, object]] = field(default_factory=dict)
     may_repeat: bool = False
+    marks: Sequence[list[str]] = ()
+    place: tuple[Any, ...] = ()
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
     hint: str = ""
@@ -110,7 +112,7 @@ class Request:
         row.values, row.target, row.hint = self.values, self.target, self.hint
         row.branch, row.anchor, row.after = self.branch, self.anchor, self.after
         if self.fields or self.uuids:
-            row.fields, row.may_repeat, row.uuids = self.fields, self.may_repeat, self.uuids
+            row.fields, row.may_repeat, row.marks, row.uuids = self.fields, self.may_repeat, self.marks, self.uuids
 
     @property
     def result_name(self) -> str:

@@ -19,18 +19,20 @@ from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
 from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code
+from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code, variables_in_code
 from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.texts import TEXTS
+from orbit_lite.fast import IS_KNOWN_PYTHON
 from orbit_lite.model import AddressableReference
 
 #: Levels of an argument that `StepRow.digest` covers.
 _DEPTH = 7
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+_GROUPS = (list, tuple, dict, set, frozenset, deque)
 #: Of an object that is no value, and may lead to the whole process: the items of each collection, and all parts.
 _OBJECT_ITEMS, _OBJECT_PARTS = 32, 128
-#: Entries of `StepRow.fields`. Those nearest to the top are kept.
-_MOST_FIELDS = 40
+#: Entries of `StepRow.fields` for values. Those nearest to the top have their own, and the others share one.
+_MOST_FIELDS = 128
 #: Packages whose objects hold no data of a step.
 _MACHINERY = (sys.stdlib_module_names - {"types", "argparse", "email", "urllib"}) | {"orbit_lite"}
 
@@ -63,12 +65,19 @@ def describe(
             walk.add_bound(one)
     if walk.leaves:
         texts, request.holders = defaultdict(list), defaultdict(dict)
+        paths = {path for path, _, holders in walk.leaves if not holders}
+        rest = {*sorted(paths, key=lambda path: (path.count("."), path))[_MOST_FIELDS:]}
         for path, text, holders in walk.leaves:
-            texts[path].append(text)
-            request.holders[path] |= holders
-        paths = sorted(texts, key=lambda path: (path.count("."), path))[:_MOST_FIELDS]
-        request.fields = {path: _digest(repr(sorted(texts[path])))[:8] for path in paths}
-        request.may_repeat = _may_repeat(request.name, cast(WorkflowLoop, request.future.get_loop()))
+            texts[entry := "..." if path in rest else path].append(path + text if path in rest else text)
+            request.holders[entry] |= holders
+        request.fields = {path: _digest(repr(sorted(texts[path])))[:8] for path in sorted(texts)}
+        loop = cast(WorkflowLoop, request.future.get_loop())
+        tasks = [] if loop.task is None else [loop.task, *loop.task.ancestors()]
+        request.place = tuple(chain(place_in_code(), *(task.origin for task in tasks)))
+        variables = variables_in_code(tasks[1:], instance)
+        request.may_repeat = not IS_KNOWN_PYTHON or _may_repeat(request, function, loop, variables)
+        if request.may_repeat:
+            request.marks = [marks for path, one in walk.objects.items() if (marks := _marks(path, one, variables))]
         hint += sorted(walk.labels)
     request.hint = _digest(" ".join(hint))
 
@@ -115,6 +124,7 @@ class _Walk:
         self.leaves: list[_Leaf] = []
         self.values: list[tuple[str, str]] = []
         self.labels: list[str] = []
+        self.objects: dict[str, object] = {}  # by path
         self._instance, self._seen = instance, seen
 
     def add(self, value: Any, path: str, place: str = "", above: tuple[int, ...] = ()) -> None:
@@ -159,7 +169,7 @@ class _Walk:
             return
         if id(value) not in self._seen:
             self._seen[id(value)] = value, self._inside(value)
-        leaves = self._seen[id(value)][1]
+        self.objects[path], leaves = self._seen[id(value)]
         self.leaves += [(path + name, place + text, holders) for name, text, holders in leaves]
         if value.__class__.__hash__ not in (None, object.__hash__):
             self.labels += [text for _, text, _ in leaves]
@@ -221,32 +231,55 @@ def _has_methods(cls: type) -> bool:
     return any(callable(one) and name[0] != "_" for base in cls.__mro__ for name, one in vars(base).items())
 
 
-def _may_repeat(name: str, loop: WorkflowLoop) -> bool:
-    """Return whether the running code may use a step's name again: by a loop, a second mention or another task."""
-    used, tasks = {name}, [] if loop.task is None else [loop.task, *loop.task.ancestors()]
-    for code, offset in chain(place_in_code(), *(task.origin for task in tasks)):
-        mentions, loops = _outline(code)
-        if not mentions[name] and any(one and type(one) is str and name.startswith(one) for one in code.co_consts):
-            return False  # as in f"pay {id}"
-        if max(loop.started.get(code, 0), *(mentions[one] for one in used)) > 1 or any(offset in one for one in loops):
+def _marks(path: str, value: object, variables: dict[str, Any]) -> list[str]:
+    """Return the paths of the constructor's arguments that tell an object from all of its class that the code sees."""
+    if (code := getattr(type(value).__init__, "__code__", None)) is None:
+        return []
+    groups = [one.values() if type(one) is dict else one for one in variables.values() if type(one) in _GROUPS]
+    near = chain(variables.values(), *([*islice(group, _OBJECT_ITEMS)] for group in groups))
+    peers = [one for one in near if type(one) is type(value) and one is not value]
+    given = [(name, _text(one)) for name, _, one in _parts(value, 0) if peers and name.lstrip("._") in code.co_varnames]
+    return [path + name for name, text in given if all(_text(getattr(one, name[1:], None)) != text for one in peers)]
+
+
+def _may_repeat(request: Request, function: Any, loop: WorkflowLoop, variables: dict[str, Any]) -> bool:
+    """Return False if the code shows one use of a step's name: no loop, second mention, second helper or other task."""
+    name, outlines = request.name, [_outline(code) for code, _ in request.place]
+    used = {name, *(f"{key}()" for key, one in variables.items() if issubclass(type(one), str) and one == name)}
+    if any(name in mentions for mentions, _ in outlines):
+        used = {name}
+    else:  # as in f"pay {id}"
+        used |= {one for mentions, _ in outlines for one in mentions if one and name.startswith(one)}
+    work = getattr(function, "__func__", function)
+    helpers = {key: one.__code__ for key, one in variables.items() if type(one) is FunctionType and one is not work}
+    used |= {f"{key}()" for key, code in helpers.items() if name in code.co_consts}
+    is_found = False
+    for (code, offset), (mentions, loops) in zip(request.place, outlines, strict=True):
+        count = sum(mentions[one] for one in used)
+        if max(loop.started.get(code, 0), count) > 1 or any(offset in one for one in loops):
             return True
-        if mentions[name] or len(used) > 1:  # each call of this function uses the name
-            used = {name, f"{code.co_name}()"}
-    return False
+        if is_found := is_found or count > 0:  # each call of this function uses the name
+            used.add(f"{code.co_name}()")
+    return not is_found
 
 
 @lru_cache(1024)
 def _outline(code: CodeType) -> tuple[Counter[str], list[range]]:
-    """Return at how many places code has each text and each "name()", and the offsets of its loops."""
-    places, loops, is_cold = set(), [], False
+    """Return at how many places code has each text and each "name()", and the offsets that may be in loops."""
+    places, loops, lines, line, last = set(), [], {}, 0, ""
+    cold = end = len(code.co_code)  # from 3.12 on, handlers come last, and jump back also where there is no loop
     for one in _pypy_instructions(code) if sys.implementation.name == "pypy" else dis.get_instructions(code):
-        # Python 3.12 puts handlers last, and jumps back from them as from a loop.
-        is_cold |= sys.version_info[:2] == (3, 12) and one.opname in ("CLEANUP_THROW", "PUSH_EXC_INFO")
-        if one.opname.startswith("LOAD") and type(one.argval) is str:
-            places.add((one.argval + "()" * (one.opname != "LOAD_CONST"), one.positions))
-        elif "JUMP" in one.opname and "INTERRUPT" not in one.opname and not is_cold and one.argval < one.offset:
-            loops.append(range(one.argval, one.offset))
-    return Counter(name for name, _ in places), loops
+        line = lines[one.offset] = (one.positions and one.positions[0]) or line
+        if sys.version_info >= (3, 12) and one.opname in ("CLEANUP_THROW", "PUSH_EXC_INFO"):
+            cold = min(cold, one.offset)
+        if "LOAD" in one.opname:
+            texts = [text for text in (one.argval if type(one.argval) is tuple else [one.argval]) if type(text) is str]
+            places |= {(text + "()" * (one.opname != "LOAD_CONST"), one.positions) for text in texts}
+        elif "JUMP" in one.opname and last not in ("RESUME", "CLEANUP_THROW") and one.argval < one.offset:
+            loops += [range(one.argval, one.offset)] * (one.offset < cold or lines[one.argval] < line)
+        last = last if one.opname == "EXTENDED_ARG" else one.opname
+    inner = [_outline(one)[0] for one in code.co_consts if type(one) is CodeType and one.co_name[0] == "<"]
+    return sum(inner, Counter(name for name, _ in places)), loops and [*loops, range(cold, end)]
 
 
 def _pypy_instructions(code: CodeType) -> Iterator[Any]:

@@ -13,7 +13,7 @@ import inspect
 import logging
 import sys
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator
 from contextvars import Context
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, NoReturn, cast
@@ -272,8 +272,27 @@ def _frames() -> Iterator[FrameType]:
 
 def place_in_code() -> tuple[tuple[CodeType, int], ...]:
     """Return the calls in the user's code by which the running task has come here, the innermost first."""
+    return tuple([(frame.f_code, frame.f_lasti) for frame in _of_user(_frames())])
+
+
+def variables_in_code(waiting: list[Task], instance: object) -> dict[str, Any]:
+    """Return the variables and the actor's attributes that the running task and these waiting ones name."""
+    frames, found = _of_user(_frames()), dict[str, Any]()
+    for task in waiting:
+        coroutine: Any = task.get_coro()
+        while getattr(coroutine, "cr_frame", None) is not None:
+            frames.append(coroutine.cr_frame)
+            coroutine = coroutine.cr_await
+    for frame in _of_user(frames):
+        for scope in (vars(type(instance)), getattr(instance, "__dict__", {}), frame.f_globals):
+            found |= {name: scope[name] for name in frame.f_code.co_names if name in scope}
+        found.update(frame.f_locals)
+    return found
+
+
+def _of_user(frames: Iterable[FrameType]) -> list[FrameType]:
     own = ("asyncio.", "orbit_lite._actors.")
-    return tuple([(f.f_code, f.f_lasti) for f in _frames() if not f.f_globals.get("__name__", "").startswith(own)])
+    return [frame for frame in frames if not frame.f_globals.get("__name__", "").startswith(own)]
 
 
 def _unwind(coroutine: Any) -> None:

@@ -17,7 +17,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from hashlib import sha256
 from heapq import heappop, heappush
-from itertools import repeat
+from itertools import accumulate, repeat
 from typing import Any
 from uuid import UUID
 
@@ -36,6 +36,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model._limits import MOST_STEPS
 
 ADVICE = 'put new code under `if self.context.patched("a name"):`'
+_OTHER_UUID = f"a `uuid()` would get another value, since one was added, removed or moved: {ADVICE}"
 
 
 class StartOver(BaseException):
@@ -98,6 +99,8 @@ class Replay:
         self.objects: dict[int, Any] = {}
         self._uuids: dict[str, list[int]] = {}  # by branch, the position of each
         self._saved_uuids = dict(sorted(item for row in rows if not row.is_added for item in row.uuids.items()))
+        drawn = [(row.after, one) for row in rows if not row.is_added for own in row.uuids for one in _lineage(own)]
+        self._first_uuids = {one: after for after, one in sorted(drawn, reverse=True)}  # in a branch or below it
         self._new_uuids: dict[str, list[int]] = {}  # for the next row
         self._fields = FieldCheck(findings.requests)
         self._asked: list[Request] = []  # since the last outcome
@@ -339,7 +342,7 @@ class Replay:
                 return f"the {loser} has lost a race or was cancelled, but the code waits for it"
             for branch, (count, position) in self._saved_uuids.items():
                 if bisect_right(self._uuids.get(branch, ()), position) != count:
-                    return f"a `uuid()` would get another value, since one was added, removed or moved: {ADVICE}"
+                    return _OTHER_UUID
             return "" if (row := self._fields.doubtful()) is None else other_arguments(row)
         asked = [*self.pending, *self.held, *self._losers]
         instead = f"asks for the {min(asked, key=lambda one: one.target == LIMIT)}" if asked else "ends"
@@ -379,6 +382,10 @@ class Replay:
         rows = self.history.match(asked) if self._has_rows else {}  # else their counts are right already
         for request in asked:
             self._take_up(request, row := rows.get(request))
+            if row is not None and row.branch != request.branch:  # a task that moves leaves its uuids behind
+                pairs = zip(_lineage(row.branch), _lineage(request.branch), strict=False)
+                if any(old != new and self._first_uuids.get(old, row.after + 1) <= row.after for old, new in pairs):
+                    self.misfit = self.misfit or _OTHER_UUID
             if request.fields:
                 self._fields.note(request, row)
                 if (row := self._fields.rival_of(request)) is not None:
@@ -409,6 +416,10 @@ class Replay:
         self.context.copy().run(self.loop.unwind)
         self.onsets = Onsets()
         del self.loop.replay
+
+
+def _lineage(branch: str) -> list[str]:
+    return [*accumulate(branch.split(), "{} {}".format)]
 
 
 def _never_awaited(request: Request) -> Misuse:

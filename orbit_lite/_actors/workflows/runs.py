@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 from itertools import compress
@@ -213,6 +213,7 @@ class StepRow(_Row):
         status: completed or failed, which are outcomes; or started, retrying or cancelled.
         digest, values: digests of its plain arguments, and of its collections and records.
         fields: by their paths, digests of the fields of those and of other objects. may_repeat: its name may.
+        marks: for each object that had others of its class beside it, the `fields` that told it from them.
         uuids: by branch, how many it had made, and the position of the last. Only what no earlier row says.
         target: a digest of the key of the actor that it calls, or LIMIT.
         hint: what tells it from similar requests, but may change: a digest of its function, or its duration.
@@ -230,7 +231,7 @@ class StepRow(_Row):
     """
 
     _texts = ("result",)
-    _identity = ("values", "fields", "may_repeat", "uuids", "target", "hint", "branch", "anchor", "after")
+    _identity = ("values", "fields", "may_repeat", "marks", "uuids", "target", "hint", "branch", "anchor", "after")
     _added = (*_identity, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
     kind: str
@@ -254,6 +255,7 @@ class StepRow(_Row):
     values: str = ""
     fields: Mapping[str, str] = field(default_factory=dict)
     may_repeat: bool = False
+    marks: Sequence[list[str]] = ()
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
     is_added: bool = False

@@ -8,7 +8,8 @@ from dataclasses import make_dataclass
 
 import pytest
 
-from orbit_lite import step_key
+from orbit_lite import actor, step_key, workflow
+from orbit_lite._actors.workflows import identity
 from orbit_lite._actors.workflows.runs import StepRow
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import findings_for
@@ -547,3 +548,133 @@ async def test_a_lone_step_that_is_lost_at_once_has_left_its_trace(node, new, ch
     await asyncio.sleep(60)
     assert await run.status() == ("paused" if change == "order" else "completed")
     assert keys[:2] == keys[:1] * (1 if change == "order" else 2)
+
+
+@pytest.mark.parametrize("width", [50, 300])
+@pytest.mark.parametrize("items", [[1, 2], [2]])
+@virtual_time
+async def test_the_last_of_many_fields_tells_steps_apart(node, new, width, items):
+    wide = make_dataclass("Wide", ["item", *((f"a{number}", int, 0) for number in range(width))])
+
+    async def code():
+        for item in items if new.is_new else [1, 2]:
+            await new.do("pay", wide(item))
+            await new.context.sleep(900)
+
+    assert (await new.go(code, then=DAY), new.effects) == ("paused" if items == [2] else None, [1, 2])
+
+
+@pytest.mark.parametrize("has_drawn", [False, True])
+@virtual_time
+async def test_tasks_do_not_swap_their_uuids(node, new, has_drawn):
+    async def book(what):
+        await new.do(f"ask {what}")
+        await new.context.sleep(900)
+
+    async def save(what):
+        if not has_drawn:
+            await book(what)
+        id = str(new.context.uuid())
+        saved = await new.do(f"save {what}", Payee(id)) if not has_drawn else id
+        await book(what)
+        return id == saved
+
+    async def code():
+        return await asyncio.gather(*map(save, "ba" if new.is_new else "ab"))
+
+    assert await new.go(code, then=DAY) == ("paused" if has_drawn else [True, True])
+
+
+@pytest.mark.parametrize("in_task", [False, True])
+@pytest.mark.parametrize(("before", "after"), [("a1 b2", "b2"), ("a1 b2", "a3 b4"), ("a1", "c3")])
+@virtual_time
+async def test_a_lasting_client_may_get_a_new_key_but_not_the_outcome_of_another(node, new, before, after, in_task):
+    class Bank(Gateway):
+        def __init__(self, item, key):
+            super().__init__(item)
+            self._key = key
+
+    old_banks, new_banks = ([Bank(*one) for one in text.split()] for text in (before, after))
+
+    def banks_now():
+        return new_banks if new.is_new else old_banks
+
+    async def send(bank):
+        await new.context.step("send", bank.send)
+
+    async def code():
+        banks = banks_now()
+        for bank in banks:
+            await (asyncio.create_task(send(bank)) if in_task else send(bank))
+            await new.context.sleep(900)
+
+    assert await new.go(code, then=DAY) == ("paused" if after == "b2" else None)
+
+
+PAY = "pay"
+
+
+@pytest.mark.parametrize("way", ["computed", "constant", "helpers", "recursion", "handler", "generator", "unknown"])
+@virtual_time
+async def test_a_name_counts_as_used_once_only_if_the_code_shows_it(node, new, way, monkeypatch):
+    async def pay(name, items):
+        if items:
+            await new.do(name, Payee(items.pop(0)))
+            await new.context.sleep(900)
+
+    async def computed(items):
+        while items:
+            await pay(f"pay {DAY}", items)
+
+    async def constant(items):
+        await pay(PAY, items)
+        await pay(PAY, items)
+
+    async def once(items):
+        await pay("pay", items)
+
+    async def helpers(items):
+        await pay("pay", items)
+        await once(items)
+
+    async def recursion(items):
+        await pay("pay", items)
+        if items:
+            await recursion(items)
+
+    async def handler(items):
+        for text in "xy":
+            try:
+                int(text)
+            except ValueError:
+                await pay("pay", items)
+            await asyncio.sleep(0)
+
+    async def generator(items):
+        await pay("pay", items)
+        await asyncio.gather(*(pay("pay", items) for _ in items))
+
+    ways = {one.__name__: one for one in (computed, constant, helpers, recursion, handler, generator)}
+    monkeypatch.setattr(identity, "IS_KNOWN_PYTHON", way != "unknown")
+    assert await new.go(lambda: ways.get(way, once)([1, 2][new.is_new :])) == "paused"
+
+
+@pytest.mark.parametrize("way", ["method", "call"])
+@virtual_time
+async def test_a_method_uses_its_key_only_when_a_crash_would_leave_its_row(cluster, way):
+    @actor("Till")
+    class Till:
+        state: cluster.Balance
+
+        @workflow
+        async def flow(self):
+            commits.append(self.context.recorder.commits)
+            till = self if way == "method" else self.context.actor(Till, "other")
+            return [await self.context.step("charge", till.charge, card) for card in "ab"]
+
+        async def charge(self, card: str) -> bool:
+            return bool(step_key()) and (commits[-1].last is None or commits[-1].last.done())
+
+    commits = []
+    cluster.register(Till)
+    assert await cluster.actor(Till, "1").flow() == [True, True]
