@@ -46,7 +46,8 @@ class Receipts:
         """Commit changes with a receipt. passed: the key of the step that a stop passes. Raises as `Records.commit`."""
         records, activation = self._turns.records, self._turns.activation
         actor, epoch, version = activation.actor, activation.epoch, activation.version
-        arguments = render_arguments(["receipt", run.id, passed if isinstance(row, str) else row.to_bytes().decode()])
+        operation, text = ("stop", passed) if isinstance(row, str) else ("receipt", row.to_bytes().decode())
+        arguments = render_arguments([operation, run.id, text])
         later = [LaterCall(receipt_name(run, row), actor, WORKFLOW, arguments, records.now() + _DELAY)]
         for left in reversed(range(_ATTEMPTS)):
             own = Change(actor, epoch, version, version, later=later)

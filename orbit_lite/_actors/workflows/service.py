@@ -566,7 +566,7 @@ class Runs:
                     return await take_proposal(self.rows, self.start, proposal)
             case "once", str(key), str(method), list(values):
                 return await self._call_once(key, method, values)
-            case "receipt", str(id), _ if not await self.rows.is_open(id):
+            case "receipt" | "stop", str(id), _ if not await self.rows.is_open(id):
                 pass
             case "save", str(token) if token in self.savers:
                 await self.savers[token]()

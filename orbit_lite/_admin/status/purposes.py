@@ -16,6 +16,7 @@ _PURPOSES = {
     "resume": "resumes a paused run",
     "expire": "deletes an ended run",
     "receipt": "stands for a step that its run has not saved yet",
+    "stop": "stops a run once its step has ended",
     "once": "makes a call with an idempotency key",
     "children": "cancels the children of a run",
     "tick": "looks for free slots",
