@@ -266,7 +266,7 @@ def _may_repeat(request: Request, function: Any, loop: WorkflowLoop, variables: 
 @lru_cache(1024)
 def _outline(code: CodeType) -> tuple[Counter[str], list[range]]:
     """Return at how many places code has each text and each "name()", and the offsets that may be in loops."""
-    places, loops, lines, line, last = set(), [], {}, 0, ""
+    places, loops, lines, line, last, before = set(), [], {}, 0, "", 0
     cold = end = len(code.co_code)  # from 3.12 on, handlers come last, and jump back also where there is no loop
     for one in _pypy_instructions(code) if sys.implementation.name == "pypy" else dis.get_instructions(code):
         line = lines[one.offset] = (one.positions and one.positions[0]) or line
@@ -276,8 +276,8 @@ def _outline(code: CodeType) -> tuple[Counter[str], list[range]]:
             texts = [text for text in (one.argval if type(one.argval) is tuple else [one.argval]) if type(text) is str]
             places |= {(text + "()" * (one.opname != "LOAD_CONST"), one.positions) for text in texts}
         elif "JUMP" in one.opname and last not in ("RESUME", "CLEANUP_THROW") and one.argval < one.offset:
-            loops += [range(one.argval, one.offset)] * (one.offset < cold or lines[one.argval] < line)
-        last = last if one.opname == "EXTENDED_ARG" else one.opname
+            loops += [range(one.argval, one.offset)] * (one.offset < cold or lines[one.argval] <= max(line, before))
+        last, before = (last, before) if one.opname == "EXTENDED_ARG" else (one.opname, line)
     inner = [_outline(one)[0] for one in code.co_consts if type(one) is CodeType and one.co_name[0] == "<"]
     return sum(inner, Counter(name for name, _ in places)), loops and [*loops, range(cold, end)]
 

@@ -614,7 +614,9 @@ async def test_a_lasting_client_may_get_a_new_key_but_not_the_outcome_of_another
 PAY = "pay"
 
 
-@pytest.mark.parametrize("way", ["computed", "constant", "helpers", "recursion", "handler", "generator", "unknown"])
+@pytest.mark.parametrize(
+    "way", ["computed", "constant", "helpers", "recursion", "handler", "retry", "generator", "unknown"]
+)
 @virtual_time
 async def test_a_name_counts_as_used_once_only_if_the_code_shows_it(node, new, way, monkeypatch):
     async def pay(name, items):
@@ -650,11 +652,18 @@ async def test_a_name_counts_as_used_once_only_if_the_code_shows_it(node, new, w
                 await pay("pay", items)
             await asyncio.sleep(0)
 
+    async def retry(items):
+        while True:
+            try:
+                return await pay("pay", items) or 1 / (not items)
+            except ZeroDivisionError:
+                await asyncio.sleep(0)
+
     async def generator(items):
         await pay("pay", items)
         await asyncio.gather(*(pay("pay", items) for _ in items))
 
-    ways = {one.__name__: one for one in (computed, constant, helpers, recursion, handler, generator)}
+    ways = {one.__name__: one for one in (computed, constant, helpers, recursion, handler, retry, generator)}
     monkeypatch.setattr(identity, "IS_KNOWN_PYTHON", way != "unknown")
     assert await new.go(lambda: ways.get(way, once)([1, 2][new.is_new :])) == "paused"
 
