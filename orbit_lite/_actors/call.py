@@ -98,6 +98,7 @@ class ActorCall:
         "hold",
         "id",
         "is_accepted",
+        "is_delayed",
         "is_over",
         "is_reading",
         "jobs",
@@ -138,6 +139,8 @@ class ActorCall:
         #: Whether the call may run beside other readers. Set it before `Mailbox.admit`.
         self.is_reading = False
         self.is_accepted = False  # `Waits` watches it
+        #: For a call that awaits a run: returns whether load delays that run now.
+        self.is_delayed: Callable[[], bool] | None = None
         self.stage: Stage = SEEKING
         #: The running loop, if known: looking it up costs a system call.
         self.loop: asyncio.AbstractEventLoop | None = None

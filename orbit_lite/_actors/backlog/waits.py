@@ -37,18 +37,24 @@ def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
     )
 
 
+def awaits_run(call: ActorCall) -> bool:
+    """Return whether a call only waits for the end of a run."""
+    return call.method.endswith("$wait")
+
+
 class Detector(NamedTuple):
     """What the node's search for deadlocks lends, since it knows how to ask other nodes."""
 
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
     waits_here: Callable[[ActorCall], bool]
     waits_elsewhere: Callable[[ActorCall], Awaitable[bool]]
+    may_await_run: Callable[[ActorCall, float], bool]
 
 
 class Waits:
     """The calls of one attempt. limit, seconds: its own time limit, if any. `close` must follow."""
 
-    __slots__ = ("_calls", "_has_waited", "_is_closed", "_pause", "_timer", "lend", "limits")
+    __slots__ = ("_away", "_calls", "_given", "_is_closed", "_pause", "_timer", "lend", "limits")
 
     def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
         self.lend: Callable[..., Future[None]] | None = None  # `Queueing.keep_lending` for the step's run
@@ -56,11 +62,19 @@ class Waits:
         self._pause = _LONGEST_PAUSE if seconds is None else min(seconds / _LOOKS, _LONGEST_PAUSE)
         self._calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
         self._timer: asyncio.TimerHandle | None = None
-        self._has_waited = self._is_closed = False
+        self._away: list[ActorCall] = []  # those that waited on other nodes at the last look
+        self._given = 0.0  # seconds
+        self._is_closed = False
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether a call waits. Waits for runs are left out, since runs may await each other."""
+        waiting = [*self._away, *(call for call in self._calls if call.is_waiting)]
+        return not all(call.is_over or awaits_run(call) for call in waiting)
 
     def watch(self, call: ActorCall, seconds: float, detector: Detector) -> None:
         """Note a new call, with its time limit."""
-        if not self._is_closed and not call.method.endswith("$wait"):
+        if not self._is_closed:
             self._calls[call], call.is_accepted = None, True
             self._pause = min(self._pause, seconds / _LOOKS)
             if self._timer is None:
@@ -79,9 +93,13 @@ class Waits:
                 raise
             raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
 
+    def _watched(self, detector: Detector) -> list[ActorCall]:
+        calls = (call for call in self._calls if not call.is_over)
+        return [call for call in calls if not awaits_run(call) or detector.may_await_run(call, self._given)]
+
     def _look_later(self, detector: Detector, since: float) -> None:
         def look() -> None:
-            self._extend([*filter(detector.waits_here, self._calls)], loop.time() - since)
+            self._extend([*filter(detector.waits_here, self._watched(detector))], loop.time() - since)
             detector.spawn(self._ask(detector, since), "look at waiting calls")
 
         loop = asyncio.get_running_loop()
@@ -89,9 +107,9 @@ class Waits:
 
     async def _ask(self, detector: Detector, since: float) -> None:
         now = asyncio.get_running_loop().time()
-        has_waited = any(map(detector.waits_here, self._calls))
-        if waiting := [call for call in [*self._calls] if not call.is_over and await detector.waits_elsewhere(call)]:
-            self._extend(waiting, now - since, is_counted=has_waited)
+        has_waited = any(map(detector.waits_here, calls := self._watched(detector)))
+        self._away = [call for call in calls if not call.is_over and await detector.waits_elsewhere(call)]
+        self._extend(self._away, now - since, is_counted=has_waited)
         self._calls, self._timer = {call: limit for call, limit in self._calls.items() if not call.is_over}, None
         if self._calls:
             self._look_later(detector, now)
@@ -100,8 +118,9 @@ class Waits:
         """Extend the limits of these calls, of those that wait for them, and of the attempt unless `is_counted`."""
         if not waiting:
             return
-        if not self._has_waited:  # for the rest of the wait after the last look
-            self._has_waited, seconds = True, seconds + self._pause
+        if not self._given:  # for the rest of the wait after the last look
+            seconds += self._pause
+        self._given += seconds
         delayed, busy = {*waiting}, {call.reference for call in waiting}
         transactions = {call.transaction for call in waiting} - {None}  # their calls do not know who has made them
         for call, limit in reversed(self._calls.items()):
@@ -116,7 +135,7 @@ class Waits:
     def busy_actor(self) -> AddressableReference | None:
         """An actor for which a call waits here, or has had to wait on another node."""
         calls = (call for call in self._calls if not call.is_over)
-        return next((call.reference for call in calls if call.is_waiting or (call.away and self._has_waited)), None)
+        return next((call.reference for call in calls if call.is_waiting or (call.away and self._given)), None)
 
     def close(self) -> None:
         """Note the end of the attempt. Tasks that it has left behind get no more time."""

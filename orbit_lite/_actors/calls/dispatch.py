@@ -18,7 +18,7 @@ from functools import cached_property, partial
 from time import monotonic
 from typing import Any, TypeVar
 
-from orbit_lite._actors.backlog.waits import SPARE, Detector, Waits, current_waits, has_spare_time
+from orbit_lite._actors.backlog.waits import SPARE, Detector, Waits, awaits_run, current_waits, has_spare_time
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
@@ -101,7 +101,8 @@ class Dispatcher:
         self.stats = CallStats()
         self._cells, self._in_flight, self._ownership = population.cells, around.in_flight, around.ownership
         self._queries = around.queries
-        self._detector = Detector(around.deadlocks.spawn, around.deadlocks.waits_here, around.deadlocks.waits_elsewhere)
+        search = around.deadlocks
+        self._detector = Detector(search.spawn, search.waits_here, search.waits_elsewhere, search.may_await_run)
         self._transactions = transactions
         self._invoker = invoker
         self._backoff = backoff
@@ -319,7 +320,9 @@ class Dispatcher:
         if caller is not None and not caller.is_over:
             call.caller = caller
         self._in_flight.add(call)
-        if (waits := current_waits.get()) is not None and timeout > 0.9 * self._time_limit(reference):
+        if (waits := current_waits.get()) is not None and (
+            timeout > 0.9 * self._time_limit(reference) or awaits_run(call)
+        ):
             waits.watch(call, timeout, self._detector)  # a shorter limit is its caller's choice, and stands
         return call
 
@@ -377,7 +380,7 @@ class Dispatcher:
     ) -> Any:
         """Run a call of which an earlier attempt may have run, and may have ended its node."""
         try:
-            await probation.admit(call)
+            await probation.admit(call, is_busy=bool(cell.mailbox.current or cell.mailbox.holder))
             if self._cells.get(cell.reference) is not cell or not cell.may_run():
                 raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
             work: Coroutine[Any, Any, Any]

@@ -163,6 +163,11 @@ class Mailbox:
         return True
 
     @property
+    def has_steps(self) -> bool:
+        """Whether a call of a step or a transaction waits."""
+        return any(call.transaction or step_of(call.identify()) for call in self._waiting)
+
+    @property
     def has_plain_calls(self) -> bool:
         """Whether any running or waiting call is outside a transaction, or of one that older ones cannot wound."""
         if self.current is not None if self.holder is None else self.holder.id.startswith(STEP_CALL):

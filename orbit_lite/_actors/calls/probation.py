@@ -33,7 +33,7 @@ from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.idempotency import is_from_key
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
-from orbit_lite.model import Attempt, ChangeSet, NodeId, Records
+from orbit_lite.model import AddressableReference, Attempt, ChangeSet, NodeId, Records
 from orbit_lite.model._retries import GIVEN_UP
 from orbit_lite.model.records import is_scheduled
 
@@ -46,6 +46,8 @@ _PATIENCE, _PAUSE = 20.0, 0.25
 #: Other lives with open marks in a row after which a call is refused whatever the verdicts say: a task of it may be to
 #: blame. An open mark of this life is that of an attempt which still waits or runs.
 _MOST_OPEN = 3
+#: The same with the lives in which a step or scheduled call came behind others, so that it may only have waited.
+_MOST_BEHIND = 10
 #: Seconds of one step from which its call is to blame if the lease has ended meanwhile.
 _LONG_STEP = 0.5
 #: Lives and guilty calls that a node remembers.
@@ -88,6 +90,7 @@ class Probation:
         self._marks: dict[ActorCall, _Mark] = {}
         self._running: dict[ActorCall, str] = {}
         self._blamed: set[ActorCall] = set()
+        self._arriving: set[AddressableReference] = set()  # the actors for which a mark is being left
 
     # ------------------------------------------------------------ evidence
 
@@ -145,35 +148,40 @@ class Probation:
             return call.attempt is Attempt.IF_DURABLE
         return bool(call.id)
 
-    async def admit(self, call: ActorCall) -> None:
+    async def admit(self, call: ActorCall, *, is_busy: bool = False) -> None:
         """Leave the attempt's mark; `end` must follow. Raises InvocationFailed if it must not run, or OrbitError."""
         call.enter(Stage.SEEKING)
+        is_behind = call.is_accepted and (is_busy or call.reference in self._arriving)
+        self._arriving.add(call.reference)
         try:
-            self._marks[call] = await self._admit(call, _key(call))
+            self._marks[call] = await self._admit(call, _key(call), is_behind)
         except BaseException as error:
             if call.was_cut() and call.ending is not None:
                 raise call.ending from error
             if isinstance(error, OrbitError) and not isinstance(error, InvocationFailed):
                 error.executed = Executed.NO
             raise
+        finally:
+            self._arriving.discard(call.reference)
 
-    async def _admit(self, call: ActorCall, key: str) -> _Mark:
-        number, lives = 0, set[str]()  # those of the last open marks
+    async def _admit(self, call: ActorCall, key: str, is_behind: bool) -> _Mark:
+        number, lives = 0, dict[str, bool]()  # those of the last open marks, and whether it came first in them
         last_id, last = "", dict[str, str]()
         attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a scheduled call has a new id
         while True:
             mark = _Mark(key, number, self._records.index)
             if (known := await self._records.recall(mark.id)) is not None:
                 last_id, last, number = mark.id, json.loads(known.result or "{}"), number + 1
-                lives = lives | {last["life"]} if "life" in last else set()
+                lives = lives | {last["life"]: "behind" not in last} if "life" in last else {}
             elif last.get("refused") == attempt and not await self._is_answered(call):
                 _log.error("%s: %s", call, (refusal := _refusal(call, last["reason"])).reason)
                 raise refusal
-            elif lives and (reason := await self._objection(call, last, last_id, len(lives - {self._life}))):
+            elif lives and (reason := await self._objection(call, last, last_id, lives)):
                 await self._take(mark, {"refused": attempt, "reason": reason})  # a late answer may still precede it
             else:
                 self._write()  # so that the next life knows this one
-                if await self._take(mark, {"node": str(self._node_id), "life": self._life}):
+                content = {"node": str(self._node_id), "life": self._life}
+                if await self._take(mark, content | {"behind": ""} if is_behind else content):
                     return mark
 
     def _leave(self, mark: _Mark, content: dict[str, str]) -> Awaitable[None]:
@@ -196,7 +204,7 @@ class Probation:
         """Return whether an attempt has taken effect after all, so that the call only fetches its answer."""
         return call.transaction is None and await self._records.answer(call.reference, call.id) is not None
 
-    async def _objection(self, call: ActorCall, last: dict[str, str], mark: str, losses: int) -> str:
+    async def _objection(self, call: ActorCall, last: dict[str, str], mark: str, lives: dict[str, bool]) -> str:
         """Return why the call must not run after an attempt that has left its mark open; empty: it may."""
         if await self._is_answered(call):
             return ""
@@ -215,7 +223,9 @@ class Probation:
             return f"after one attempt was lost, the next has blocked or ended node {node}"
         if is_guilty is None:
             return f"two attempts were lost, and node {node} cannot tell whether the call was the cause"
-        return f"{losses + 1} attempts were lost with their nodes" if losses >= _MOST_OPEN else ""
+        lost = [came_first for life, came_first in lives.items() if life != self._life]
+        is_suspect = sum(lost) >= _MOST_OPEN or len(lost) >= _MOST_BEHIND
+        return f"{len(lost) + 1} attempts were lost with their nodes" if is_suspect else ""
 
     # ------------------------------------------------------------ during and after an attempt
 

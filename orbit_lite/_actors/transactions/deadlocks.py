@@ -41,6 +41,8 @@ _MOST_LOOKS = 20
 _PER_CALL = 2e-5
 #: Maximum waits that a search follows.
 _LONGEST = 32
+#: Seconds for which a method may keep its actor while it awaits delayed runs.
+_FOR_RUNS = 3_600.0
 #: The numbers of a trail's first wait if it is a question, which ends no call: whether a call leads to any wait, or to
 #: a cycle. Both also follow the calls of a method's tasks, for which it may or may not wait.
 _ANY_WAIT, _ANY_CYCLE = 0, 1
@@ -190,7 +192,7 @@ class DeadlockDetector:
     async def _follow(self, call: ActorCall | Forwarded, trail: Trail) -> Trail | None:
         if call.away is not None:
             return None if self.others is None else await self.others.follow(call.away, call.id, trail)
-        if _asks(trail, _ANY_WAIT) and (call.is_waiting or call.stage is Stage.WAITING):
+        if _asks(trail, _ANY_WAIT) and (call.is_waiting or call.is_delayed or call.stage is Stage.WAITING):
             return trail if self.waits_here(call) else None
         if call.stage is Stage.WAITING:
             wait = Wait(call.reference, call.waits_since, self.node_id, id(call), call.transaction)
@@ -228,7 +230,17 @@ class DeadlockDetector:
     def waits_here(self, call: ActorCall) -> bool:
         """Return whether a call waits on this node, unless perhaps for ever: then its time limit must end it."""
         look = None if (actor := self.cells.get(call.reference)) is None else self._looks.get(actor)
-        return call.is_waiting and not (look is not None and look.is_stuck)
+        is_waiting = call.is_waiting if call.is_delayed is None else call.is_delayed()
+        return is_waiting and not (look is not None and look.is_stuck)
+
+    def may_await_run(self, call: ActorCall, seconds: float) -> bool:
+        """Return whether a wait for a run may go on. No trail leads through runs, and one may need a caller's actor."""
+        while (caller := call.parent or call.caller) is not None:
+            call, actor = caller, self.cells.get(caller.reference)
+            is_held = actor is not None and call in actor.mailbox.running
+            if actor is not None and is_held and (seconds > _FOR_RUNS or actor.mailbox.has_steps):
+                return False
+        return True
 
     def _question(self, goal: AddressableReference, number: int) -> Trail:
         """Return a trail whose first wait is the latest, and so the victim of any cycle."""

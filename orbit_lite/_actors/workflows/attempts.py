@@ -150,7 +150,7 @@ class StepAttempt:
         current_call.set(call)
         activation.workflows.launchers.enter(owner.run.launcher)
         current_workflow.set(activation.turns)
-        limit = asyncio.Timeout(None)
+        limit = self._limit = asyncio.Timeout(None)
         self._waits = Waits(limit, step.timeout)
         if owner.run.ticket or owner.run.parent:
             self._waits.lend = partial(Queueing(activation).keep_lending, owner.run)
@@ -185,6 +185,11 @@ class StepAttempt:
         """For which busy actor it waits, if any."""
         actor = self._in_line_for or self._waits.busy_actor
         return "" if actor is None else f"the {self._request} waits in the backlog of {quote(str(actor))}"
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether it waits for an actor now: before it has begun, or in a call."""
+        return self._waits.is_delayed or (self._step.place is not Place.OUTSIDE and self._limit.when() is None)
 
     def _identify(self, call: ActorCall) -> None:
         """Give the step's own calls the ids that they had before a crash, as a retried method does."""

@@ -17,6 +17,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context
+from functools import partial
 from hashlib import sha256
 from threading import get_ident
 from typing import Any, TypeVar, cast
@@ -71,7 +72,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.fast import FAST
-from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, ChangeSet, Json, LaterCall
+from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, ChangeSet, Json, JsonText, LaterCall
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE, delivery_of
@@ -180,6 +181,8 @@ class Workflows:
         if operation == "wait" and self.is_draining:
             cell.life.close_unused()
             raise DrainingError("the node is shutting down: wait for the run on another one")
+        if operation == "wait":
+            call.is_delayed = partial(_is_delayed, cell, call, call.arguments)
         try:
             may_pass = not cell.mailbox.is_idle and call.transaction is None
             if may_pass and (asked := _urgent_request(call)) is not None:
@@ -201,6 +204,7 @@ class Workflows:
                 timer.cancel()
             return result if view is None else give(view, "the result")
         finally:
+            call.is_delayed = None
             if (end := self.waits.pop(call, None)) is not None:
                 end.cancel()
 
@@ -284,6 +288,19 @@ async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
         raise
 
 
+def _is_delayed(cell: Cell, call: ActorCall, arguments: JsonText | tuple[Json, ...]) -> bool:
+    """Return whether load delays the run that a call awaits. Its id is the first argument."""
+    try:
+        id = next(iter(arguments if isinstance(arguments, tuple) else parse_arguments(arguments)), None)
+    except OrbitError:  # the call fails in its turn
+        return False
+    if (runs := _runs_in(cell)) is None or not isinstance(id, str):
+        return call.is_waiting
+    if (execution := runs.executions.get(id)) is not None and execution.under_way:
+        return any(attempt.is_delayed for attempt in execution.under_way)
+    return id in runs.queued or call.is_waiting
+
+
 def _release(end: asyncio.Future[_View | None], view: _View | None = None) -> None:
     """End the wait of a caller. Without a view, it asks again."""
     if not end.done():
@@ -310,6 +327,7 @@ class Runs:
         self.is_closed = False  # the activation has ended, or ends now
         self.executions: dict[str, Execution] = {}
         self.waiters: dict[str, dict[asyncio.Future[_View | None], None]] = {}
+        self.queued: set[str] = set()  # the runs with waiters that are queued
         self.savers: dict[str, Callable[[], Awaitable[None]]] = {}
         self.workflows = workflows
         self.cell, self.turns, self.rows = turns.host, turns, RunRows(turns)
@@ -522,6 +540,9 @@ class Runs:
                 return Steering(self).spread(operation, run.id, run.view())
         if waits and run.status not in ENDED and not self.workflows.is_draining:
             self._add_waiter(call, run.id)
+            call.is_delayed = partial(_is_delayed, self.cell, call, (run.id,))
+            if run.status == "queued":
+                self.queued.add(run.id)
         return await self._status(run) if operation == "status" else run.view()
 
     async def _status(self, run: RunRow) -> _View:
@@ -686,6 +707,7 @@ class Runs:
         if get_ident() != self.turns.thread:
             self.cell.loop.call_soon_threadsafe(self._begin, id, context=Context())
         elif id not in self.executions and not self.is_closed:
+            self.queued.discard(id)
             self.executions[id] = Execution(self, id, is_new=is_new, was_lost=was_lost)
 
     # ------------------------------------------------------------ signals
@@ -737,6 +759,7 @@ class Runs:
             del self.waiters[id][end]
             if not self.waiters[id]:
                 del self.waiters[id]
+                self.queued.discard(id)
 
         end = self.workflows.waits[call] = self.cell.loop.create_future()
         self.waiters.setdefault(id, {})[end] = None

@@ -1,0 +1,91 @@
+"""The time by which load delays a run does not count against a step or scheduled call that awaits it."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from orbit_lite import InvocationFailed, Queue, actor, workflow
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+
+begun = Counter()
+
+
+@actor("Clerk")
+class Clerk:
+    async def work(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    @workflow(queue=Queue("desk", concurrency=1))
+    async def queued(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    @workflow
+    async def behind(self, seconds: float) -> None:
+        await self.context.step("work", self.context.actor(Clerk, "hot").work, seconds, timeout=100)
+
+    @workflow
+    async def own(self, seconds: float) -> None:
+        await self.context.step("work", self.work, seconds, timeout=100)
+
+    async def work_here(self) -> None:
+        begun[self.context.node_id.key] += 1
+        await asyncio.sleep(1)
+
+    async def pass_on(self) -> None:
+        await self.context.actor(Clerk, "hot").work_here()
+
+    @workflow
+    async def nested(self) -> None:
+        await self.context.step("work", self.pass_on)
+
+    async def ask(self, way: str, key: int, seconds: float) -> None:
+        begun[key] += 1
+        await getattr(self.context.actor(Clerk, f"for {key}"), way)(seconds)
+        begun["ended"] += 1
+
+    async def plan(self, way: str, key: int) -> None:
+        self.context.later("ask", way, key, 0)
+
+    @workflow
+    async def order(self, way: str, key: int, seconds: float = 0) -> None:
+        await self.context.step("ask", self.ask, way, key, seconds, timeout=10)
+
+
+@pytest.fixture(params=[MemoryNode, pytest.param(MemoryCluster, marks=pytest.mark.slow)])
+def orbit(request):
+    begun.clear()
+    return request.param(actors=[Clerk])
+
+
+@pytest.mark.parametrize("way", ["queued", "behind"])
+@virtual_time
+async def test_a_delayed_run_is_awaited_and_started_once(orbit, way):
+    await orbit.launch(getattr(orbit.actor(Clerk, "first"), way), 45)
+    await asyncio.sleep(1)
+    for key in range(3):
+        await orbit.actor(Clerk, key).plan(way, key)
+    await asyncio.gather(*(orbit.actor(Clerk, key).order(way, key) for key in range(3, 6)))
+    await asyncio.sleep(3)
+    assert begun == dict.fromkeys(range(6), 1) | {"ended": 6}
+
+
+@pytest.mark.parametrize(("key", "way"), [(0, "queued"), (0, "behind"), (0, "own"), ("hot", "behind")])
+@virtual_time
+async def test_a_run_that_is_slow_or_needs_its_waiter_meets_the_limit(orbit, key, way):
+    run = await orbit.launch(orbit.actor(Clerk, key).order, way, 0, 0 if key else 90)
+    with pytest.raises(InvocationFailed, match="did not end in 10 s"):
+        await run.result(timeout=20)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("orbit", [MemoryCluster], indirect=True)
+@virtual_time
+async def test_calls_that_wait_for_a_busy_actor_outlast_kills(orbit):
+    runs = [await orbit.launch(orbit.actor(Clerk, key).nested) for key in range(24)]
+    for _ in range(5):
+        begun.clear()
+        while begun.total() < 3:
+            await asyncio.sleep(0.5)
+        orbit.restart([*begun][-1])
+    await asyncio.gather(*(run.result(timeout=100) for run in runs))
