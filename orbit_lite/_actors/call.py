@@ -139,7 +139,7 @@ class ActorCall:
         #: Whether the call may run beside other readers. Set it before `Mailbox.admit`.
         self.is_reading = False
         self.is_accepted = False  # `Waits` watches it
-        #: For a call that awaits a run: returns whether load delays that run now.
+        #: For a call that awaits a run, or room on a node: returns whether load delays it now.
         self.is_delayed: Callable[[], bool] | None = None
         self.stage: Stage = SEEKING
         #: The running loop, if known: looking it up costs a system call.

@@ -129,7 +129,7 @@ class ActorSystem(Dispatcher):
             registry,
             config,
             in_flight,
-            Places(config.max_addressables),
+            Places(config.max_addressables, self._workflows.is_working),
             tasks.spawn,
             lambda cell: self._population.forget(cell),  # noqa: PLW0108  # it does not exist yet
             Ownership(node_id, directory),
@@ -247,7 +247,9 @@ class ActorSystem(Dispatcher):
     async def make_room(self) -> int:
         """Deactivate the least recently used idle actors, to make room for others: 1% of the limit."""
         places = self._population.around.places
-        return await self._population.retire(list(islice(places.idle, max(1, places.limit // 100))))
+        resting = (cell for cell in places.idle if not self._workflows.is_working(cell))
+        count = max(1, places.limit // 100)
+        return await self._population.retire([*islice(resting, count)] or [*islice(places.idle, count)])
 
     async def leave(self, timeout: float) -> None:
         """End all actors, each when its calls are done; wait at most `timeout` seconds. New calls restart them."""

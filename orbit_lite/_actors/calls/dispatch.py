@@ -27,7 +27,7 @@ from orbit_lite._actors.calls.failures import failure_kind
 from orbit_lite._actors.calls.fairness import Fairness
 from orbit_lite._actors.calls.handoff import values_of
 from orbit_lite._actors.calls.home_loop import HomeLoop
-from orbit_lite._actors.calls.in_flight import Forwarded
+from orbit_lite._actors.calls.in_flight import CALL_SIZE, Forwarded
 from orbit_lite._actors.calls.locator import Locator
 from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.probation import Probation
@@ -49,6 +49,7 @@ from orbit_lite.errors import (
     IndexNotReady,
     LeaseExpired,
     OrbitError,
+    OverloadedError,
     StorageError,
     TimeoutError,
     quote,
@@ -67,6 +68,7 @@ from orbit_lite.model import (
     Sink,
 )
 from orbit_lite.model._retries import Caller, Retries
+from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry import OTHER_METHOD, CallStats
 
@@ -79,6 +81,8 @@ _AnySink = Callable[[Any], Awaitable[None]]
 _LARGE = 4_096
 #: For speed: see `mailbox.IDLE`.
 _IF_DURABLE = Attempt.IF_DURABLE
+#: How often a call of accepted work asks again for room on a full node: for about six minutes.
+_TRIES_FOR_ROOM = 100
 
 
 class Dispatcher:
@@ -101,6 +105,9 @@ class Dispatcher:
         self.stats = CallStats()
         self._cells, self._in_flight, self._ownership = population.cells, around.in_flight, around.ownership
         self._queries = around.queries
+        #: The steps, and the scheduled calls, that may be under way at once. They leave room for the calls they make.
+        self._most_accepted = max(1, min(around.places.limit // 4, around.config.call_memory_bytes // (8 * CALL_SIZE)))
+        self._scheduled = 0
         search = around.deadlocks
         self._detector = Detector(search.spawn, search.waits_here, search.waits_elsewhere, search.may_await_run)
         self._transactions = transactions
@@ -207,6 +214,10 @@ class Dispatcher:
             await self._gate.wait()
         reference, method, call, began = request.reference, request.method, None, monotonic()
         waits = None
+        if is_delivery := current_waits.get() is not None and method != WORKFLOW and bool(delivery_of(request.call_id)):
+            if self._scheduled >= self._most_accepted:
+                raise OverloadedError(f"{self._scheduled} scheduled calls are under way")
+            self._scheduled += 1
         if timeout is not None and has_spare_time(request, timeout) and current_waits.get() is None:
             current_waits.set(waits := Waits())
             if request.transaction is None:  # else only the coordinator sees the waits of its calls
@@ -237,6 +248,8 @@ class Dispatcher:
         finally:
             if call is not None:
                 self._in_flight.remove(call)
+            if is_delivery:
+                self._scheduled -= 1
             if waits is not None:
                 waits.close()
                 current_waits.set(None)
@@ -319,10 +332,9 @@ class Dispatcher:
         call.deadline, call.arguments, call.loop = deadline, arguments, loop
         if caller is not None and not caller.is_over:
             call.caller = caller
-        self._in_flight.add(call)
-        if (waits := current_waits.get()) is not None and (
-            timeout > 0.9 * self._time_limit(reference) or awaits_run(call)
-        ):
+        waits = current_waits.get()
+        self._in_flight.add(call, waits is not None and caller is not None)
+        if waits is not None and (timeout > 0.9 * self._time_limit(reference) or awaits_run(call)):
             waits.watch(call, timeout, self._detector)  # a shorter limit is its caller's choice, and stands
         return call
 
@@ -452,6 +464,17 @@ class Dispatcher:
         Only a call that has failed on its way is retried: an error of the actor's cell, or of the first search for
         its home, stands.
         """
+        has_no_room = isinstance(error, OverloadedError) and error.executed is Executed.NO and not had_cell
+        if has_no_room and call.is_accepted and retries.pauses < _TRIES_FOR_ROOM:
+            retries.pauses += 1
+            self._in_flight.take_back(call)
+            call.is_delayed = lambda: True
+            try:
+                await asyncio.sleep(min(0.1 * retries.pauses, 5.0))
+            finally:
+                call.is_delayed = None
+            if call.ending is None and self._loop.time() < call.deadline:
+                return
         was_sent = call.away is not None and call.stage is not Stage.RUNNING
         is_on_its_way = _follows_actor(call, error) or was_sent or (retries.doubt is not None and not had_cell)
         pause = retries.after(error, self._loop.time(), random.random()) if is_on_its_way else None

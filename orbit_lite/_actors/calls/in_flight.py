@@ -60,10 +60,13 @@ class InFlight:
     def __iter__(self) -> Iterator[ActorCall]:
         return iter(list(self._calls))
 
-    def add(self, call: ActorCall) -> None:
-        """Add a call; `remove` must follow. Raises OverloadedError when all calls together hold too much memory."""
+    def add(self, call: ActorCall, is_begun: bool = False) -> None:
+        """Add a call; `remove` must follow. Raises OverloadedError when all calls together hold too much memory.
+
+        is_begun: it is part of accepted work that has begun here, and that frees its memory only by going on.
+        """
         size = call.size + CALL_SIZE
-        if size * 2 > self._memory - self._held:
+        if size * 2 > self._memory - self._held and not (is_begun and size * 2 <= self._memory):
             raise self._full(size)
         call.size = size
         self._held += size

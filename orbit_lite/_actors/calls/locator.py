@@ -129,7 +129,7 @@ class Locator:
             if (cell := self._population.open(actor_type, call.reference)) is not None:
                 return cell
             call.stage = Stage.CROWDED
-            await self._population.make_room()
+            await self._population.make_room(call)
 
     async def _route(self, call: ActorCall, is_hosted: bool, forwards: int) -> Forward | None:
         """Return the node to forward the call to; None: run it here, as this node may run the actor now."""

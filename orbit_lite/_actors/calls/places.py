@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import Generic, TypeVar
 
 __all__ = ["Places"]
@@ -18,6 +19,8 @@ _FILL_TIME = 60.0
 #: Minimum rate of new actors per second, and minimum burst after a pause.
 _LEAST_PACE = 100.0
 _LEAST_BURST = 100
+#: Working actors that one eviction passes over at most.
+_MOST_SPARED = 1_000
 
 _T = TypeVar("_T")
 
@@ -25,7 +28,8 @@ _T = TypeVar("_T")
 class Places(Generic[_T]):
     """limit: the maximum number of actors. idle: evictable actors, least recently used first."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, is_working: Callable[[_T], bool] = lambda _: False) -> None:
+        self.is_working = is_working
         self.limit = limit
         self.idle: OrderedDict[_T, None] = OrderedDict()
         self._interval = 1.0 / max(_LEAST_PACE, limit / _FILL_TIME)
@@ -46,5 +50,9 @@ class Places(Generic[_T]):
         return max(0.0, due - now)
 
     def oldest(self) -> _T | None:
-        """Return the least recently used idle actor; None when none is idle."""
+        """Return the least recently used idle actor, if possible one without a running step; None: none is idle."""
+        for _ in range(min(len(self.idle), _MOST_SPARED)):
+            if not self.is_working(actor := next(iter(self.idle))):
+                break
+            self.idle.move_to_end(actor)
         return next(iter(self.idle), None)

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import islice
 
+from orbit_lite._actors.backlog.waits import awaits_run
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
 from orbit_lite._actors.registry import ActorType
@@ -18,6 +19,8 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.identifiers import actor_caches
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import delivery_of
 
 __all__ = ["HOOKS_AT_ONCE", "Population"]
 
@@ -82,12 +85,15 @@ class Population:
         await asyncio.sleep(delay)
         return True
 
-    async def make_room(self) -> None:
+    async def make_room(self, call: ActorCall) -> None:
         """Deactivate the least recently used idle actor, unless room has opened up."""
         async with self._evictions:
             if len(self.cells) < self._places.limit:
                 return
             oldest = self._places.oldest()
+            can_wait = self._leaving or awaits_run(call) or (call.method == WORKFLOW and delivery_of(call.id))
+            if oldest is not None and can_wait and self._places.is_working(oldest):
+                oldest = None  # its step would run again
             if oldest is not None and (hook := oldest.life.retire()) is not None:
                 self._leaving.add(hook)
                 hook.add_done_callback(self._leaving.discard)

@@ -263,6 +263,10 @@ class StepAttempt:
             finally:
                 activation.step_in_turn = ""
 
+        if workflows.steps >= activation.system._most_accepted:
+            self._is_put_off = True
+            raise OverloadedError(f"{workflows.steps} other steps are under way on its node")
+        workflows.steps += 1
         try:
             while await self._admit():
                 if step.place is Place.CALL:
@@ -274,6 +278,7 @@ class StepAttempt:
                     await activation.turn(in_turn, is_durable=True)
                     return
         finally:
+            workflows.steps -= 1
             slots.leave()
 
     async def _admit(self) -> bool:

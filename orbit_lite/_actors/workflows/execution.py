@@ -56,6 +56,7 @@ from orbit_lite.model._actor_text import actor_to_text
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
+    from orbit_lite._actors.workflows.telemetry import Telemetry
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -110,7 +111,7 @@ class Execution:
 
     def __init__(self, activation: Runs, id: str, *, is_new: bool, was_lost: bool) -> None:
         self.activation = activation
-        self.observer = activation.workflows.observer
+        self.observer: Telemetry = activation.workflows.observer
         self.since = activation.now()
         self.is_parked = False
         self._id = id
@@ -218,7 +219,7 @@ class Execution:
         activation, in_flight = self.activation, self.activation.cell.around.in_flight
         presence = _Presence(activation.system, activation.cell.reference, f"run {self._id}")
         presence.stop, presence.stage = self.stop, RUNNING
-        in_flight.add(presence)
+        in_flight.add(presence, is_begun=True)
         try:
             if self._is_new and (run := activation.rows.accepted_run(self._id)) is not None:
                 self._take_up(run, [])

@@ -27,7 +27,16 @@ from orbit_lite._values.arguments import json_copy, parse_result, split_stamps
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, limit_of
-from orbit_lite.errors import Executed, InvocationFailed, OrbitError, ParseError, TimeoutError, WorkflowCancelled, quote
+from orbit_lite.errors import (
+    Executed,
+    InvocationFailed,
+    OrbitError,
+    OverloadedError,
+    ParseError,
+    TimeoutError,
+    WorkflowCancelled,
+    quote,
+)
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._limits import LONGEST_RUN_ID
 
@@ -37,6 +46,8 @@ _Result = TypeVar("_Result")
 
 #: Seconds for one call that waits for a run, at first and at most. The node answers after half of them.
 _FIRST_WAIT, _LONGEST_WAIT = 60.0, 3_600.0
+#: Seconds within which its answer is early, and the longest pause after many such answers.
+_EARLY, _LONGEST_PAUSE = 0.5, 10.0
 #: Seconds for a cancellation to reach all descendants, by default.
 _SPREADING = 300.0
 
@@ -183,6 +194,7 @@ class Target:
     async def end_of(self, id: str) -> dict[str, Any]:
         """Wait until a run has ended, and return `RunRow.view`."""
         limit, clock = _FIRST_WAIT, asyncio.get_running_loop().time
+        early = 0  # answers in a row that came early: on a full node, waiters evict each other's actors
         while True:
             began = clock()
             try:
@@ -191,6 +203,11 @@ class Target:
             except TimeoutError:  # the call needs a turn, and a step may keep the actor busy for longer
                 if clock() - began < 0.9 * limit:  # an outer limit has ended it
                     raise
+            except OverloadedError:
+                pass
+            early = early + 1 if clock() - began < _EARLY else 0
+            if early > 2:
+                await asyncio.sleep(min(0.01 * early**3, _LONGEST_PAUSE))
             limit = min(2 * limit, _LONGEST_WAIT)
 
 

@@ -116,6 +116,8 @@ class Workflows:
         self.is_draining = False
         #: For the steps that need a turn of their own actor, and for those that lock another one.
         self.turns, self.locks = Admission(1, 1), Admission(4, 8)
+        #: How many steps wait for actors or use them.
+        self.steps = 0
         self._pace, self._paced = asyncio.Lock(), 0
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
@@ -363,7 +365,7 @@ class Runs:
             call = ActorCall(self.system, cell.reference, WORKFLOW)
             call.arguments, call.loop, call.deadline = (begin,), cell.loop, math.inf  # type: ignore[assignment]
             try:
-                in_flight.add(call)
+                in_flight.add(call, is_begun=True)
                 try:
                     cell.workflow_calls += 1
                     return await (serving.run_saved if is_durable else serving.run_turn)(cell, call, json_copy, None)

@@ -85,7 +85,7 @@ async def test_calls_that_wait_for_a_busy_actor_outlast_kills(orbit):
     runs = [await orbit.launch(orbit.actor(Clerk, key).nested) for key in range(24)]
     for _ in range(5):
         begun.clear()
-        while begun.total() < 3:
+        while begun.total() < 3:  # noqa: ASYNC110  # in virtual time
             await asyncio.sleep(0.5)
         orbit.restart([*begun][-1])
     await asyncio.gather(*(run.result(timeout=100) for run in runs))
