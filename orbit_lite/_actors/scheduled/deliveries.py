@@ -237,9 +237,8 @@ class Deliveries:
             is_dormant = (
                 isinstance(error, AddressableNotFound) and actor_from_text(actor).addressable_type == QUEUE_TYPE
             )
-            if is_dormant or (
-                isinstance(error, OverloadedError) and error.executed is Executed.NO
-            ):  # that was no attempt
+            is_refused = isinstance(error, OverloadedError) and error.executed is Executed.NO
+            if is_dormant or is_refused:  # that was no attempt
                 pause = min(max((self._now() - call.due_ms) // 2, _SOONEST_MS), _LATEST_MS)
                 update.at_ms, update.attempts, update.problem = self._now() + pause, call.attempts, call.problem
             else:
