@@ -213,7 +213,8 @@ class Ticker:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["shards", "postgres"])
-async def test_a_real_node_keeps_its_times_through_a_restart(request, tmp_path, kind):
+async def test_a_real_node_keeps_its_times_through_a_restart(request, tmp_path, kind, monkeypatch):
+    monkeypatch.syspath_prepend(request.config.rootpath)  # each shard imports this module
     options = {"shards": 2} if kind == "shards" else {"state": request.getfixturevalue("database_url")}
     fired = []
     for _ in range(2):
