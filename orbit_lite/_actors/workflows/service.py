@@ -96,6 +96,8 @@ _FIRST_LOOK, _LONGEST_LOOK = 2_000, 15_000
 _PER_WAITING = 5
 #: Waiting steps from which launches are answered one at a time, and the most answers that wait for that.
 _LONG_BACKLOG, _MOST_PACED = 100, 256
+#: Seconds for which such an answer waits at most.
+_LONGEST_PACE = 2.0
 #: Seconds before a turn asks again for a place in a full mailbox.
 _PAUSE = 0.05
 #: Seconds after which a call that asks about a run, or stops it, passes a step that holds the actor.
@@ -194,7 +196,9 @@ class Workflows:
             if (end := self.waits.get(call)) is None:
                 is_launch = operation == "start" and call.transaction is None
                 if is_launch and self.backlog >= _LONG_BACKLOG and self._paced < _MOST_PACED:
-                    await _while_running(call, self._give_way())
+                    with suppress(TimeoutError, OrbitError):  # the run is accepted, and its launcher must hear that
+                        async with asyncio.timeout(min((call.deadline - cell.loop.time()) / 4, _LONGEST_PACE)):
+                            await _while_running(call, self._give_way())
                 if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
                     runs.rest()
                 return result

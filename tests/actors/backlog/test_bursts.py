@@ -176,3 +176,13 @@ async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeyp
     await orbit.actor(Stock, 1).take(0)
     assert not launches[-1].done()
     await asyncio.gather(*launches)
+
+
+@pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
+@pytest.mark.parametrize("timeout", [0.2, 30])
+@virtual_time
+async def test_a_launcher_that_gives_way_still_gets_its_answer_in_time(orbit, monkeypatch, timeout):
+    monkeypatch.setattr("orbit_lite._actors.workflows.service._LONG_BACKLOG", 0)
+    monkeypatch.setattr("orbit_lite._actors.workflows.service.Workflows._give_way", lambda _: asyncio.sleep(60))
+    run = await orbit.launch(orbit.actor(Order, 0, timeout=timeout).buy, "call", 0)
+    assert await run.result() == 1
