@@ -7,10 +7,11 @@ import asyncio
 import json
 import re
 import shutil
+import sqlite3
 import subprocess
 import time
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from itertools import cycle
 
 import pytest
@@ -222,6 +223,11 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
         await restart(NEW)
         await cluster.ready("n1")  # so its file has the row
         await restart(old)
+        assert await asyncio.to_thread(cluster.nodes.pop("n1").wait, PATIENCE) != 0
+        assert "raft.db: format 3, and this program knows up to 1" in cluster.log("n1")
+        with closing(sqlite3.connect(cluster.folder / "n1.orbit/raft/raft.db")) as log:
+            log.execute("PRAGMA user_version=1")  # as if it had no tail, which is empty after a stop
+        serve(cluster, "n1", old, *options["n1"])
         assert await asyncio.to_thread(cluster.nodes.pop("n1").wait, PATIENCE) != 0
         assert "its format is 2, and this program knows up to 1" in cluster.log("n1")
         shutil.rmtree(cluster.folder / "n1.orbit" / "actors")  # it cannot use the others' records either
