@@ -236,6 +236,7 @@ class Threads:
         self._working.add(job)
         self._lanes[job.lane].holders.add(job)
         self._lanes[job.lane].threads += 1
+        share_gil(self, is_needed=True)  # before the thread can begin
         self._inbox.put(job)
 
     def _add_thread(self) -> None:
