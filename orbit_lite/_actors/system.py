@@ -36,7 +36,7 @@ from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
-from orbit_lite._actors.workflows.service import Workflows
+from orbit_lite._actors.workflows.control.hosting import Workflows
 from orbit_lite._compat import old_calls
 from orbit_lite.background import Tasks, create_task
 from orbit_lite.backoff import FAILOVER, Backoff

@@ -112,6 +112,8 @@ SHELLS = {
     "orbit_lite._actors.workflows.control.agenda",
     "orbit_lite._actors.workflows.control.children",
     "orbit_lite._actors.workflows.control.fields",
+    "orbit_lite._actors.workflows.control.hosting",
+    "orbit_lite._actors.workflows.control.operations",
     "orbit_lite._actors.workflows.control.reading",
     "orbit_lite._actors.workflows.control.retrying",
     "orbit_lite._actors.workflows.control.steering",

@@ -29,6 +29,7 @@ BACK_REFERENCES = {
     ("_actors.workflows.control.steering", "_actors.workflows.service"),
     ("_actors.workflows.execution", "_actors.workflows.service"),
     ("_actors.workflows.loop", "_actors.workflows.replay"),
+    ("_actors.workflows.service", "_actors.workflows.control.hosting"),
     ("_values.classes", "_values.build"),
     ("_values.models", "_values.build"),
     ("node.shards.system", "node.shards.supervisor"),

@@ -127,8 +127,8 @@ def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method
 
 
 def _serve(instance: Any, operation: Any, *arguments: Any) -> Any:
-    return instance.context._runs().serve(operation, *arguments)
+    return instance.context._runs().operations.serve(operation, *arguments)
 
 
 def _serve_caller(operation: str, method: str, instance: Any, *arguments: Any) -> Any:
-    return instance.context._runs().serve_caller(operation, method, *arguments)
+    return instance.context._runs().operations.serve_caller(operation, method, *arguments)

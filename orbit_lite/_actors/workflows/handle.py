@@ -171,7 +171,7 @@ class Target:
     async def ask(self, operation: str, id: str, *flag: bool, timeout: float | None = None) -> dict[str, Any]:
         """Make one of the workflow's calls, and return `RunRow.view`."""
         if operation != "wait" and (runs := self.own_runs()) is not None:
-            return cast("dict[str, Any]", await runs.serve_caller(operation, self.method.name, id, *flag))
+            return cast("dict[str, Any]", await runs.operations.serve_caller(operation, self.method.name, id, *flag))
         name = f"{self.method.name}${operation}"
         view = await self.caller.invoke(self.reference, name, (id, *flag), timeout=timeout or self.timeout)
         return cast("dict[str, Any]", view)

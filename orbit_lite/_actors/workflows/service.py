@@ -1,4 +1,4 @@
-"""Serves the calls about runs, and keeps track of the executions in memory.
+"""The runs of one active actor: starts and wakes their executions, and gives them turns and scheduled calls.
 
 Each open run that is not waiting for ever has one scheduled call, and so has each ended run:
 
@@ -14,73 +14,56 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from hashlib import sha256
 from threading import get_ident
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any
 
-from orbit_lite._actors.backlog.admission import Admission
-from orbit_lite._actors.call import RUNNING, ActorCall, current_call
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls import serving
-from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
-from orbit_lite._actors.queues.courier import Courier
 from orbit_lite._actors.queues.declaring import Ticket, queue_of
 from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
-from orbit_lite._actors.scheduled.scheduler import take_proposal
 from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.control.children import (
-    ChildRun,
-    look_at,
-    stop_children,
     tell_parents,
 )
-from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.control.steering import Steering
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.execution import Execution
-from orbit_lite._actors.workflows.handle import Target, failure_of, run_id, start_id
-from orbit_lite._actors.workflows.launchers import Launchers
 from orbit_lite._actors.workflows.receipts import Receipts, receipt_name
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
-from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
-from orbit_lite._values.arguments import json_copy, parse_arguments, parse_result, render_arguments
-from orbit_lite._values.changes.stamps import BLANK, INPUT, UNSTAMPED
-from orbit_lite._values.methods import refusal
+from orbit_lite._values.arguments import json_copy, parse_arguments, render_arguments
+from orbit_lite._values.changes.stamps import BLANK, INPUT
 from orbit_lite.background import Tasks
 from orbit_lite.errors import (
-    AuthenticationError,
-    DrainingError,
-    Executed,
     IdempotencyKeyReused,
     InvocationFailed,
     OrbitError,
     OverloadedError,
-    RunNotFound,
     Status,
-    TransactionAborted,
     quote,
 )
 from orbit_lite.fast import FAST
-from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Attempt, ChangeSet, Json, JsonText, LaterCall
+from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Json, LaterCall
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE, delivery_of
+from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE
 
-_Result = TypeVar("_Result")
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.control.hosting import Workflows
+
 _View = dict[str, Any]
-#: An operation, the workflow if named, the run's id, and whether it only asks after an earlier request.
-_Urgent = tuple[str, str | None, Any, bool]
 
 #: The name of the scheduled call that empties the inbox after a crash, and the milliseconds until it is due.
 _INBOX, _INBOX_DELAY = "signals of workflows", 1_000
@@ -88,236 +71,22 @@ _INBOX, _INBOX_DELAY = "signals of workflows", 1_000
 _AT_ONCE = 200
 #: Executions of an actor beyond which a signal leaves the waking of a run to a scheduled call, which is paced.
 _MOST_WOKEN = 200
-#: Most seconds for which a call waits for the end of a run. Unlike a `wait`, a `start` cannot be repeated for ever.
-_PATIENCE, _LONGEST_WAIT = 1.0, 43_200.0
 #: Milliseconds until a running run is looked at, at first and at most: half of the time that it has been running.
 _FIRST_LOOK, _LONGEST_LOOK = 2_000, 15_000
 #: Least milliseconds until then for each step that waits on this node, so that a backlog causes no more looks.
 _PER_WAITING = 5
-#: Waiting steps from which launches are answered one at a time, and the most answers that wait for that.
-_LONG_BACKLOG, _MOST_PACED = 100, 256
-#: Seconds for which such an answer waits at most.
-_LONGEST_PACE = 2.0
 #: Seconds before a turn asks again for a place in a full mailbox.
 _PAUSE = 0.05
-#: Seconds after which a call that asks about a run, or stops it, passes a step that holds the actor.
-_BEHIND_STEP = 0.5
-#: Characters of arguments that such a call has at most.
-_SHORT_CALL = 8_192
 
 
-class Workflows:
-    """The workflows of one actor system. observer, launchers: may be replaced."""
-
-    def __init__(self, system: Any) -> None:
-        self.observer = Telemetry(None)
-        self.launchers = Launchers()
-        self.courier = Courier(system)
-        #: Whether all members know the receipts of steps.
-        self.has_receipts: Callable[[], bool] = lambda: False
-        self.is_draining = False
-        #: For the steps that need a turn of their own actor, and for those that lock another one.
-        self.turns, self.locks = Admission(1, 1), Admission(4, 8)
-        #: How many steps wait for actors or use them.
-        self.steps = 0
-        self._pace, self._paced = asyncio.Lock(), 0
-        #: By call: the future for which it will wait once its turn has ended.
-        self.waits: dict[object, asyncio.Future[_View | None]] = {}
-        self._system = system
-
-    def runs_of(self, turns: Turns) -> Runs:
-        """Return the runs of an activation, to any thread."""
-        with turns.activation.buffer.lock:
-            if turns.runs is None:
-                turns.runs = Runs(self, self._system, turns)
-        return cast(Runs, turns.runs)
-
-    def _active(self) -> Iterator[Runs]:
-        for cell in list(self._system._cells.values()):
-            if (runs := _runs_in(cell)) is not None:
-                yield runs
-
-    @property
-    def executions(self) -> int:
-        """How many runs are in memory."""
-        return sum(len(runs.executions) for runs in self._active())
-
-    @property
-    def backlog(self) -> int:
-        """How many steps wait in memory for an actor."""
-        return self.turns.waiting + self.locks.waiting
-
-    async def _give_way(self) -> None:
-        """Let one launcher go on in each round of the event loop, so that a burst leaves room for other calls."""
-        self._paced += 1
-        try:
-            async with self._pace:
-                await asyncio.sleep(0)
-        finally:
-            self._paced -= 1
-
-    def is_working(self, cell: Cell) -> bool:
-        """Return whether the end of an actor would interrupt a step."""
-        return (runs := _runs_in(cell)) is not None and any(one.has_attempts for one in runs.executions.values())
-
-    def is_awaited(self, cell: Cell) -> bool:
-        """Return whether a caller waits for a run of an actor, or a long run waits in memory."""
-        return (runs := _runs_in(cell)) is not None and bool(runs.waiters or runs.executions)
-
-    def drain(self) -> None:
-        """Let the running steps end, begin no others, and send waiting callers to other nodes."""
-        self.is_draining = True
-        for runs in self._active():
-            runs.release_waiters()
-            for execution in runs.executions.values():
-                execution.poke()
-
-    async def serve(self, cell: Cell, call: ActorCall, give: Callable[[object, str], _Result]) -> _Result:
-        """Run a call of a workflow, or one of those that `workflow_calls` adds. It waits without a turn."""
-        name, _, operation = call.method.partition("$")
-        if call.transaction is not None and operation in ("", "wait"):
-            cell.life.close_unused()
-            reason = "is a workflow, for which a transaction cannot wait: `launch` it instead"
-            raise refusal(name, cell.actor_type.name, reason, Status.FAILED_PRECONDITION)
-        if not operation:
-            return give(await self._call(cell, call), "the result")
-        cell.workflow_calls += 1
-        if operation == "wait" and self.is_draining:
-            cell.life.close_unused()
-            raise DrainingError("the node is shutting down: wait for the run on another one")
-        if operation == "wait":
-            call.is_delayed = partial(_is_delayed, cell, call, call.arguments)
-        try:
-            may_pass = not cell.mailbox.is_idle and call.transaction is None
-            if may_pass and (asked := _urgent_request(call)) is not None:
-                result = await _run_or_pass(cell, call, give, asked)
-            else:
-                result = await serving.run_saved(cell, call, give, None)
-            if (end := self.waits.get(call)) is None:
-                is_launch = operation == "start" and call.transaction is None
-                if is_launch and self.backlog >= _LONG_BACKLOG and self._paced < _MOST_PACED:
-                    with suppress(TimeoutError, OrbitError):  # the run is accepted, and its launcher must hear that
-                        async with asyncio.timeout(min((call.deadline - cell.loop.time()) / 4, _LONGEST_PACE)):
-                            await _while_running(call, self._give_way())
-                if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
-                    runs.rest()
-                return result
-            patience = min((call.deadline - cell.loop.time()) / 2, _LONGEST_WAIT if operation == "wait" else _PATIENCE)
-            timer = cell.loop.call_later(max(patience, 0.01), _release, end, context=Context())
-            try:
-                view = await _while_running(call, end)
-            finally:
-                timer.cancel()
-            return result if view is None else give(view, "the result")
-        finally:
-            call.is_delayed = None
-            if (end := self.waits.pop(call, None)) is not None:
-                end.cancel()
-
-    async def _call(self, cell: Cell, call: ActorCall) -> Json:
-        """Start a run for a caller that knows only the method's name, and return its result."""
-        name = call.method
-        target = Target(self._system, cell.reference, cell.actor_type.methods[name])
-        text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
-        delivery = delivery_of(call.id)
-        origin = call.identify() if delivery is None else str(delivery)
-        id = _digest(origin, name) if origin and not key_mark(call.id) else None
-        arguments = text if isinstance(text, str) else text.decode(errors="replace")
-        if delivery is not None:  # its class may have changed since it was scheduled
-            target.method.take(parse_arguments(arguments), UNSTAMPED)
-
-        async def run() -> Json:
-            key = start_id(call.id, name, None, arguments) if key_mark(call.id) else ""
-            view = await target.start(id, arguments, key, waits=delivery is None)
-            if delivery is not None:  # nobody waits for a scheduled call
-                return None
-            if view["status"] not in ENDED:
-                view = await target.end_of(view["id"])
-            if view["status"] != "completed":
-                raise failure_of(view, ())
-            return parse_result(view["result"])
-
-        try:
-            call.refuse_circle()
-            return await _while_running(call, run())
-        finally:
-            cell.life.close_unused()
-
-
-def _urgent_request(call: ActorCall) -> _Urgent | None:
-    """Return what a call asks, if somebody waits to see or stop a run."""
-    name, _, operation = call.method.partition("$")
-    if operation in ("start", "wait") or call.size > _SHORT_CALL or delivery_of(call.id):
-        return None
-    with suppress(OrbitError):  # its turn reports that
-        arguments = call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
-        match [*arguments] if call.method == WORKFLOW else [operation, *arguments]:
-            case ["status" | "cancel" | "terminate" as asked, id, *flag]:
-                return str(asked), None if call.method == WORKFLOW else name, id, any(flag)
-            case ["child", _, id, _, _, True | "terminate" as how]:
-                return "cancel" if how is True else "terminate", None, id, False
-    return None
-
-
-async def _run_or_pass(cell: Cell, call: ActorCall, give: Callable[[object, str], _Result], asked: _Urgent) -> _Result:
-    """Run such a call in its turn, or without one if a step keeps the actor for long."""
-    operation, method, id, is_repeat = asked
-    plain_id = str(id[0] if isinstance(id, list) and id else id)
-    passed, runs = OverloadedError("a step holds the actor"), None
-    timer: asyncio.TimerHandle
-
-    def look() -> None:
-        nonlocal timer, runs
-        runs = _runs_in(cell)
-        if not (runs and runs.may_pass(operation, plain_id, is_repeat=is_repeat) and call.take_turn(passed)):
-            timer = cell.loop.call_later(_BEHIND_STEP, look)
-
-    timer = cell.loop.call_later(_BEHIND_STEP, look, context=Context())
-    try:
-        return await serving.run_saved(cell, call, give, None)
-    except OverloadedError as error:
-        if error is not passed:
-            raise
-    finally:
-        timer.cancel()
-    return give(await _while_running(call, cast(Runs, runs).serve_beside(operation, method, id)), "the result")
-
-
-async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
-    """Await work for a call that holds no turn, until the call is cut off or expires."""
-    call.enter(RUNNING)
-    try:
-        return await work
-    except asyncio.CancelledError as error:
-        if call.was_cut() and call.ending is not None:
-            raise call.ending from error
-        raise
-
-
-def _is_delayed(cell: Cell, call: ActorCall, arguments: JsonText | tuple[Json, ...]) -> bool:
-    """Return whether load delays the run that a call awaits. Its id is the first argument."""
-    try:
-        id = next(iter(arguments if isinstance(arguments, tuple) else parse_arguments(arguments)), None)
-    except OrbitError:  # the call fails in its turn
-        return False
-    if (runs := _runs_in(cell)) is None or not isinstance(id, str):
-        return call.is_waiting
-    if (execution := runs.executions.get(id)) is not None and execution.under_way:
-        return any(attempt.is_delayed for attempt in execution.under_way)
-    return id in runs.queued or call.is_waiting
-
-
-def _release(end: asyncio.Future[_View | None], view: _View | None = None) -> None:
+def release(end: asyncio.Future[_View | None], view: _View | None = None) -> None:
     """End the wait of a caller. Without a view, it asks again."""
     if not end.done():
         end.set_result(view)
 
 
-def _runs_in(cell: Cell) -> Runs | None:
-    return None if cell.durable is None else cast("Runs | None", cell.durable.turns.runs)
-
-
-def _digest(*parts: object) -> str:
+def short_digest(*parts: object) -> str:
+    """Return 32 hex digits for an id."""
     return sha256(repr(parts).encode()).hexdigest()[:32]
 
 
@@ -345,6 +114,11 @@ class Runs:
         self.reports: dict[Ticket, object] = {}  # a token for each open `Queueing.report`; None: its run has begun
         self._is_called = False  # a turn that empties the inbox will follow
         self._is_saving = False  # `save` runs its function without a turn
+
+    @property
+    def operations(self) -> Any:
+        """What serves the calls about these runs."""
+        return self.workflows.operations(self)
 
     # ------------------------------------------------------------ turns for executions
 
@@ -460,31 +234,7 @@ class Runs:
         run.status, run.raised = "cancelled", ""
         run.problem = InvocationFailed.of(run.method, self.cell.actor_type.name, reason).message
 
-    # ------------------------------------------------------------ calls that pass a step
-
-    def may_pass(self, operation: str, id: str, *, is_repeat: bool = False) -> bool:
-        """Return whether a step holds the actor, and a call can keep its promise without a turn."""
-        if not self.step_in_turn or self.is_closed or not self.cell.may_run():
-            return False
-        if is_repeat:  # the first request may have been rolled back
-            return operation in self.stopping.get(id, ()) and self.may_pass(operation, id)
-        execution = self.executions.get(id)
-        return operation == "status" or (execution is not None and execution.is_alone and self.workflows.has_receipts())
-
-    async def serve_beside(self, operation: str, method: str | None, id: Any) -> _View:
-        """Answer from the saved row. The step is not interrupted, since its calls may have had their effects."""
-        await self.saved()
-        id, *callers = id if isinstance(id, list) and len(id) == 2 else [id]
-        found = await saved_run(self.turns.records, self.cell.reference, id := run_id(id))
-        for caller in callers:
-            _check_launcher(found, caller)
-        run = self._expect(found, id, method)
-        if operation == "status":
-            return await self._status(run)
-        if operation not in self.stopping.get(id, ()):
-            await self.receipts.commit(run, operation, ChangeSet(()), self.step_in_turn)
-            self.stop_soon(run, operation)
-        return run.view() | {"is_spreading": not self.may_pass(operation, id)}
+    # ------------------------------------------------------------ stopping, starting and waking
 
     def stop_soon(self, run: RunRow, operation: str) -> None:
         """Exchange the receipt for "cancel" or "terminate" in a turn. Until then the run begins nothing."""
@@ -499,7 +249,7 @@ class Runs:
                 with suppress(OrbitError):
                     await self.turn(steer)
                     break
-                await asyncio.sleep(_BEHIND_STEP)
+                await asyncio.sleep(10 * _PAUSE)
             operations.remove(operation)
             if not operations:
                 del self.stopping[run.id]
@@ -513,125 +263,6 @@ class Runs:
             operations.add(operation)
             Context().run(self.tasks.spawn, work(), f"{operation} a run of {self.cell.reference}")
             tell()
-
-    # ------------------------------------------------------------ calls, each in its turn
-
-    async def serve_caller(
-        self, operation: str, method: str, id: Any, arguments: Any = None, waits: Any = False
-    ) -> _View:
-        """Serve one of the calls that a workflow adds to its actor."""
-        call = cast(ActorCall, current_call.get())
-        with _for_caller(method, self.cell.actor_type.name):
-            if isinstance(id, list) and len(id) == 2:  # see `check_invocation`
-                id, caller = id
-                _check_launcher(None if id is None else await self.rows.run(run_id(id)), caller)
-            if operation == "start":
-                place, waits = (waits, False) if isinstance(waits, dict) else (None, waits)  # see `Target.start`
-                run = await self.start(method, None if id is None else run_id(id), arguments, key=call.id, place=place)
-                # A repeated call may be on probation, which must end soon.
-                waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
-            else:
-                run, waits = await self._find(run_id(id), method), operation == "wait"
-            is_repeat = arguments is True and operation in ("cancel", "terminate") and run.status != "cancelled"
-            if is_repeat and (operation == "terminate" or not await self.rows.is_cancelled(run)):
-                return run.view()  # the first request was rolled back
-            if operation in ("cancel", "resume", "retry", "terminate"):
-                await Steering(self).steer(
-                    "force" if operation == "retry" and arguments is True else operation,
-                    run,
-                    is_repeat=arguments is True,
-                )
-                if call.method != f"{method}${operation}" or call.transaction is not None:
-                    return run.view() | {"is_spreading": True}
-                return Steering(self).spread(operation, run.id, run.view())
-        if waits and run.status not in ENDED and not self.workflows.is_draining:
-            self._add_waiter(call, run.id)
-            call.is_delayed = partial(_is_delayed, self.cell, call, (run.id,))
-            if run.status == "queued":
-                self.queued.add(run.id)
-        return await self._status(run) if operation == "status" else run.view()
-
-    async def _status(self, run: RunRow) -> _View:
-        if run.status == "queued":
-            return run.view() | {"problem": await Queueing(self).problem(run)}
-        if run.status == "running" and (execution := self.executions.get(run.id)) is not None:
-            run.problem = next(filter(None, (one.problem for one in [*execution.under_way])), run.problem)
-            if run.id in self.stopping:
-                run.problem = f"it stops once its actor's running step has ended; {run.problem}".removesuffix("; ")
-        elif run.waits_for_children and not run.problem.startswith("the step"):
-            findings = await look_at(self, [ChildRun(*child) for child in run.children])
-            run.problem = next((one.problem for one in findings if one.problem), "")
-        return run.view()
-
-    async def serve(self, operation: Any, *arguments: Any) -> Any:
-        """Serve a call of WORKFLOW. An execution gives a function instead of an operation's name."""
-        if callable(operation):
-            return await operation()
-        match operation, *arguments:
-            case "cancel" | "resume" | "retry" | "force" | "terminate", str(id), *again:
-                with _for_caller(operation, self.cell.actor_type.name):
-                    await Steering(self).steer(operation, run := await self._find(id, None), is_repeat=bool(again))
-                return Steering(self).spread(operation, id, run.view())
-            case "wake" | "recover" | "expire", str(id):
-                await self._when_due(id, was_lost=operation == "recover")
-            case "grant", list(ticket):
-                if news := await Queueing(self).take_slot(Ticket(*ticket)):
-                    return news
-            case ("inbox",):
-                await self.distribute()
-            case "signal", str(id), str(name), view:
-                await Steering(self).hear_of_child(id, name, view)
-            case "child", str(method), str(id), _, list(parent), True | "terminate" as how:
-                return await Steering(self).stop_child(method, id, parent, "cancel" if how is True else how)
-            case "child", str(method), str(id), str(text), list(parent), False | "retry" | "force" as how, *more:
-                await Steering(self).start_child(method, id, text, parent, *more, retry=how or "")
-            case "children", str(id), str(how), int(first):
-                if (found := await self.rows.run(id)) is not None:
-                    await stop_children(self, found, how, first)
-            case "schedule", *proposal:
-                with _for_caller(operation, self.cell.actor_type.name):
-                    return await take_proposal(self.rows, self.start, proposal)
-            case "once", str(key), str(method), list(values):
-                return await self._call_once(key, method, values)
-            case "receipt" | "stop", str(id), _ if not await self.rows.is_open(id):
-                pass
-            case "save", str(token) if token in self.savers:
-                await self.savers[token]()
-            case _:
-                raise InvocationFailed.because(f"this activation cannot do {quote(repr(operation))}")
-        if not self.turns.activation.version and not open_runs(self.turns):
-            del self.cell.instance.state  # else the call's answer would bring a deleted actor back
-        return None
-
-    async def _call_once(self, key: str, name: str, values: list[Json]) -> Json:
-        """Serve the call of a step, or a scheduled one, that has an idempotency key. key: its `keyed_id`."""
-        cell, outer = self.cell, cast(ActorCall, current_call.get())
-        with _for_caller(name, cell.actor_type.name):
-            method = cell.actor_type.method(name)
-            if is_workflow(method.function):
-                if outer.transaction is not None:
-                    raise InvocationFailed.because("is a workflow: give the step the method of its class's proxy")
-                await self.start(name, None, text := render_arguments(values), key=start_id(key, name, None, text))
-                return None
-            work = method.function(cell.instance, *method.take(values, None if outer.transaction else UNSTAMPED))
-        call = ActorCall(self.system, cell.reference, name)
-        call.id, call.attempt = key, Attempt.KEYED
-        try:
-            return method.write_result(await cast(Any, cell.durable).within_turn(call, method, work), json_copy)
-        except Exception as error:
-            if isinstance(error, TransactionAborted):
-                raise
-            outer.refused = told = serving.told(cell, call, error) or error
-            raise told from error.__cause__
-
-    async def _find(self, id: str, method: str | None) -> RunRow:
-        return self._expect(await self.rows.run(id), id, method)
-
-    def _expect(self, run: RunRow | None, id: str, method: str | None) -> RunRow:
-        if run is None:
-            problem = f"{quote(str(self.cell.reference))} has no run {quote(id)!r}, or it has expired"
-            raise RunNotFound(problem)
-        return _of_method(run, method)
 
     async def start(
         self,
@@ -651,9 +282,9 @@ class Runs:
         if run is not None and (run.status not in ENDED or self.now() < run.ended + 1000 * ANSWERS_KEPT):
             if run.key not in (key, ""):
                 raise IdempotencyKeyReused("its idempotency key was used before, for another method or other arguments")
-            return _of_method(run, method)
+            return of_method(run, method)
         if id is not None and (run := await self.rows.run(id)) is not None:
-            return _of_method(run, method)
+            return of_method(run, method)
         called = self.cell.actor_type.method(method)
         if not is_workflow(called.function) or not isinstance(arguments, str):
             raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
@@ -661,7 +292,7 @@ class Runs:
         if not parent and any(called.stamps(values)):  # with the defaults of the fields that the caller has left out
             values = parse_arguments(arguments := check_size(arguments_for(called, taken), "the arguments of a run"))
         now = self.now()
-        uid = _digest(reference, id, activation.new_name(), now)
+        uid = short_digest(reference, id, activation.new_name(), now)
         text = render_arguments(values) if "\n" in arguments else arguments
         run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [], launcher=launcher)
         run.key = key
@@ -677,7 +308,7 @@ class Runs:
         self.workflows.observer.run_changed(reference, run)
         return run
 
-    async def _when_due(self, id: str, *, was_lost: bool) -> None:
+    async def when_due(self, id: str, *, was_lost: bool) -> None:
         """Serve a run's scheduled call. What it is for follows from the run, since the call may be outdated."""
         if id in self.executions:
             self.wake(id)
@@ -760,7 +391,10 @@ class Runs:
 
     # ------------------------------------------------------------ callers that wait
 
-    def _add_waiter(self, call: ActorCall, id: str) -> None:
+    def add_waiter(self, call: ActorCall, run: RunRow) -> None:
+        """Let a call wait, after its turn, for the end of a run."""
+        id = run.id
+
         def remove(_: object) -> None:
             del self.waiters[id][end]
             if not self.waiters[id]:
@@ -770,11 +404,20 @@ class Runs:
         end = self.workflows.waits[call] = self.cell.loop.create_future()
         self.waiters.setdefault(id, {})[end] = None
         end.add_done_callback(remove, context=Context())
+        call.is_delayed = partial(self.is_delayed, call, id)
+        if run.status == "queued":
+            self.queued.add(id)
+
+    def is_delayed(self, call: ActorCall, id: str) -> bool:
+        """Return whether load delays the run that a call awaits."""
+        if (execution := self.executions.get(id)) is not None and execution.under_way:
+            return any(attempt.is_delayed for attempt in execution.under_way)
+        return id in self.queued or call.is_waiting
 
     def announce(self, run: RunRow, *, is_durable: bool = True) -> None:
         """Tell telemetry, its queue and callers what `halt` has saved. Until that is durable, callers ask again."""
         for end in self.waiters.get(run.id, ()) if run.status in ENDED else ():
-            _release(end, run.view() if is_durable else None)
+            release(end, run.view() if is_durable else None)
         self.workflows.observer.run_changed(self.cell.reference, run)
         if run.ticket and is_durable:
             self.workflows.courier.tell("end", Ticket(*run.ticket))
@@ -785,7 +428,7 @@ class Runs:
         """Have the callers that wait ask again."""
         for ends in self.waiters.values():
             for end in ends:
-                _release(end)
+                release(end)
 
     # ------------------------------------------------------------ the end of the activation
 
@@ -823,13 +466,8 @@ class Runs:
             self.turns.activation.record(wake)
 
 
-def _check_launcher(run: RunRow | None, caller: Any) -> None:
-    if run is not None and not run.is_launched_by(caller):
-        problem = f"{quote(str(caller))} has not launched run {quote(run.id)!r}, and has `own_runs`"
-        raise AuthenticationError(problem, code=Status.PERMISSION_DENIED)
-
-
-def _of_method(run: RunRow, method: str | None) -> RunRow:
+def of_method(run: RunRow, method: str | None) -> RunRow:
+    """Return the run. Raises InvocationFailed if it is one of another workflow."""
     if method not in (None, run.method):
         raise InvocationFailed(f"run {quote(run.id)!r} is one of `{run.method}`", code=Status.ALREADY_EXISTS)
     return run
@@ -839,17 +477,3 @@ def _is_woken(run: RunRow, signal: str) -> bool:
     if run.status == "paused":
         return signal == CANCEL
     return run.status == "running" or signal.startswith("\0") or signal in run.waits or len(run.waits) >= MOST_WAITS
-
-
-@contextmanager
-def _for_caller(method: str, owner: str) -> Iterator[None]:
-    """Give the caller an error about its request with its own status, instead of as a failure of the method."""
-    try:
-        yield
-    except OrbitError as error:
-        told = error
-        if isinstance(error, InvocationFailed):
-            told = type(error).of(method, owner, error.reason)
-            told.code, told.executed = error.code, Executed.NO
-        cast(ActorCall, current_call.get()).refused = told
-        raise told from None

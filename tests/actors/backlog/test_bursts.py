@@ -168,7 +168,7 @@ async def test_one_signal_wakes_many_parents_whose_children_share_an_actor(orbit
 @pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
 @virtual_time
 async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeypatch):
-    monkeypatch.setattr("orbit_lite._actors.workflows.service._LONG_BACKLOG", 1)
+    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._LONG_BACKLOG", 1)
     await asyncio.gather(*(orbit.launch(orbit.actor(Order, n).buy, "call", 1) for n in range(6)))
     await asyncio.sleep(0.5)
     launches = [asyncio.ensure_future(orbit.launch(orbit.actor(Order, n).buy, "call", 0)) for n in range(40)]
@@ -182,7 +182,7 @@ async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeyp
 @pytest.mark.parametrize("timeout", [0.2, 30])
 @virtual_time
 async def test_a_launcher_that_gives_way_still_gets_its_answer_in_time(orbit, monkeypatch, timeout):
-    monkeypatch.setattr("orbit_lite._actors.workflows.service._LONG_BACKLOG", 0)
-    monkeypatch.setattr("orbit_lite._actors.workflows.service.Workflows._give_way", lambda _: asyncio.sleep(60))
+    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._LONG_BACKLOG", 0)
+    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting.Workflows._give_way", lambda _: asyncio.sleep(60))
     run = await orbit.launch(orbit.actor(Order, 0, timeout=timeout).buy, "call", 0)
     assert await run.result() == 1

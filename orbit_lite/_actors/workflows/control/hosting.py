@@ -1,0 +1,262 @@
+"""The workflows of a node: what their calls do before and after their turns, and what all actors' runs share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from orbit_lite._actors.backlog.admission import Admission
+from orbit_lite._actors.call import RUNNING, ActorCall
+from orbit_lite._actors.calls import serving
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.queues.courier import Courier
+from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.control.operations import Operations
+from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
+from orbit_lite._actors.workflows.launchers import Launchers
+from orbit_lite._actors.workflows.runs import ENDED
+from orbit_lite._actors.workflows.service import Runs, release, short_digest
+from orbit_lite._actors.workflows.telemetry import Telemetry
+from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
+from orbit_lite._values.changes.stamps import UNSTAMPED
+from orbit_lite._values.methods import refusal
+from orbit_lite.errors import (
+    DrainingError,
+    OrbitError,
+    OverloadedError,
+    Status,
+)
+from orbit_lite.model import Json, JsonText
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import delivery_of
+
+_Result = TypeVar("_Result")
+_View = dict[str, Any]
+#: An operation, the workflow if named, the run's id, and whether it only asks after an earlier request.
+_Urgent = tuple[str, str | None, Any, bool]
+
+#: Most seconds for which a call waits for the end of a run. Unlike a `wait`, a `start` cannot be repeated for ever.
+_PATIENCE, _LONGEST_WAIT = 1.0, 43_200.0
+#: Waiting steps from which launches are answered one at a time, and the most answers that wait for that.
+_LONG_BACKLOG, _MOST_PACED = 100, 256
+#: Seconds for which such an answer waits at most.
+_LONGEST_PACE = 2.0
+#: Seconds after which a call that asks about a run, or stops it, passes a step that holds the actor.
+_BEHIND_STEP = 0.5
+#: Characters of arguments that such a call has at most.
+_SHORT_CALL = 8_192
+
+
+class Workflows:
+    """The workflows of one actor system. observer, launchers: may be replaced."""
+
+    #: For the methods that `workflow_calls` adds, which clients load without the engine.
+    operations = Operations
+
+    def __init__(self, system: Any) -> None:
+        self.observer = Telemetry(None)
+        self.launchers = Launchers()
+        self.courier = Courier(system)
+        #: Whether all members know the receipts of steps.
+        self.has_receipts: Callable[[], bool] = lambda: False
+        self.is_draining = False
+        #: For the steps that need a turn of their own actor, and for those that lock another one.
+        self.turns, self.locks = Admission(1, 1), Admission(4, 8)
+        #: How many steps wait for actors or use them.
+        self.steps = 0
+        self._pace, self._paced = asyncio.Lock(), 0
+        #: By call: the future for which it will wait once its turn has ended.
+        self.waits: dict[object, asyncio.Future[_View | None]] = {}
+        self._system = system
+
+    def runs_of(self, turns: Turns) -> Runs:
+        """Return the runs of an activation, to any thread."""
+        with turns.activation.buffer.lock:
+            if turns.runs is None:
+                turns.runs = Runs(self, self._system, turns)
+        return cast(Runs, turns.runs)
+
+    def _active(self) -> Iterator[Runs]:
+        for cell in list(self._system._cells.values()):
+            if (runs := _runs_in(cell)) is not None:
+                yield runs
+
+    @property
+    def executions(self) -> int:
+        """How many runs are in memory."""
+        return sum(len(runs.executions) for runs in self._active())
+
+    @property
+    def backlog(self) -> int:
+        """How many steps wait in memory for an actor."""
+        return self.turns.waiting + self.locks.waiting
+
+    async def _give_way(self) -> None:
+        """Let one launcher go on in each round of the event loop, so that a burst leaves room for other calls."""
+        self._paced += 1
+        try:
+            async with self._pace:
+                await asyncio.sleep(0)
+        finally:
+            self._paced -= 1
+
+    def is_working(self, cell: Cell) -> bool:
+        """Return whether the end of an actor would interrupt a step."""
+        return (runs := _runs_in(cell)) is not None and any(one.has_attempts for one in runs.executions.values())
+
+    def is_awaited(self, cell: Cell) -> bool:
+        """Return whether a caller waits for a run of an actor, or a long run waits in memory."""
+        return (runs := _runs_in(cell)) is not None and bool(runs.waiters or runs.executions)
+
+    def drain(self) -> None:
+        """Let the running steps end, begin no others, and send waiting callers to other nodes."""
+        self.is_draining = True
+        for runs in self._active():
+            runs.release_waiters()
+            for execution in runs.executions.values():
+                execution.poke()
+
+    async def serve(self, cell: Cell, call: ActorCall, give: Callable[[object, str], _Result]) -> _Result:
+        """Run a call of a workflow, or one of those that `workflow_calls` adds. It waits without a turn."""
+        name, _, operation = call.method.partition("$")
+        if call.transaction is not None and operation in ("", "wait"):
+            cell.life.close_unused()
+            reason = "is a workflow, for which a transaction cannot wait: `launch` it instead"
+            raise refusal(name, cell.actor_type.name, reason, Status.FAILED_PRECONDITION)
+        if not operation:
+            return give(await self._call(cell, call), "the result")
+        cell.workflow_calls += 1
+        if operation == "wait" and self.is_draining:
+            cell.life.close_unused()
+            raise DrainingError("the node is shutting down: wait for the run on another one")
+        if operation == "wait":
+            call.is_delayed = partial(_is_delayed, cell, call, call.arguments)
+        try:
+            may_pass = not cell.mailbox.is_idle and call.transaction is None
+            if may_pass and (asked := _urgent_request(call)) is not None:
+                result = await _run_or_pass(cell, call, give, asked)
+            else:
+                result = await serving.run_saved(cell, call, give, None)
+            if (end := self.waits.get(call)) is None:
+                is_launch = operation == "start" and call.transaction is None
+                if is_launch and self.backlog >= _LONG_BACKLOG and self._paced < _MOST_PACED:
+                    with suppress(TimeoutError, OrbitError):  # the run is accepted, and its launcher must hear that
+                        async with asyncio.timeout(min((call.deadline - cell.loop.time()) / 4, _LONGEST_PACE)):
+                            await _while_running(call, self._give_way())
+                if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
+                    runs.rest()
+                return result
+            patience = min((call.deadline - cell.loop.time()) / 2, _LONGEST_WAIT if operation == "wait" else _PATIENCE)
+            timer = cell.loop.call_later(max(patience, 0.01), release, end, context=Context())
+            try:
+                view = await _while_running(call, end)
+            finally:
+                timer.cancel()
+            return result if view is None else give(view, "the result")
+        finally:
+            call.is_delayed = None
+            if (end := self.waits.pop(call, None)) is not None:
+                end.cancel()
+
+    async def _call(self, cell: Cell, call: ActorCall) -> Json:
+        """Start a run for a caller that knows only the method's name, and return its result."""
+        name = call.method
+        target = Target(self._system, cell.reference, cell.actor_type.methods[name])
+        text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
+        delivery = delivery_of(call.id)
+        origin = call.identify() if delivery is None else str(delivery)
+        id = short_digest(origin, name) if origin and not key_mark(call.id) else None
+        arguments = text if isinstance(text, str) else text.decode(errors="replace")
+        if delivery is not None:  # its class may have changed since it was scheduled
+            target.method.take(parse_arguments(arguments), UNSTAMPED)
+
+        async def run() -> Json:
+            key = start_id(call.id, name, None, arguments) if key_mark(call.id) else ""
+            view = await target.start(id, arguments, key, waits=delivery is None)
+            if delivery is not None:  # nobody waits for a scheduled call
+                return None
+            if view["status"] not in ENDED:
+                view = await target.end_of(view["id"])
+            if view["status"] != "completed":
+                raise failure_of(view, ())
+            return parse_result(view["result"])
+
+        try:
+            call.refuse_circle()
+            return await _while_running(call, run())
+        finally:
+            cell.life.close_unused()
+
+
+def _urgent_request(call: ActorCall) -> _Urgent | None:
+    """Return what a call asks, if somebody waits to see or stop a run."""
+    name, _, operation = call.method.partition("$")
+    if operation in ("start", "wait") or call.size > _SHORT_CALL or delivery_of(call.id):
+        return None
+    with suppress(OrbitError):  # its turn reports that
+        arguments = call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
+        match [*arguments] if call.method == WORKFLOW else [operation, *arguments]:
+            case ["status" | "cancel" | "terminate" as asked, id, *flag]:
+                return str(asked), None if call.method == WORKFLOW else name, id, any(flag)
+            case ["child", _, id, _, _, True | "terminate" as how]:
+                return "cancel" if how is True else "terminate", None, id, False
+    return None
+
+
+async def _run_or_pass(cell: Cell, call: ActorCall, give: Callable[[object, str], _Result], asked: _Urgent) -> _Result:
+    """Run such a call in its turn, or without one if a step keeps the actor for long."""
+    operation, method, id, is_repeat = asked
+    plain_id = str(id[0] if isinstance(id, list) and id else id)
+    passed, runs = OverloadedError("a step holds the actor"), None
+    timer: asyncio.TimerHandle
+
+    def look() -> None:
+        nonlocal timer, runs
+        runs = _runs_in(cell)
+        if not (
+            runs and Operations(runs).may_pass(operation, plain_id, is_repeat=is_repeat) and call.take_turn(passed)
+        ):
+            timer = cell.loop.call_later(_BEHIND_STEP, look)
+
+    timer = cell.loop.call_later(_BEHIND_STEP, look, context=Context())
+    try:
+        return await serving.run_saved(cell, call, give, None)
+    except OverloadedError as error:
+        if error is not passed:
+            raise
+    finally:
+        timer.cancel()
+    return give(
+        await _while_running(call, Operations(cast(Runs, runs)).serve_beside(operation, method, id)), "the result"
+    )
+
+
+async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
+    """Await work for a call that holds no turn, until the call is cut off or expires."""
+    call.enter(RUNNING)
+    try:
+        return await work
+    except asyncio.CancelledError as error:
+        if call.was_cut() and call.ending is not None:
+            raise call.ending from error
+        raise
+
+
+def _is_delayed(cell: Cell, call: ActorCall, arguments: JsonText | tuple[Json, ...]) -> bool:
+    """Return whether load delays the run that a call awaits. Its id is the first argument."""
+    try:
+        id = next(iter(arguments if isinstance(arguments, tuple) else parse_arguments(arguments)), None)
+    except OrbitError:  # the call fails in its turn
+        return False
+    if (runs := _runs_in(cell)) is None or not isinstance(id, str):
+        return call.is_waiting
+    return runs.is_delayed(call, id)
+
+
+def _runs_in(cell: Cell) -> Runs | None:
+    return None if cell.durable is None else cast("Runs | None", cell.durable.turns.runs)
