@@ -3,8 +3,7 @@
     handle      a caller's side of a run
     declaring   `@workflow`, and the calls that it adds to an actor
     service     the runs of one actor: starts executions, and gives them turns and scheduled calls
-    execution   one run while it is in memory: decides what happens next, and saves it
-    attempts    runs steps; `receipts` and `made_calls` keep their calls from repeating
+    execution   one run while it is in memory: decides what happens next, runs its steps, and saves them
     control     serves those calls; children, listings, retries, and what else reaches a run from outside
     proof       decides whether changed code fits a run
     replay      runs the workflow's own code against the saved steps. It does no I/O.

@@ -37,8 +37,8 @@ from orbit_lite._actors.workflows.control.children import (
 from orbit_lite._actors.workflows.control.steering import Steering
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.defaults import defaults_of
-from orbit_lite._actors.workflows.execution import Execution
-from orbit_lite._actors.workflows.receipts import Receipts, receipt_name
+from orbit_lite._actors.workflows.execution.life import Execution
+from orbit_lite._actors.workflows.execution.receipts import Receipts, receipt_name
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
 from orbit_lite._runtime.futures import when_done

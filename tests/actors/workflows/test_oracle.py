@@ -14,7 +14,7 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from orbit_lite import ClusterError, WorkflowCancelled, step_key
-from orbit_lite._actors.workflows.execution import Execution
+from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite.testing.clock import run
 from tests.actors.workflows.conftest import Job, Node, findings_for
 
@@ -276,21 +276,21 @@ def lose(execution):
 
 def replaying(is_wanted):
     """Lose each execution as soon as it has saved an outcome."""
-    deliver, save = Execution._deliver, Execution._save_requests
+    deliver, save = Ledger.deliver, Ledger.save_requests
 
-    def lose_or_deliver(execution):
-        if any(execution._slots.values()) and not (execution._results or execution._unsaved):
-            lose(execution)
+    def lose_or_deliver(ledger):
+        if any(ledger.slots.values()) and not (ledger.results or ledger.unsaved):
+            lose(ledger.activation.executions[ledger.run.id])
             raise ClusterError("lost")
-        deliver(execution)
+        deliver(ledger)
 
-    def save_and_lose(execution):
-        has_result = any(one.outcome for one in execution._unsaved)
-        save(execution)
-        if has_result and not (execution._unsaved or execution._results or execution._replay.has_stopped):
-            lose(execution)
+    def save_and_lose(ledger):
+        has_result = any(one.outcome for one in ledger.unsaved)
+        save(ledger)
+        if has_result and not (ledger.unsaved or ledger.results or ledger.replay.has_stopped):
+            lose(ledger.activation.executions[ledger.run.id])
 
-    patches = patch.multiple(Execution, _deliver=lose_or_deliver, _save_requests=save_and_lose)
+    patches = patch.multiple(Ledger, deliver=lose_or_deliver, save_requests=save_and_lose)
     return patches if is_wanted else nullcontext()
 
 

@@ -7,7 +7,7 @@ from functools import cache
 
 import pytest
 
-from orbit_lite._actors.workflows.execution import Execution
+from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite.testing.simulation.actors._seeds import run_actors
 from orbit_lite.testing.simulation.actors._workflows.run import WORKFLOW_EFFECTS, run_workflows
 
@@ -36,9 +36,9 @@ def test_one_seed_is_one_run():
 
 def test_a_key_that_changes_is_noticed(monkeypatch):
     """Each rule is taken out once by `nox -s mutation`; this one shows that the checks bite at all."""
-    usual = Execution.key_of
+    usual = Ledger.key_of
     monkeypatch.setattr(
-        Execution, "key_of", lambda self, one: secrets.token_hex() if one.kind == "step" else usual(self, one)
+        Ledger, "key_of", lambda self, one: secrets.token_hex() if one.kind == "step" else usual(self, one)
     )
     assert any(run_workflows(seed).rule == "keys" for seed in SEEDS)
 

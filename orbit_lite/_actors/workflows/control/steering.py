@@ -18,7 +18,7 @@ from orbit_lite._actors.workflows.control.children import (
     tell_parents,
 )
 from orbit_lite._actors.workflows.control.retrying import locate_failure, rows_for_retry
-from orbit_lite._actors.workflows.execution import new_replay
+from orbit_lite._actors.workflows.execution.life import new_replay
 from orbit_lite._actors.workflows.history import Findings
 from orbit_lite._actors.workflows.proof import catch_up
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow

@@ -26,10 +26,10 @@ from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import current_workflow
+from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
+from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.failures import texts_of
 from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.made_calls import MadeCalls
-from orbit_lite._actors.workflows.receipts import receipt_name
 from orbit_lite._actors.workflows.requests import Place, Step, text_of
 from orbit_lite._actors.workflows.runs import StepRow
 from orbit_lite.backoff import Backoff
@@ -51,7 +51,7 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.participation import STEP_CALL
 
 if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.execution import Execution
+    from orbit_lite._actors.workflows.execution.life import Execution
 
 __all__ = ["StepAttempt", "step_key"]
 
@@ -126,7 +126,7 @@ class StepAttempt:
         self._request = request
         self._step: Step = request.work
         self._number = 1 + (0 if request.row is None else request.row.attempts)
-        self._key = owner.key_of(request)
+        self._key = owner.ledger.key_of(request)
         self._row: StepRow | None = None  # the last one that it has written
         self._entries = 0  # how often its transaction has begun
         self._raised: BaseException | None = None  # in its turn
@@ -143,7 +143,7 @@ class StepAttempt:
         owner, activation, step = self._owner, self._activation, self._step
         await activation.saved()
         if self._request.row is None:  # what it does in the cluster follows this commit
-            await activation.save(owner.save_lone)
+            await activation.save(owner.ledger.save_lone)
         kind = _ActorStepCall if self._has_receipts else _StepCall
         call = kind(activation.system, activation.cell.reference, owner.run.method)
         self._identify(call)
@@ -217,8 +217,8 @@ class StepAttempt:
 
     def _write(self, result: str = "", error: tuple[str, str] | None = None, *, is_applied: bool = False) -> None:
         """Write the step's outcome in the running turn, or make it for its receipt."""
-        self._owner.reserve(self._request)
-        row = self._owner.row_for(self._request, "completed" if error is None else "failed")
+        self._owner.ledger.reserve(self._request)
+        row = self._owner.ledger.row_for(self._request, "completed" if error is None else "failed")
         row.attempts, row.result = self._number, result
         row.stamp = "" if self._request.form is None else self._request.form.stamp()
         if error is not None:
@@ -367,7 +367,8 @@ class StepAttempt:
             self._transaction = cast(LocalRun, cast(Scope, current_scope.get()).run)
             if self._step.place is Place.TRANSACTION:
                 self._transaction.may_call = self._slots.may_call
-            self._owner.settle(self._request, None)
+            self._owner.ledger.settle(self._request, None)
+            self._owner.poke()
             self._row = None
             self._forget_receipt()
             await save(self._text_of(await self._step.call()))
@@ -430,7 +431,7 @@ class StepAttempt:
             told = SerializationError(error.message) if isinstance(error, _Unsaved) else error
             self._write(error=texts_of(told), is_applied=is_applied)
             return
-        row = self._row = owner.row_for(request, "retrying")
+        row = self._row = owner.ledger.row_for(request, "retrying")
         row.attempts, row.due = self._number - is_passing, now + pause
         row.problem, row.calls = texts_of(error)[0], self._calls
         self._activation.rows.save_step(owner.run, row, request.row)

@@ -1,0 +1,101 @@
+"""Saves how a run's code has stopped: it does not fit, starts over, or has ended."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from orbit_lite._actors.calls.failures import method_failed
+from orbit_lite._actors.workflows.control.children import (
+    stop_children,
+)
+from orbit_lite._actors.workflows.defaults import defaults_of
+from orbit_lite._actors.workflows.execution.ledger import Ledger
+from orbit_lite._actors.workflows.requests import check_size
+from orbit_lite._actors.workflows.runs import CANCEL
+from orbit_lite._values.arguments import parse_arguments, render_json
+from orbit_lite.errors import InvocationFailed, OrbitError, quote
+
+_log = logging.getLogger("orbit_lite.actors")
+
+
+def report_errors(ledger: Ledger, *, has_ended: bool) -> None:
+    """Log the exceptions of the workflow's tasks. Until the run ends, the code may still await them."""
+    level, when = (logging.ERROR, "never") if has_ended else (logging.WARNING, "not yet")
+    for error in ledger.replay.loop.unseen_errors(only_new=not has_ended):
+        ledger.replay.reveal_causes()
+        facts = quote(ledger.run.id), ledger.actor, type(error).__name__, when
+        _log.log(level, "a task of run %s of %s has raised %s, and was %s awaited", *facts, exc_info=error)
+
+
+async def pause(ledger: Ledger, problem: str, leave: Callable[[], None], *, was_paused: bool) -> None:
+    """Pause the run, or end it if it was cancelled while paused. leave: called in the same turn."""
+    run, activation = ledger.run, ledger.activation
+
+    async def save(_: object) -> None:
+        run.status, run.problem = "paused", quote(problem, 1000)
+        if await activation.rows.first_signal(run, CANCEL) is not None:
+            remark = await stop_children(activation, run, "cancel")
+            if was_paused:
+                how = "cancelled while it was paused, so its `finally` blocks have not run"
+                activation.note_cancellation(run, how + remark)
+        activation.halt(run)
+        leave()
+
+    await activation.turn(save, is_durable=True)
+    if run.status == "paused":
+        _log.error("run %s of %s is paused: %s", quote(run.id), ledger.actor, run.problem)
+    activation.announce(run)
+
+
+async def start_over(ledger: Ledger, arguments: str) -> None:
+    """Give the run new arguments, and delete its steps."""
+    run, rows = ledger.run, ledger.activation.rows
+
+    async def save(_: object) -> bool:
+        ledger.save_requests()
+        ledger.next += 1  # the keys of steps must differ, also after a round without any
+        run.arguments, run.first, run.began = arguments, ledger.next, ledger.activation.now()
+        run.stamps = ledger.replay.method.stamps(parse_arguments(arguments))
+        run.defaults, run.has_order = defaults_of(ledger.replay.method, len(parse_arguments(arguments))), True
+        rows.save(run)
+        return await rows.purge(run)
+
+    is_purged = await ledger.activation.turn(save, is_durable=True)
+    while not is_purged:
+        is_purged = await ledger.activation.turn(lambda _: rows.purge(run), is_durable=True)
+
+
+def _note_outcome(ledger: Ledger) -> None:
+    """Put into the run's row how its code has ended."""
+    run, cell, replay = ledger.run, ledger.activation.cell, ledger.replay
+    if replay.flaw is None and replay.main.cancelled():
+        ledger.activation.note_cancellation(run, "cancelled")
+        return
+    error = replay.flaw or replay.main.exception()
+    if error is None:
+        try:
+            text = cell.actor_type.methods[run.method].write_result(replay.main.result(), render_json)
+            run.status, run.result, run.problem = "completed", check_size(text, "the result"), ""
+            run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
+            return
+        except OrbitError as unsaved:
+            error = InvocationFailed(getattr(unsaved, "reason", unsaved.message))
+    replay.onsets.mark(run, error, replay.history.position)
+    replay.reveal_causes()
+    failed = method_failed(cell.actor_type, cell.reference, run.method, error)
+    run.status, run.problem, run.raised = "failed", quote(failed.message, 2000), failed.raised
+
+
+async def finish(ledger: Ledger, leave: Callable[[], None]) -> None:
+    """Save how the code has ended, and tell those who wait. leave: called in the same turn."""
+    _note_outcome(ledger)
+    run, activation = ledger.run, ledger.activation
+
+    def save() -> None:
+        ledger.save_requests()
+        activation.halt(run)
+        leave()
+
+    await activation.save(save, is_durable=True)
+    activation.announce(run)

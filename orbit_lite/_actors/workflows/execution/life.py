@@ -1,0 +1,427 @@
+"""One run while it is in memory: it replays the saved steps, and then does what the workflow asks for.
+
+All that it saves goes through turns of its actor, and only it changes the run's row. It holds no turn in between, and
+leaves memory when the run only waits. If anything of its own fails, it just ends: the run's scheduled call begins
+another execution from the rows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import Context
+from functools import partial
+from heapq import heappop
+from typing import TYPE_CHECKING, Any, cast
+
+from orbit_lite._actors.call import RUNNING, ActorCall
+from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.execution.attempts import StepAttempt
+from orbit_lite._actors.workflows.execution.ending import finish, pause, report_errors, start_over
+from orbit_lite._actors.workflows.execution.ledger import Ledger
+from orbit_lite._actors.workflows.execution.receipts import receipt_name
+from orbit_lite._actors.workflows.execution.waiting import Waiting
+from orbit_lite._actors.workflows.history import OTHER_PYTHON, Findings, Request
+from orbit_lite._actors.workflows.loop import step_context, workflow_context
+from orbit_lite._actors.workflows.proof import prove, replayed
+from orbit_lite._actors.workflows.replay import Replay
+from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow, StepRow
+from orbit_lite.background import create_task
+from orbit_lite.errors import InvocationFailed, OrbitError, quote
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.service import Runs
+    from orbit_lite._actors.workflows.telemetry import Telemetry
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Milliseconds for which a run waits in memory, instead of scheduling a call.
+_SHORT_WAIT = 1_000
+#: A waiting run with at least so many steps stays in memory for so many seconds per step: a replay costs as they grow.
+_LONG_RUN, _STAY_PER_STEP = 50, 0.05
+#: Seconds per step instead, if it surely wakes in that time, or waits for many things, each of which wakes it.
+_LONG_STAY = 60
+#: Executions in a row that may be lost without a new step. Then the run pauses: it may be what ends the nodes.
+_MOST_LOSSES = 10
+#: Receipts whose rows surely fit into one turn.
+_RECEIPTS = 8
+
+
+def new_replay(runs: Runs, run: RunRow, history: Sequence[StepRow], findings: Findings) -> Replay:
+    """Begin a workflow's code. Raises OrbitError with the reason for a pause."""
+    if (method := runs.cell.actor_type.methods.get(run.method)) is None or not is_workflow(method.function):
+        raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
+    context = workflow_context(runs.turns)
+    context.run(runs.workflows.launchers.enter, run.launcher)
+    return Replay(method, runs.cell.instance, run, history, findings, context=context, clock=runs.now)
+
+
+class _Presence(ActorCall):
+    """Counts an execution among the node's calls, so that a drain waits for its steps, and then cuts it off."""
+
+    __slots__ = ("stop",)
+
+    stop: Callable[[], None]
+
+    def _end(self, kind: type[OrbitError], how: str) -> bool:
+        self.stop()
+        return True
+
+
+class Execution:
+    """It begins at once. is_new: the run has no steps. was_lost: the last execution has ended without a word.
+
+    since: when it last began to run. is_parked: its row does not say that the run runs.
+    """
+
+    run: RunRow
+
+    def __init__(self, activation: Runs, id: str, *, is_new: bool, was_lost: bool) -> None:
+        self.activation = activation
+        self.observer: Telemetry = activation.workflows.observer
+        self.since = activation.now()
+        self.is_parked = False
+        self._id = id
+        self._is_new, self._was_lost = is_new, was_lost
+        #: The steps that an earlier execution may have begun.
+        self.doubtful: set[Request] = set()
+        self.under_way: dict[StepAttempt, None] = {}
+        self._is_cancel_first = False  # `cancel` has returned, so new requests must start no children
+        self._was_paused = self._is_stopped = False
+        self._history: Sequence[StepRow] | None = None
+        self.ledger = Ledger(activation)
+        self._waiting = Waiting(self.ledger, {} if is_new else {CANCEL: None})
+        self._attempts: dict[Request, asyncio.Task[None]] = {}
+        self._news: asyncio.Future[None] | None = None
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._name = f"run {id} of {activation.cell.reference}"
+        self._spawn(self._live, Context())
+
+    def _spawn(self, work: Callable[..., Awaitable[None]], context: Context, *arguments: object) -> asyncio.Task[None]:
+        """Like `Tasks.spawn`, without its two callbacks for each step."""
+        guarded = self._guarded(work, *arguments)
+        task = create_task(guarded, name=self._name, context=context, loop=self.activation.cell.loop)
+        self._tasks[task] = None
+        return task
+
+    async def _guarded(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        task: Any = asyncio.current_task(self.activation.cell.loop)
+        try:
+            await work(*arguments)
+        except Exception as error:  # noqa: BLE001  # nobody awaits the task
+            self.stop()
+            if isinstance(error, OrbitError):
+                _log.debug("= run %s of %s is left to its recovery: %s", quote(self._id), self.ledger.actor, error)
+            else:
+                _log.exception("run %s of %s is left to its recovery", quote(self._id), self.ledger.actor)
+        finally:
+            self._tasks.pop(task, None)
+
+    @property
+    def has_attempts(self) -> bool:
+        """Whether a step runs now, or is not saved yet."""
+        return bool(self._attempts or self.ledger.results or self.ledger.unsaved)
+
+    @property
+    def has_seen_cancel(self) -> bool:
+        """Whether the code has got the run's cancellation, if any, and what it has dropped is saved."""
+        return CANCEL not in self._waiting.unread and not self.ledger.unsaved
+
+    @property
+    def has_unread_cancel(self) -> bool:
+        """Whether the run may have a cancellation that it has not looked at."""
+        return CANCEL in self._waiting.unread and self.run.uid not in self.activation.receipts.stops
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the run is at a step, and no child must hear of its cancellation."""
+        if not self.under_way or self._is_stopped or self._waiting.agenda.children:
+            return False
+        return not any(one.kind == "child" for one in self.ledger.unsaved)
+
+    def expect_stop(self) -> None:
+        """Begin nothing before the run has looked for a cancellation."""
+        self._is_cancel_first = True
+        self.poke(CANCEL)
+
+    def poke(self, signal: str | None = None) -> None:
+        """Have the execution look at the time, and for a signal of this name."""
+        if signal is not None:
+            self._waiting.hear(signal)
+        if self._news is not None and not self._news.done():
+            self._news.set_result(None)
+
+    def stop(self) -> None:
+        """End at once. While the node drains, stay listed, so that the activation's end hands the run over."""
+        self._is_stopped = True
+        for task in self._tasks:
+            if task is not asyncio.current_task():
+                task.cancel()
+        if not self.activation.workflows.is_draining:
+            self._leave()
+
+    def _leave(self) -> None:
+        if self.activation.executions.get(self._id) is self:
+            del self.activation.executions[self._id]
+
+    # ------------------------------------------------------------ its life
+
+    async def _live(self) -> None:
+        activation, in_flight = self.activation, self.activation.cell.around.in_flight
+        presence = _Presence(activation.system, activation.cell.reference, f"run {self._id}")
+        presence.stop, presence.stage = self.stop, RUNNING
+        in_flight.add(presence, is_begun=True)
+        try:
+            if self._is_new and (run := activation.rows.accepted_run(self._id)) is not None:
+                self._take_up(run, [])
+            else:
+                while await activation.turn(self._load, is_durable=self._was_lost):
+                    pass
+            while self._history is not None:
+                history, self._history = self._history, None
+                await self._play(history)
+        finally:
+            in_flight.remove(presence)
+            del presence.stop
+            self.stop()
+        self.activation.rest()
+
+    async def _load(self, _: object) -> bool:
+        """Read the run. Return True if that needs another turn."""
+        rows = self.activation.rows
+        if (run := await rows.run(self._id)) is None or run.status in ("queued", *ENDED):  # its start was rolled back
+            self._leave()
+            return False
+        history = [] if self._is_new else await rows.steps(run)
+        if run.status == "running" and not self._is_new and (left := await self.activation.receipts.left_by(run)):
+            earlier = {(row.kind, row.name, row.count): row for row in history}
+            for row in left[:_RECEIPTS]:
+                rows.save_step(run, row, earlier.get((row.kind, row.name, row.count)))
+                self.activation.record(receipt_name(run, row))
+            return True
+        if "terminate" in self.activation.receipts.stops.get(run.uid, ()):
+            for operation in self.activation.receipts.stops.pop(run.uid):
+                self.activation.stop_soon(run, operation)
+        may_have_lost = run.ticket and run.status != "paused" and not self._is_new
+        if may_have_lost and await Queueing(self.activation).requeue_if_lost(run):
+            self._leave()
+            return False
+        self._take_up(run, history)
+        if self._was_lost:
+            run.losses, run.lost_at = run.losses + 1 if run.lost_at == self.ledger.next else 1, self.ledger.next
+            rows.save(run)
+        return False
+
+    def _take_up(self, run: RunRow, history: Sequence[StepRow]) -> None:
+        self.run = self.ledger.run = run
+        self._history, self._waiting.trouble = history, run.problem if run.children else ""
+        self._was_paused, self.is_parked = run.status == "paused", run.status != "running"
+        self.ledger.next = history[-1].number + 1 if history else run.first
+
+    async def _play(self, history: Sequence[StepRow]) -> None:
+        """Run the workflow's code until the run ends, starts over, pauses or waits."""
+        try:
+            if (losses := self.run.losses) >= _MOST_LOSSES and self.run.lost_at == self.ledger.next:
+                raise InvocationFailed(f"it was lost {losses} times without a new step, and may be what ends its node")
+            replay = self.ledger.replay = await replayed(partial(new_replay, self.activation, self.run, history))
+        except OrbitError as error:
+            await pause(self.ledger, error.message, self._leave, was_paused=self._was_paused)
+            return
+        try:
+            if not self._is_new and self.run.status == "running":
+                self.doubtful = {*replay.pending, *replay.held}
+            if not await self._drive():
+                report_errors(self.ledger, has_ended=False)
+                return
+            await self._end_attempts()
+            report_errors(self.ledger, has_ended=not replay.misfit)
+            if replay.misfit:
+                self.run.was_warned |= replay.misfit == OTHER_PYTHON
+                problem = f"the code no longer fits: {replay.misfit}"
+                await pause(self.ledger, problem, self._leave, was_paused=self._was_paused)
+            elif replay.next_arguments is not None:
+                await start_over(self.ledger, replay.next_arguments)
+                self._history, self._waiting.unread[CANCEL], self._is_new = [], None, True
+            else:
+                await finish(self.ledger, self._leave)
+        finally:
+            replay.close()
+
+    async def _drive(self) -> bool:
+        """Do what the code asks for. Return True once it asks for no more, and False to leave memory."""
+        ledger, waiting, activation = self.ledger, self._waiting, self.activation
+        replay, agenda = ledger.replay, waiting.reset()
+        while not self._is_stopped:
+            if ledger.results or ledger.slots:
+                ledger.deliver()
+            while replay.advance():
+                pass
+            if replay.has_stopped:
+                return True
+            if replay.is_behind and replay.needs_proof:
+                await prove(replay)
+                continue
+            self._note_requests()
+            if self.run.uid in activation.receipts.stops and not activation.workflows.is_draining:
+                await self._finish_passed_step()
+                continue
+            if self._id in activation.stopping:
+                await self._wait(None)
+                continue
+            if ledger.unsaved and not (waiting.unread or ledger.slots or self.is_parked):
+                await activation.save(ledger.save_requests)
+                if ledger.unsaved or ledger.results or ledger.slots or self._is_stopped:
+                    continue
+            due = agenda.next_time()
+            now = activation.now() if due > 1 or agenda.timers else 1
+            if activation.workflows.is_draining and not ledger.unsaved:
+                if not self._attempts:
+                    break
+                await self._wait(None)
+            elif waiting.unread or ledger.unsaved or (0 < due <= now and (self.is_parked or agenda.expired(now))):
+                await (self._wait(None) if ledger.slots else activation.turn(self._poll))
+            elif 0 < due <= now:
+                while agenda.steps and agenda.steps[0][0] <= now:
+                    if (one := heappop(agenda.steps)[2]) in replay.pending:
+                        self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
+                if not (agenda.steps or agenda.timers):
+                    await self._wait(None)
+            elif self._attempts or ledger.slots or (0 < due <= now + _SHORT_WAIT and not self.is_parked):
+                await self._wait((due - now) / 1000 if due else None)
+            elif not await self._park(due):
+                break
+        return False
+
+    def _note_requests(self) -> None:
+        """Decide which requests get a row now: all but a lone one whose row can join a later commit."""
+        ledger, waiting, replay, unsaved = self.ledger, self._waiting, self.ledger.replay, self.ledger.unsaved
+        if ledger.lone in replay.pending and replay.fresh:
+            unsaved.append(ledger.lone)
+            ledger.lone = None
+        for one in replay.fresh:
+            if one in replay.pending:
+                if one.kind in ("wait", "child"):
+                    one.signal = ledger.signal_of(one)
+                    waiting.unread[one.signal] = None
+                waiting.agenda.add(one)
+            if one.row is None or one.row.retry:
+                unsaved.append(one)
+        for one in replay.dropped:
+            self._cancel_attempt(one)
+            waiting.agenda.remove(one)
+            if one.row is None or one.row.status != "cancelled":
+                unsaved.append(one)
+        is_lone = len(unsaved) == len(replay.pending) == 1 and (one := unsaved[0]) in replay.pending
+        if is_lone and (one.work is None or (one.kind == "step" and not one.work.needs_row)):
+            ledger.lone = unsaved.pop()
+        replay.fresh.clear()
+        replay.dropped.clear()
+
+    def _wait(self, seconds: float | None) -> Awaitable[Any]:
+        """Wait for a `poke`, at most for so many seconds."""
+        self._news = asyncio.Future(loop=self.activation.cell.loop)
+        return self._news if seconds is None else asyncio.wait([self._news], timeout=max(seconds, 0.001))
+
+    # ------------------------------------------------------------ steps
+
+    async def _attempt(self, request: Request) -> None:
+        if isinstance(end := await StepAttempt(self, request).run(), str):
+            self.ledger.results.append((request, end))
+        else:
+            self.ledger.settle(request, end)
+            if request not in self.ledger.slots:
+                self._waiting.agenda.add(request)
+        self._attempts.pop(request, None)
+        self.poke()
+
+    async def _finish_passed_step(self) -> None:
+        """Repeat an interrupted step that a cancellation has passed, since it may be half done. Then stop the run."""
+        activation, steps = self.activation, self._waiting.agenda.steps
+        stops = activation.receipts.stops[self.run.uid]
+        for entry in [entry for entry in steps if self.ledger.key_of(entry[2]) == stops.get("cancel")]:
+            if entry[0] <= activation.now() and (one := entry[2]) in self.ledger.replay.pending:
+                steps.remove(entry)
+                steps.sort()
+                self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
+                await self._attempts[one]
+        if not activation.workflows.is_draining:
+            for operation in activation.receipts.stops.pop(self.run.uid):
+                activation.stop_soon(self.run, operation)
+
+    def _cancel_attempt(self, request: Request) -> None:
+        """Cancel a step, unless it may have taken effect in the cluster."""
+        if request in self._attempts and request not in self.ledger.slots:
+            task = self._attempts.pop(request)
+            task.add_done_callback(lambda _: self._tasks.pop(task, None))  # it may never begin
+            task.cancel()
+
+    async def _end_attempts(self) -> None:
+        """Give up all requests, because the code has ended. Wait for the steps that may still take effect."""
+        ledger, replay = self.ledger, self.ledger.replay
+        if not replay.misfit:
+            replay.dropped += replay.pending
+            replay.pending.clear()
+            self._note_requests()
+        for request in list(self._attempts):
+            self._cancel_attempt(request)
+        while None in ledger.slots.values():
+            await self._wait(None)
+        ledger.deliver()
+        if replay.misfit:
+            ledger.unsaved = [one for one in ledger.unsaved if one.outcome is not None]
+        while len(ledger.unsaved) > (0 if replay.misfit else ledger.fitting()):
+            await self.activation.save(ledger.save_requests)
+
+    def is_pending(self, request: Request) -> bool:
+        """Return whether the code still waits for a request."""
+        return request in self.ledger.replay.pending and not self._is_stopped
+
+    # ------------------------------------------------------------ waiting
+
+    async def _poll(self, _: object) -> None:
+        """Save the new requests, and then the first thing that the run has waited for, if any."""
+        activation, ledger, waiting, run = self.activation, self.ledger, self._waiting, self.run
+        if ledger.slots:  # an outcome that the code has not seen may cancel a wait, which then must take no signal
+            return
+        if self._id in activation.stopping:
+            return
+        if self.is_parked:
+            run.status, run.due, run.waits, run.problem = "running", 0, [], ""
+            self.is_parked, self.since = False, activation.now()
+            activation.rows.save(run)
+            activation.guard(run.id, self.since)
+        held = [one for one in ledger.unsaved if one.kind == "child" and not one.row] if self._is_cancel_first else []
+        if held:
+            ledger.unsaved = [one for one in ledger.unsaved if one.kind != "child" or one.row]
+        ledger.save_requests()
+        ledger.unsaved += held
+        if len(ledger.unsaved) > len(held):
+            return
+        self._is_cancel_first = False
+        await waiting.take_first()
+
+    async def _park(self, due: int) -> bool:
+        """Save that the run waits. Return whether the execution goes on."""
+        run, steps = self.run, self.ledger.next - self.run.first
+        now = self.activation.now()
+        due, describe = await self._waiting.plan(due, now)
+
+        def park() -> None:
+            if self._waiting.unread:
+                return
+            self.ledger.save_lone()
+            describe()
+            self.activation.rows.save(run)
+            self.activation.schedule_run("wake", run.id, due)
+            self.is_parked = True
+            if steps < _LONG_RUN:
+                self._leave()
+
+        await self.activation.save(park)
+        if not self.is_parked or self.activation.executions.get(run.id) is not self:
+            return not self.is_parked
+        is_busy = len(self.ledger.replay.pending) > 2 or 0 < due < now + 1000 * _LONG_STAY * steps
+        stay = steps * (_LONG_STAY if is_busy else _STAY_PER_STEP)
+        return bool(self._waiting.unread or self.activation.workflows.is_draining or (await self._wait(stay))[0])
