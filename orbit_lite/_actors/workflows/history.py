@@ -41,6 +41,7 @@ _KEYS = [
     for names in (
         "values hint anchor after",
         "values anchor after",
+        "anchor after",
         "values hint anchor",
         "values hint",
         "values anchor",
@@ -49,8 +50,8 @@ _KEYS = [
         "",
     )
 ]
-#: Places in that list: the key without only the hint, that without `after`, and that without any place.
-_IN_PLACE, _ANY_TIME, _ANYWHERE = 1, 2, 3
+#: Places in that list: the keys without only the hint, without the values too, without `after`, and without any place.
+_IN_PLACE, _OTHER_SETTINGS, _ANY_TIME, _ANYWHERE = 1, 2, 3, 4
 _id_of = attrgetter("kind", "name", "count")
 
 
@@ -82,7 +83,7 @@ class Request:
     values: str = ""
     fields: Mapping[str, str] = field(default_factory=dict)
     holders: dict[str, dict[int, object]] = field(default_factory=dict)
-    may_repeat: bool = False
+    origins: dict[str, str] = field(default_factory=dict)
     marks: Sequence[list[str]] = ()
     place: tuple[Any, ...] = ()
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
@@ -112,7 +113,7 @@ class Request:
         row.values, row.target, row.hint = self.values, self.target, self.hint
         row.branch, row.anchor, row.after = self.branch, self.anchor, self.after
         if self.fields or self.uuids:
-            row.fields, row.may_repeat, row.marks, row.uuids = self.fields, self.may_repeat, self.marks, self.uuids
+            row.fields, row.origins, row.marks, row.uuids = self.fields, self.origins, self.marks, self.uuids
 
     @property
     def result_name(self) -> str:
@@ -214,6 +215,7 @@ class History:
                 break
             if level == _IN_PLACE:
                 self._check_claims(rest)
+            if level in (_IN_PLACE, _OTHER_SETTINGS):
                 rest = [one for one in rest if one.work is not None]  # a duration says more than a place
             groups = defaultdict(list)
             for one in rest:
@@ -265,9 +267,11 @@ class History:
     def _may_take(self, level: int, request: Request, row: StepRow) -> bool:
         if request.kind == "sleep":
             return _claim(request) == _claim(row) or not level or row.hint not in self.findings.durations
-        if level <= _IN_PLACE or not changed_fields(request, row):
+        if level <= _IN_PLACE or not (changed := changed_fields(request, row)):
             return True
-        return not may_be_mended(row) and (request.anchor == row.anchor or not (row.may_repeat and row.is_added))
+        if level == _OTHER_SETTINGS and not all(shared_origins(request, row, path) for path in changed):
+            return False
+        return not may_be_mended(row) and (request.anchor == row.anchor or "" in row.origins or not row.is_added)
 
     def _take(self, request: Request, row: StepRow, found: dict[Request, StepRow]) -> None:
         del self.unasked[id := _id_of(row)]
@@ -359,6 +363,12 @@ class History:
 def changed_fields(request: Request, row: StepRow) -> list[str]:
     """Return the paths of the fields that both have, with different values."""
     return [path for path, value in row.fields.items() if request.fields.get(path, value) != value]
+
+
+def shared_origins(request: Request, row: StepRow, path: str) -> list[str]:
+    """Return the origins of a field that both have."""
+    starts = [start for start in row.origins if not start or f"{path}.".startswith(f"{start}.")]
+    return [row.origins[start] for start in starts if row.origins[start] == request.origins.get(start)]
 
 
 def other_arguments(row: StepRow) -> str:

@@ -275,19 +275,15 @@ def place_in_code() -> tuple[tuple[CodeType, int], ...]:
     return tuple([(frame.f_code, frame.f_lasti) for frame in _of_user(_frames())])
 
 
-def variables_in_code(waiting: list[Task], instance: object) -> dict[str, Any]:
-    """Return the variables and the actor's attributes that the running task and these waiting ones name."""
-    frames, found = _of_user(_frames()), dict[str, Any]()
+def frames_in_code(waiting: list[Task]) -> list[FrameType]:
+    """Return the frames of the user's code in the running task, and in these waiting ones."""
+    frames = _of_user(_frames())
     for task in waiting:
         coroutine: Any = task.get_coro()
         while getattr(coroutine, "cr_frame", None) is not None:
             frames.append(coroutine.cr_frame)
             coroutine = coroutine.cr_await
-    for frame in _of_user(frames):
-        for scope in (vars(type(instance)), getattr(instance, "__dict__", {}), frame.f_globals):
-            found |= {name: scope[name] for name in frame.f_code.co_names if name in scope}
-        found.update(frame.f_locals)
-    return found
+    return _of_user(frames)
 
 
 def _of_user(frames: Iterable[FrameType]) -> list[FrameType]:

@@ -23,10 +23,10 @@ from uuid import UUID
 
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.branches import Branch
-from orbit_lite._actors.workflows.control.fields import FieldCheck
 from orbit_lite._actors.workflows.defaults import call_with
 from orbit_lite._actors.workflows.failures import Onsets, exception_in
 from orbit_lite._actors.workflows.history import LIMIT, Findings, History, Request, named, other_arguments
+from orbit_lite._actors.workflows.identity.fields import FieldCheck
 from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite._values.arguments import parse_arguments, parse_result
@@ -97,6 +97,7 @@ class Replay:
         self._patches = {row.name: row.after for row in rows if row.kind == "patch"}
         self._last_patches: dict[str, tuple[object, bool]] = {}
         self.objects: dict[int, Any] = {}
+        self.uuid_count = 0
         self._uuids: dict[str, list[int]] = {}  # by branch, the position of each
         self._saved_uuids = dict(sorted(item for row in rows if not row.is_added for item in row.uuids.items()))
         drawn = [(row.after, one) for row in rows if not row.is_added for own in row.uuids for one in _lineage(own)]
@@ -194,6 +195,7 @@ class Replay:
         """See `ActorContext.uuid`."""
         made = self._uuids.setdefault(branch := self.loop.branch.name, [])
         made.append(self.history.position)
+        self.uuid_count += 1
         if len(made) > self._saved_uuids.get(branch, [0])[0]:
             self._new_uuids[branch] = [len(made), made[-1]]
         seed = f"{self.run.uid} {self.run.created} {self.run.first}/{branch}/{len(made)}"

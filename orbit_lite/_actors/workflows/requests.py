@@ -25,7 +25,7 @@ from orbit_lite._actors.workflows.control.signals import annotation_of
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.identity import describe
+from orbit_lite._actors.workflows.identity.arguments import describe
 from orbit_lite._actors.workflows.loop import running_workflow
 from orbit_lite._actors.workflows.replay import Replay, StartOver
 from orbit_lite._actors.workflows.runs import Signal

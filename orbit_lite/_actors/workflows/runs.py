@@ -212,7 +212,7 @@ class StepRow(_Row):
         number: its place in the run. The workflow's code has seen the outcomes in this order.
         status: completed or failed, which are outcomes; or started, retrying or cancelled.
         digest, values: digests of its plain arguments, and of its collections and records.
-        fields: by their paths, digests of the fields of those and of other objects. may_repeat: its name may.
+        fields: by their paths, digests of the fields of those and of other objects. origins: see `Caller`.
         marks: for each object that had others of its class beside it, the `fields` that told it from them.
         uuids: by branch, how many it had made, and the position of the last. Only what no earlier row says.
         target: a digest of the key of the actor that it calls, or LIMIT.
@@ -231,7 +231,7 @@ class StepRow(_Row):
     """
 
     _texts = ("result",)
-    _identity = ("values", "fields", "may_repeat", "marks", "uuids", "target", "hint", "branch", "anchor", "after")
+    _identity = ("values", "fields", "origins", "marks", "uuids", "target", "hint", "branch", "anchor", "after")
     _added = (*_identity, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
     kind: str
@@ -254,7 +254,7 @@ class StepRow(_Row):
     error: str = ""
     values: str = ""
     fields: Mapping[str, str] = field(default_factory=dict)
-    may_repeat: bool = False
+    origins: Mapping[str, str] = field(default_factory=dict)
     marks: Sequence[list[str]] = ()
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""

@@ -9,7 +9,7 @@ from dataclasses import make_dataclass
 import pytest
 
 from orbit_lite import actor, step_key, workflow
-from orbit_lite._actors.workflows import identity
+from orbit_lite._actors.workflows.identity import origins
 from orbit_lite._actors.workflows.runs import StepRow
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import findings_for
@@ -664,7 +664,7 @@ async def test_a_name_counts_as_used_once_only_if_the_code_shows_it(node, new, w
         await asyncio.gather(*(pay("pay", items) for _ in items))
 
     ways = {one.__name__: one for one in (computed, constant, helpers, recursion, handler, retry, generator)}
-    monkeypatch.setattr(identity, "IS_KNOWN_PYTHON", way != "unknown")
+    monkeypatch.setattr(origins, "IS_KNOWN_PYTHON", way != "unknown")
     assert await new.go(lambda: ways.get(way, once)([1, 2][new.is_new :])) == "paused"
 
 
@@ -687,3 +687,111 @@ async def test_a_method_uses_its_key_only_when_a_crash_would_leave_its_row(clust
     commits = []
     cluster.register(Till)
     assert await cluster.actor(Till, "1").flow() == [True, True]
+
+
+PRIMARY = BACKUP = KEY = None
+
+
+@pytest.mark.parametrize("way", ["global", "attribute", "inside", "closure"])
+@virtual_time
+async def test_a_global_setting_may_change_in_the_first_round_of_a_loop(node, new, way, monkeypatch):
+    def configure():
+        monkeypatch.setitem(globals(), "KEY", f"key {new.is_new}")
+        monkeypatch.setitem(globals(), "PRIMARY", Cart(Cart(KEY.upper())))
+
+    async def code():
+        configure()
+        setting = {"attribute": PRIMARY.item, "inside": Cart(KEY)}.get(way, PRIMARY)
+        for _ in range(2):
+            work = [lambda: bool(setting)] if way == "closure" else [bool, setting]
+            await new.context.step("page", *work)
+            await new.context.sleep(900)
+
+    assert await new.go(code, then=DAY) is None
+
+
+@pytest.mark.parametrize("way", ["nested", "pairs", "in place", "alias", "deeper", "globals", "uuids"])
+@virtual_time
+async def test_another_payee_does_not_pass_for_a_changed_setting(node, new, way, monkeypatch):
+    async def nested(items):
+        for payee in map(Cart, items):
+            for _ in range(2):
+                await new.do("pay", payee)
+            await new.context.sleep(900)
+
+    async def pairs(items):
+        for item in sorted(items * 2):
+            await new.do("pay", Cart(item))
+            await new.context.sleep(400)
+
+    async def in_place(items):
+        payee = Cart("")
+        for payee.item in items:
+            await new.do("pay", payee)
+            await new.context.sleep(900)
+
+    async def pay(item):
+        await new.do("pay", Cart(item))
+        await new.context.sleep(900)
+
+    async def alias(items):
+        if "a" in items:
+            await hidden[0]("a")
+        await hidden[0]("b")
+
+    async def pay_b():
+        await pay("b")
+
+    async def deeper(items):
+        if "a" in items:
+            await pay("a")
+        await pay_b()
+
+    async def in_globals(items):
+        for name, item in zip(("PRIMARY", "BACKUP"), (items + "a")[:2], strict=True):
+            monkeypatch.setitem(globals(), name, Cart(item))
+        for payee in (PRIMARY, BACKUP):
+            await new.do("pay", payee)
+            await new.context.sleep(900)
+
+    async def uuids(items):
+        async def draw():
+            return str(new.context.uuid())
+
+        ids = dict(zip(items + "a", await asyncio.gather(draw(), draw()), strict=False))
+        await new.do("pay", Cart(ids["a"]))
+
+    hidden = [pay]
+    ways = {"in place": in_place, "globals": in_globals}
+    ways |= {one.__name__: one for one in (nested, pairs, alias, deeper, uuids)}
+    assert await new.go(lambda: ways[way]("ab"[new.is_new :])) == "paused"
+
+
+@pytest.mark.parametrize("way", ["loop", "gather", "function", "closure", "client"])
+@virtual_time
+async def test_equal_steps_from_before_and_after_a_deploy_keep_their_order(node, new, way):
+    numbers, new.clients = itertools.count(), [Gateway("old key"), Gateway("new key")]
+
+    async def poll(*_):
+        return next(numbers)
+
+    async def renamed():
+        return next(numbers)
+
+    def one(item):
+        cart, client = (LargerCart if new.is_new else Cart)(item), new.clients[new.is_new]
+        ways = {
+            "function": [renamed if new.is_new else poll],
+            "closure": [lambda: poll(cart)],
+            "client": [poll, client],
+        }
+        return new.context.step("poll", *ways.get(way, [poll, cart]))
+
+    async def code():
+        got = []
+        for _ in range(4):
+            got += await asyncio.gather(one("a"), one("b")) if way == "gather" else [await one("a")]
+            await new.context.sleep(400)
+        return got
+
+    assert await new.go(code, then=DAY) == [*range(8 if way == "gather" else 4)]

@@ -2,13 +2,15 @@
 
 Such a field may be a setting, a random id or a client's counter. Or it tells the steps of one name apart, and then the
 row is another step's. A second replay shows which fields are random, and which objects outlive the code, as clients do.
+A setting is known by its origin.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 
-from orbit_lite._actors.workflows.history import Request, changed_fields, may_be_mended
+from orbit_lite._actors.workflows.history import Request, changed_fields, may_be_mended, shared_origins
+from orbit_lite._actors.workflows.identity.origins import LOCAL
 from orbit_lite._actors.workflows.runs import StepRow
 
 _Paths = tuple[str, ...]
@@ -22,7 +24,8 @@ class FieldCheck:
         self._takers: dict[int, Request] = {}
         self._requests: dict[str, list[Request]] = defaultdict(list)
         self._rounds: dict[object, Counter[object]] = defaultdict(Counter)  # the fields, by place in the code
-        self._data: dict[tuple[str, str], StepRow] = {}  # by name and changed path
+        self._data: dict[tuple[str, str], list[StepRow]] = defaultdict(list)  # by name and changed path
+        self._outdated: dict[object, StepRow] = {}  # by all that they have saved of their arguments
         #: By name, by the paths that are equal and that are not, and by the values of the former.
         self._clients: dict[str, dict[tuple[_Paths, _Paths], dict[object, tuple[Request, StepRow]]]] = {}
 
@@ -39,7 +42,8 @@ class FieldCheck:
             if twin is not None and twin.fields.get(path) != request.fields[path]:
                 continue
             if twin is None or path in replaced or twin.holders[path].keys().isdisjoint(request.holders[path]):
-                self._data.setdefault((request.name, path), row)
+                self._data[request.name, path].append(row)
+                self._outdated[_whole(row)] = row
             elif "." in path:  # else it is a variable outside the workflow
                 lasting.append(path)
         if lasting:
@@ -47,24 +51,32 @@ class FieldCheck:
             suspects[_values(request, equal)] = request, row
 
     def rival_of(self, request: Request) -> StepRow | None:
-        """Return a row that fits the lasting objects of this request as well as those of the one that has it."""
+        """Return a row that fits this request at least as well as the one that has it."""
         for (equal, changed), suspects in self._clients.get(request.name, {}).items():
             taker, row = suspects.get(_values(request, equal), (request, None))
             if _values(taker, changed) != _values(request, changed):
                 return row
-        return None
+        return self._outdated.get(_whole(request)) if self._outdated else None
 
     def doubtful(self) -> StepRow | None:
         """Return a row that may be another step's, by all requests so far."""
         rows = [self.rival_of(one) for name in self._clients for one in self._requests[name]]
-        for (name, path), row in self._data.items():
-            values = [one.fields[path] for one in self._requests[name] if path in one.fields]
-            is_alone = len(values) == self._rounds[self._takers[row.number].place][path, values[0]] == 1
-            if len(set(values)) > 1 or (is_alone and row.may_repeat):
-                rows.append(row)
+        for (name, path), changed in self._data.items():
+            differs = len({one.fields[path] for one in self._requests[name] if path in one.fields}) > 1
+            rows += [row for row in changed if differs or not self._is_setting(path, row)]
         if (found := next(filter(None, rows), None)) is not None:
             self._earlier |= self._takers
         return found
+
+    def _is_setting(self, path: str, row: StepRow) -> bool:
+        """The code may change a local object from round to round, so two rounds must show that it does not."""
+        taker = self._takers[row.number]
+        is_steady = self._rounds[taker.place][path, taker.fields[path]] > 1
+        return any(is_steady or not origin.startswith(LOCAL) for origin in shared_origins(taker, row, path))
+
+
+def _whole(one: Request | StepRow) -> object:
+    return one.name, one.digest, one.target, *one.fields.items()
 
 
 def _values(request: Request, paths: _Paths) -> object:

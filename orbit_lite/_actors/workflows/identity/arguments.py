@@ -2,27 +2,26 @@
 
 from __future__ import annotations
 
-import dis
 import enum
 import sys
-from collections import Counter, defaultdict, deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections import defaultdict, deque
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
 from hashlib import sha256
 from itertools import chain, islice
-from types import CodeType, FunctionType, MemberDescriptorType, SimpleNamespace
+from types import FunctionType, MemberDescriptorType, SimpleNamespace
 from typing import Any, cast
 from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
 from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code, variables_in_code
+from orbit_lite._actors.workflows.identity.origins import Caller
+from orbit_lite._actors.workflows.loop import WorkflowLoop
 from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.texts import TEXTS
-from orbit_lite.fast import IS_KNOWN_PYTHON
 from orbit_lite.model import AddressableReference
 
 #: Levels of an argument that `StepRow.digest` covers.
@@ -71,13 +70,12 @@ def describe(
             texts[entry := "..." if path in rest else path].append(path + text if path in rest else text)
             request.holders[entry] |= holders
         request.fields = {path: _digest(repr(sorted(texts[path])))[:8] for path in sorted(texts)}
-        loop = cast(WorkflowLoop, request.future.get_loop())
-        tasks = [] if loop.task is None else [loop.task, *loop.task.ancestors()]
-        request.place = tuple(chain(place_in_code(), *(task.origin for task in tasks)))
-        variables = variables_in_code(tasks[1:], instance)
-        request.may_repeat = not IS_KNOWN_PYTHON or _may_repeat(request, function, loop, variables)
-        if request.may_repeat:
-            request.marks = [marks for path, one in walk.objects.items() if (marks := _marks(path, one, variables))]
+        caller = Caller(cast(WorkflowLoop, request.future.get_loop()), instance)
+        request.place, request.origins = caller.place, caller.origins(request.name, function, walk.given)
+        if "" in request.origins:
+            request.origins[""] = _digest(request.origins[""])
+        else:
+            request.marks = [*filter(None, (_marks(path, one, caller.variables) for path, one in walk.objects.items()))]
         hint += sorted(walk.labels)
     request.hint = _digest(" ".join(hint))
 
@@ -125,10 +123,13 @@ class _Walk:
         self.values: list[tuple[str, str]] = []
         self.labels: list[str] = []
         self.objects: dict[str, object] = {}  # by path
+        self.given: dict[str, object] = {}  # by path, the arguments, the variables of closures, and their fields
         self._instance, self._seen = instance, seen
 
     def add(self, value: Any, path: str, place: str = "", above: tuple[int, ...] = ()) -> None:
         """Add an argument, or a part of it. place: its indexes and keys."""
+        if not place and type(value) not in (bool, int, type(None)):  # equal ones are one object
+            self.given[path] = value
         if (text := _text(value)) is not None:
             self.leaves.append((path, place + text, {}))
             self.values.append((path, place + text))
@@ -161,12 +162,15 @@ class _Walk:
         if (text := _text(value)) is None:
             self._add_object(value, name, "")
         elif value is not None:
+            self.given[name] = value
             self.leaves.append((name, text, {id(holder): holder}))
             self.labels += [text] * is_label
 
     def _add_object(self, value: Any, path: str, place: str) -> None:
         if value is self._instance:
             return
+        if not place:
+            self.given[path] = value
         if id(value) not in self._seen:
             self._seen[id(value)] = value, self._inside(value)
         self.objects[path], leaves = self._seen[id(value)]
@@ -240,56 +244,3 @@ def _marks(path: str, value: object, variables: dict[str, Any]) -> list[str]:
     peers = [one for one in near if type(one) is type(value) and one is not value]
     given = [(name, _text(one)) for name, _, one in _parts(value, 0) if peers and name.lstrip("._") in code.co_varnames]
     return [path + name for name, text in given if all(_text(getattr(one, name[1:], None)) != text for one in peers)]
-
-
-def _may_repeat(request: Request, function: Any, loop: WorkflowLoop, variables: dict[str, Any]) -> bool:
-    """Return False if the code shows one use of a step's name: no loop, second mention, second helper or other task."""
-    name, outlines = request.name, [_outline(code) for code, _ in request.place]
-    used = {name, *(f"{key}()" for key, one in variables.items() if issubclass(type(one), str) and one == name)}
-    if any(name in mentions for mentions, _ in outlines):
-        used = {name}
-    else:  # as in f"pay {id}"
-        used |= {one for mentions, _ in outlines for one in mentions if one and name.startswith(one)}
-    work = getattr(function, "__func__", function)
-    helpers = {key: one.__code__ for key, one in variables.items() if type(one) is FunctionType and one is not work}
-    used |= {f"{key}()" for key, code in helpers.items() if name in code.co_consts}
-    is_found = False
-    for (code, offset), (mentions, loops) in zip(request.place, outlines, strict=True):
-        count = sum(mentions[one] for one in used)
-        if max(loop.started.get(code, 0), count) > 1 or any(offset in one for one in loops):
-            return True
-        if is_found := is_found or count > 0:  # each call of this function uses the name
-            used.add(f"{code.co_name}()")
-    return not is_found
-
-
-@lru_cache(1024)
-def _outline(code: CodeType) -> tuple[Counter[str], list[range]]:
-    """Return at how many places code has each text and each "name()", and the offsets that may be in loops."""
-    places, loops, lines, line, last, before = set(), [], {}, 0, "", 0
-    cold = end = len(code.co_code)  # from 3.12 on, handlers come last, and jump back also where there is no loop
-    for one in _pypy_instructions(code) if sys.implementation.name == "pypy" else dis.get_instructions(code):
-        line = lines[one.offset] = (one.positions and one.positions[0]) or line
-        if sys.version_info >= (3, 12) and one.opname in ("CLEANUP_THROW", "PUSH_EXC_INFO"):
-            cold = min(cold, one.offset)
-        if "LOAD" in one.opname:
-            texts = [text for text in (one.argval if type(one.argval) is tuple else [one.argval]) if type(text) is str]
-            places |= {(text + "()" * (one.opname != "LOAD_CONST"), one.positions) for text in texts}
-        elif "JUMP" in one.opname and last not in ("RESUME", "CLEANUP_THROW") and one.argval < one.offset:
-            loops += [range(one.argval, one.offset)] * (one.offset < cold or lines[one.argval] <= max(line, before))
-        last, before = (last, before) if one.opname == "EXTENDED_ARG" else (one.opname, line)
-    inner = [_outline(one)[0] for one in code.co_consts if type(one) is CodeType and one.co_name[0] == "<"]
-    return sum(inner, Counter(name for name, _ in places)), loops and [*loops, range(cold, end)]
-
-
-def _pypy_instructions(code: CodeType) -> Iterator[Any]:
-    """Yield the loads and the absolute jumps. PyPy's `dis` misreads names, and raises for closures."""
-    tables: dict[str, Any] = dict.fromkeys(("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD"), code.co_names)
-    tables.update(LOAD_CONST=code.co_consts, LOAD_FAST=code.co_varnames, LOAD_DEREF=code.co_cellvars + code.co_freevars)
-    high = 0
-    for offset, positions in zip(range(0, len(code.co_code), 2), code.co_positions(), strict=False):
-        name, argument = dis.opname[operation := code.co_code[offset]], high | code.co_code[offset + 1]
-        high = argument << 8 if name == "EXTENDED_ARG" else 0
-        if argument < len(tables.get(name, ())) or operation in dis.hasjabs:
-            value = tables[name][argument] if name in tables else 2 * argument
-            yield SimpleNamespace(opname=name, argval=value, offset=offset, positions=positions)
