@@ -20,7 +20,7 @@ from orbit_lite.directory._drift import usable
 from orbit_lite.directory.documents import LONGEST_LEASE_MS
 from orbit_lite.directory.lease import LocalLease
 from orbit_lite.directory.replicated._leases import Answer, Support, is_suspected, with_length
-from orbit_lite.directory.replicated.commands import Command, Refusal, Refused, Register, Registered, Reply
+from orbit_lite.directory.replicated.commands import Command, Refusal, Refused, Register, Registered, Reply, Tick
 from orbit_lite.directory.replicated.machine import Change, DirectoryMachine, NodeChange, NodeFull, PlacementChange
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, OverloadedError, Status
 from orbit_lite.model import NodeId, NodeInfo, NodeStatus
@@ -184,9 +184,11 @@ class Registration:
         """Give a new life a moment to find support. Without it, the life begins with the long lease in the log."""
         if self._wanted < math.inf and not self._can_rely_on(self._wanted):
             self._is_supported.clear()
-            with contextlib.suppress(builtins.TimeoutError):
+            try:
                 async with asyncio.timeout(self._wanted / 4):
                     await self._is_supported.wait()
+            except builtins.TimeoutError:  # a node that only sends would get actors for that long, and run none
+                await self._ask(Tick(0, 0), timeout=self._request_timeout)  # it changes nothing, but needs an answer
 
     def _prepare(self, info: NodeInfo, now: float) -> Register:
         """Return the next registration. It may take effect at any time, so count with whatever it shortens."""

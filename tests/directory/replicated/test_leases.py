@@ -245,6 +245,22 @@ async def test_a_node_that_gets_no_entries_gives_way_although_its_heartbeats_arr
         assert town.directories[victim].has_lease
 
 
+@pytest.mark.parametrize("phase", [0.0, 0.1, 0.2, 0.3])  # of the heartbeats
+@virtual_time
+async def test_a_leader_that_receives_nothing_registers_no_new_life(phase: float) -> None:
+    async with running() as town:
+        victim, carry = town.node(leads=True), town.network.carry
+
+        async def carry_outward(source, target, ask):
+            answer = None if target == victim else await carry(source, target, ask)
+            return await asyncio.Future() if victim in (source, target) else answer
+
+        await asyncio.sleep(phase)
+        town.network.carry = carry_outward
+        town.cut = {(one, other) for one in NAMES for other in NAMES if victim in (one, other)}
+        assert await town.moved(town.actors_of(victim)[0]) < 6.0
+
+
 @virtual_time
 async def test_a_node_contradicts_a_wrong_suspicion_and_keeps_its_actors() -> None:
     async with running() as town:
