@@ -79,6 +79,8 @@ class ActorCall:
 
     #: Begins the ids of its transactions.
     transaction_prefix = ""
+    #: Whether it is a step that has actors, though no turn of its own.
+    holds_actors = False
 
     # Set every attribute in `__init__`. If calls add them in different orders, PyPy's JIT fails, and retries forever.
     __slots__ = (
@@ -172,7 +174,7 @@ class ActorCall:
         self.jobs: tuple[Job, ...] = ()
         #: The `MadeCalls` of a method that runs as a workflow's step.
         self.made: Any = None
-        #: What its reply waits for once its changes are durable. Each takes the deadline, and raises nothing.
+        #: What its reply waits for once its changes are durable. Each takes the deadline, and may time out.
         self.afterwards: tuple[Any, ...] = ()
         self._nested: Counter[int] | None = None
         self._cancels = 0
@@ -203,7 +205,7 @@ class ActorCall:
         """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""
         self.arguments = arguments
         self.refused = self._nested = self.commit = self.answer = None
-        self.stage, self.turn = Stage.WAITING, None
+        self.stage, self.turn, self.afterwards = Stage.WAITING, None, ()
         if self.id:
             self.attempt = max(self.attempt, Attempt.AGAIN)
 

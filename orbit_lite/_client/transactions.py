@@ -11,6 +11,7 @@ import itertools
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from time import monotonic
 from typing import TypeVar, cast
 
@@ -142,6 +143,10 @@ class Coordinators:
         await self.tasks.cancel()
 
 
+async def _fail(error: OrbitError, _: float) -> None:
+    raise error
+
+
 @dataclass(eq=False, repr=False)
 class ClientRun:
     """An attempt that a node coordinates for a client. Implements Run.
@@ -158,6 +163,7 @@ class ClientRun:
     deadline: float
     #: See `Records.begin`; None: the node has not told it.
     begun: int | None = None
+    afterwards: Sequence[Callable[[float], Awaitable[None]]] = ()
     _flaw: str = ""
     _has_abandoned: bool = False  # a call
     _node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
@@ -256,6 +262,8 @@ class ClientRun:
                 _COMMIT, write_attempt_end(node.client, self._number, result), lite.TransactionOutcome
             )
         except (NetworkError, TimeoutError, TransactionInDoubt) as error:
+            if isinstance(error, TimeoutError) and error.executed is Executed.YES:  # in the coordinator's `afterwards`
+                self.afterwards = [partial(_fail, error)]
             return await self._learn(error)
         except TransactionAborted:
             self._node = None

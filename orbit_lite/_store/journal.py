@@ -253,10 +253,10 @@ class Journal:
             await self._read(_PATIENCE)
         return await self._store._pages(questions)
 
-    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
+    async def recorded(self, actor: AddressableReference, name: str = "") -> Sequence[RecordedCall]:
         return [
             RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem)
-            for call in await self._store.read(lambda state: state.calls_of(actor_to_text(actor)))
+            for call in await self._store.read(lambda state: state.calls_of(actor_to_text(actor), name))
         ]
 
     def samples(self) -> Iterator[Sample]:

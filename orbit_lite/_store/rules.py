@@ -165,10 +165,10 @@ class RecordsState(Layers):
                         break
         return list(found.values())
 
-    def calls_of(self, actor: str) -> list[lite.RecordedCall]:
-        """Return the calls that an actor has scheduled, by number."""
-        numbers: dict[str, int | None] = {**self.tables.numbers(actor)}
-        for layer in (self.before, self.recent):
+    def calls_of(self, actor: str, name: str = "") -> list[lite.RecordedCall]:
+        """Return the calls that an actor has scheduled, by number, or only the one of this name."""
+        numbers: dict[str, int | None] = {name: self._number(actor, name)} if name else {**self.tables.numbers(actor)}
+        for layer in () if name else (self.before, self.recent):
             numbers |= layer.numbers.get(actor, {})
         there = sorted(number for number in numbers.values() if number is not None)
         return [stored[1] for number in there if (stored := self.call(number)) is not None]

@@ -253,8 +253,8 @@ class Records(Protocol):
         """Return the result of a call that changed the actor, as far as this node knows; None: it knows of none."""
         ...
 
-    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
-        """Return the calls that an actor has scheduled, as far as this node knows."""
+    async def recorded(self, actor: AddressableReference, name: str = "") -> Sequence[RecordedCall]:
+        """Return the calls that an actor has scheduled, or only the one of this name, as far as this node knows."""
         ...
 
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:

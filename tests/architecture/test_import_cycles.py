@@ -27,6 +27,7 @@ BACK_REFERENCES = {
     ("_actors.workflows.execution.attempts", "_actors.workflows.execution.life"),
     ("_actors.workflows.control.children", "_actors.workflows.service"),
     ("_actors.workflows.control.steering", "_actors.workflows.service"),
+    ("_actors.workflows.control.stopping", "_actors.workflows.service"),
     ("_actors.workflows.execution.ledger", "_actors.workflows.service"),
     ("_actors.workflows.execution.life", "_actors.workflows.service"),
     ("_actors.workflows.loop", "_actors.workflows.replay"),

@@ -20,6 +20,7 @@ from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, is_abandoned
 from orbit_lite._actors.transactions.locks import Locks
 from orbit_lite._actors.transactions.running import Run, run_transaction, without_stamp
+from orbit_lite._actors.transactions.stops import waits_for
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
@@ -337,6 +338,7 @@ class LocalRun:
         #: Is asked before each call. If it says no, the attempt yields.
         self.may_call: Callable[[AddressableReference], bool] | None = None
         self.has_yielded = False
+        self.afterwards: Sequence[Callable[[float], Awaitable[None]]] = ()
         #: The ids of nested transactions that end with the attempt, and have its result.
         self._aliases: list[str] = []
         self._coordinator = Coordinator(attempt, transactions.tally)
@@ -536,6 +538,7 @@ class LocalRun:
             raise TransactionInDoubt(f"{problem}: {error.message}") from error
         if (call := current_call.get()) is not None:
             call.has_counted = True
+        self.afterwards = waits_for(self.owner, changes)
         return Outcome(is_committed=True, result=changes.result)
 
     def _decided(self, proposal: asyncio.Future[None]) -> None:

@@ -39,6 +39,9 @@ class Run(Joined, Protocol):
     retryable.
     """
 
+    #: As in `ActorCall`, once it has committed.
+    afterwards: Sequence[Callable[[float], Awaitable[None]]]
+
     @property
     def since(self) -> int | None:
         """When the first attempt began; None: it has called nobody yet."""
@@ -93,16 +96,13 @@ async def run_transaction(
         limits.append(limit := asyncio.timeout_at(deadline + queued()))
         try:
             try:
-                result = await _call(run, scope := Scope(run, id), function, args, limit)
+                result = await _call(run, Scope(run, id), function, args, limit)
                 written = _write(result, form) if is_named else "null"
                 outcome = await _end(run.commit(written))
             finally:
                 limits.remove(limit)
                 deadline = limit.when() or deadline
                 await run.abandon()
-            for work in [*scope.afterwards]:
-                await work(deadline)
-            return result if outcome.result == written else cast(_Result, _read(outcome.result, form))
         except _Again as again:
             attempts, since = attempts + 1, run.since
             pause = _PAUSE.after(attempts, random.random())
@@ -113,6 +113,10 @@ async def run_transaction(
                 return cast(_Result, await _last_word(failure, settle, form))
         except Exception as error:  # noqa: BLE001  # it is raised again
             return cast(_Result, await _last_word(error, settle, form))
+        else:
+            for work in run.afterwards:
+                await work(deadline)
+            return result if outcome.result == written else cast(_Result, _read(outcome.result, form))
         await asyncio.sleep(pause)
 
 

@@ -51,14 +51,12 @@ class Scope:
 
     parent: the scope in which a nested transaction began. calls, nested: how many of those that began here are open.
     has_nested: whether any nested transaction began here. is_released: it is a method's, which has returned.
-    afterwards: as in `ActorCall`, for the outermost scope in this process.
     """
 
     __slots__ = (
         "_ending",
         "_loop",
         "_outer",
-        "afterwards",
         "calls",
         "has_nested",
         "id",
@@ -79,7 +77,6 @@ class Scope:
         outer = current_scope.get()
         #: The scope around this one, which may belong to another node or client.
         self._outer: Scope | None = None if outer is None or outer.is_released else outer
-        self.afterwards: list[Any] = [] if self._outer is None else self._outer.afterwards
 
     @property
     def has_ended(self) -> bool:

@@ -5,22 +5,20 @@ from __future__ import annotations
 import asyncio
 import builtins
 import json
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
 
 from orbit_lite._actors.backlog.waits import current_waits
-from orbit_lite._actors.call import current_call
-from orbit_lite._actors.idempotency import call_digest, keyed_id, step_of
+from orbit_lite._actors.idempotency import call_digest, keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.declaring import place_of, queue_of
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.transactions.stops import stop_run
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite._actors.workflows.runs import ENDED
 from orbit_lite._values.arguments import json_copy, parse_result, split_stamps
@@ -30,7 +28,6 @@ from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import (
     Executed,
     InvocationFailed,
-    OrbitError,
     OverloadedError,
     ParseError,
     TimeoutError,
@@ -48,8 +45,6 @@ _Result = TypeVar("_Result")
 _FIRST_WAIT, _LONGEST_WAIT = 60.0, 3_600.0
 #: Seconds within which its answer is early, and the longest pause after many such answers.
 _EARLY, _LONGEST_PAUSE = 0.5, 10.0
-#: Seconds for a cancellation to reach all descendants, by default.
-_SPREADING = 300.0
 
 
 def run_id(id: object) -> str:
@@ -79,37 +74,6 @@ def failure_of(view: Mapping[str, Any], errors: Sequence[type[Exception]]) -> Ba
         return failed
     object.__setattr__(raised, "__cause__", failed)
     return raised
-
-
-async def stop_run(ask: Callable[..., Awaitable[Any]], timeout: float | None) -> None:
-    """Make a call that may cancel a run, and repeat it with True until that has reached all descendants."""
-    clock = asyncio.get_running_loop().time
-    deadline, view = clock() + (timeout or _SPREADING), await ask()
-    while view.get("is_spreading") and not _put_off(ask):
-        if clock() >= deadline:
-            problem = f"run {quote(view['id'])!r} is being stopped, but that has not reached all its children yet"
-            raise TimeoutError(problem, executed=Executed.YES)
-        view = await ask(True)
-
-
-def _put_off(ask: Callable[..., Awaitable[Any]]) -> bool:
-    """In a method or transaction, leave the wait to its reply, since the descendants may need its actors."""
-
-    async def wait(deadline: float) -> None:
-        if not _put_off(ask):
-            with suppress(OrbitError, builtins.TimeoutError):  # its caller must hear that it has committed
-                async with asyncio.timeout(min((deadline - asyncio.get_running_loop().time()) / 2, _SPREADING)):
-                    await stop_run(lambda *_: ask(True), None)
-
-    scope, call = current_scope.get(), current_call.get()
-    is_step = call is not None and step_of(call.identify())  # its run may be a descendant, which must save it first
-    if scope is not None and not scope.is_released:
-        scope.afterwards += [] if is_step else [wait]
-    elif call is not None and current_turn.get() is not None:
-        call.afterwards += () if is_step else (wait,)
-    else:
-        return False
-    return True
 
 
 class RunStatus(str):
@@ -266,7 +230,8 @@ class WorkflowRun(Generic[_Result]):
     async def cancel(self) -> None:
         """Have the workflow raise `asyncio.CancelledError` where it waits. It has no effect after the run's end.
 
-        Once this has returned, neither the run nor a child that it has let go begins a step, except to clean up.
+        Once this has returned, neither the run nor a child that it has let go begins a step, except to clean up. In a
+        method, step or transaction, that holds once this one has returned. Raises TimeoutError if it takes too long.
         """
         await stop_run(partial(self._target.ask, "cancel", self.id), self._target.timeout)
 

@@ -129,7 +129,7 @@ class RunRow(_Row):
         began: when the run was created, or last started over. first: the number of the first step since then.
         since: the inbox's next position when it was created.
         due: when a waiting run goes on by itself, or an ended one expires; 0: never.
-        waits: the names of the signals that a waiting run would take.
+        waits: the names of the signals that a waiting run would take. deploy: the `Workflows.deploy` that found them.
         problem, raised: why it is paused or has not completed; `raised` is as in InvocationFailed.
         parent: the actor, the run and the signal that its end goes to.
         key: the `keyed_id` of the call that has started it, if any.
@@ -146,7 +146,7 @@ class RunRow(_Row):
     """
 
     _texts = ("arguments", "result")
-    _control = ("followers", "children", "look", "failed_at", "has_timed_out", "retried", "ticket")
+    _control = ("followers", "children", "look", "failed_at", "has_timed_out", "retried", "ticket", "deploy")
     _added = (*_control, "key", "stamps", "stamp", "launcher", "defaults", "has_order", "was_warned", "assumed")
 
     id: str
@@ -182,6 +182,7 @@ class RunRow(_Row):
     was_warned: bool = False
     ticket: list[Any] = field(default_factory=list)
     assumed: str = ""
+    deploy: str = ""
 
     @property
     def waits_for_children(self) -> bool:

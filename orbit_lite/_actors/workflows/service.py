@@ -34,11 +34,11 @@ from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.control.children import (
     tell_parents,
 )
-from orbit_lite._actors.workflows.control.steering import Steering
+from orbit_lite._actors.workflows.control.stopping import Stops
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.execution.life import Execution
-from orbit_lite._actors.workflows.execution.receipts import Receipts, receipt_name
+from orbit_lite._actors.workflows.execution.receipts import Receipts
 from orbit_lite._actors.workflows.requests import check_size
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
 from orbit_lite._runtime.futures import when_done
@@ -107,9 +107,8 @@ class Runs:
         self.workflows = workflows
         self.cell, self.turns, self.rows = turns.host, turns, RunRows(turns)
         self.receipts = Receipts(turns)
-        self.spreading: dict[tuple[str, str], list[Callable[[], object]]] = {}  # see `Steering.spread`
-        self.step_in_turn = ""  # the key of the step that holds the actor
-        self.stopping: dict[str, set[str]] = {}  # by run, the operations of `stop_soon`
+        self.stops = Stops(self)
+        self.step_in_turn = ""  # the key of the `self.method` step that holds the actor
         self.tasks = Tasks()
         self.reports: dict[Ticket, object] = {}  # a token for each open `Queueing.report`; None: its run has begun
         self._is_called = False  # a turn that empties the inbox will follow
@@ -234,35 +233,7 @@ class Runs:
         run.status, run.raised = "cancelled", ""
         run.problem = InvocationFailed.of(run.method, self.cell.actor_type.name, reason).message
 
-    # ------------------------------------------------------------ stopping, starting and waking
-
-    def stop_soon(self, run: RunRow, operation: str) -> None:
-        """Exchange the receipt for "cancel" or "terminate" in a turn. Until then the run begins nothing."""
-
-        async def steer(_: object) -> None:
-            self.record(receipt_name(run, operation))
-            if (found := await self.rows.run(run.id)) is not None and found.uid == run.uid:
-                await Steering(self).steer(operation, found, is_repeat=True)
-
-        async def work() -> None:
-            while not self.is_closed:
-                with suppress(OrbitError):
-                    await self.turn(steer)
-                    break
-                await asyncio.sleep(10 * _PAUSE)
-            operations.remove(operation)
-            if not operations:
-                del self.stopping[run.id]
-            tell()
-
-        def tell() -> None:
-            if (execution := self.executions.get(run.id)) is not None:
-                execution.expect_stop()
-
-        if not self.is_closed and operation not in (operations := self.stopping.setdefault(run.id, set())):
-            operations.add(operation)
-            Context().run(self.tasks.spawn, work(), f"{operation} a run of {self.cell.reference}")
-            tell()
+    # ------------------------------------------------------------ starting and waking
 
     async def start(
         self,
@@ -378,7 +349,7 @@ class Runs:
                 if self.executions[id].is_parked:
                     self.wake(id)
                 self.executions[id].poke(name)
-            elif (run := await self.rows.run(id)) is not None and _is_woken(run, name):
+            elif (run := await self.rows.run(id)) is not None and _is_woken(run, name, self.workflows.deploy):
                 if len(self.executions) < _MOST_WOKEN or run.status == "paused":
                     self.wake(id)
                 else:
@@ -438,7 +409,8 @@ class Runs:
         if (
             self.executions
             or self.waiters
-            or self.spreading
+            or self.stops.spreading
+            or self.stops.pending
             or self.reports
             or self._is_called
             or self.is_closed
@@ -473,7 +445,9 @@ def of_method(run: RunRow, method: str | None) -> RunRow:
     return run
 
 
-def _is_woken(run: RunRow, signal: str) -> bool:
+def _is_woken(run: RunRow, signal: str, deploy: str) -> bool:
     if run.status == "paused":
         return signal == CANCEL
+    if run.status == "waiting" and run.deploy != deploy:  # today's code may wait for other signals
+        return True
     return run.status == "running" or signal.startswith("\0") or signal in run.waits or len(run.waits) >= MOST_WAITS

@@ -280,8 +280,8 @@ class FallbackJournal(HoldingJournal):
     async def answer(self, actor: AddressableReference, call: str) -> str | None:
         return await self._only_here(super().answer, actor, call)
 
-    async def recorded(self, actor: AddressableReference) -> Sequence[RecordedCall]:
-        return await self._only_here(super().recorded, actor)
+    async def recorded(self, actor: AddressableReference, name: str = "") -> Sequence[RecordedCall]:
+        return await self._only_here(super().recorded, actor, name)
 
     async def _only_here(self, ask: Callable[..., Awaitable[_Answer]], *arguments: object) -> _Answer:
         """Ask for what only a node that hosts actors needs. Outside consensus, send the caller to another node."""

@@ -17,7 +17,7 @@ from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
 from orbit_lite.model._limits import LONGEST_CALL_ID
 from orbit_lite.rpc import Metadata, ServerCall, current_call, current_deadline, current_metadata
-from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
+from orbit_lite.rpc.wire.errors import EXECUTED_METADATA, RETRYABLE_METADATA, DeadlineExceeded
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actors.peer import INVOKE, STREAM
 from orbit_lite.services.actors.peers import PeerStreams
@@ -149,6 +149,8 @@ def for_caller(error: OrbitError) -> OrbitError:
     """Tell the caller whether its call ran, even if the error comes from another node."""
     error.peer = None
     error.metadata = ((EXECUTED_METADATA, error.executed.value),)
+    if isinstance(error, DeadlineExceeded) and not error.retryable:
+        error.metadata += ((RETRYABLE_METADATA, "false"),)
     return error
 
 

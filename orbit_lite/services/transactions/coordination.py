@@ -42,6 +42,8 @@ __all__ = ["TransactionsService"]
 _MOST_RUNS = 1_000
 #: Seconds after which an idle attempt is rolled back, and between two checks.
 _SILENCE, _LOOK = 60.0, 5.0
+#: Seconds for `Run.afterwards`, unless the client gives a deadline.
+_AFTERWARDS = 30.0
 
 
 class _Client:
@@ -266,10 +268,16 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         with _telling_aborts():
             client, number = self._client(commit_request.client), commit_request.number
             try:
-                outcome = await client.find(number).commit(commit_request.result)
-                return lite.TransactionOutcome(outcome.is_committed, outcome.result)
+                outcome = await (run := client.find(number)).commit(commit_request.result)
             finally:
                 await self._end(client, number)
+        try:
+            for work in run.afterwards:
+                seconds = _AFTERWARDS if (deadline := current_deadline()) is None else deadline.remaining()
+                await work(asyncio.get_running_loop().time() + seconds)
+        except OrbitError as error:
+            raise for_caller(error)  # noqa: B904  # it is the same error
+        return lite.TransactionOutcome(outcome.is_committed, outcome.result)
 
     async def roll_back(self, roll_back_request: lite.RollBackRequest) -> lite.RollBackResponse:
         """Undo what an attempt has done."""

@@ -71,7 +71,7 @@ async def block(orbit):
 
 @pytest.mark.parametrize("how", ["cancel", "terminate"])
 @virtual_time
-async def test_a_stop_passes_a_begun_step_which_still_takes_effect_once(orbit, how):
+async def test_a_stop_lets_a_begun_method_finish_and_withdraws_a_transaction(orbit, how):
     busy, ways = await block(orbit), ["plain", "transaction", "child"]
     runs = [await orbit.launch(orbit.actor(Shop, way).order, way) for way in ways]
     runs.append(await orbit.launch(orbit.actor(Shop, "above").parent))
@@ -87,7 +87,7 @@ async def test_a_stop_passes_a_begun_step_which_still_takes_effect_once(orbit, h
     await asyncio.gather(busy, earlier)
     await asyncio.sleep(3)
     assert [await run.status() for run in runs] == ["cancelled"] * 4
-    assert [await orbit.actor(Shop, key).take(0) for key in [*ways, "below", "stock"]] == [1, 1, 1, 1, 4]
+    assert [await orbit.actor(Shop, key).take(0) for key in [*ways, "below", "stock"]] == [1, 0, 1, 1, 3]
     assert notes == ["cleaned"] * (4 if how == "cancel" else 0)
 
 

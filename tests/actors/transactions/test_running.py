@@ -19,6 +19,7 @@ class Attempt:
 
     owner: object = None
     since = 1
+    afterwards = ()
 
     async def invoke(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None

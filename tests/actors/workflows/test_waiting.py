@@ -301,3 +301,23 @@ def test_a_loop_that_catches_everything_stops_neither_its_node_nor_the_exit():
     )
     assert ended.stdout == "none came\n"
     assert "write `except Exception:`" in ended.stderr
+
+
+@virtual_time
+async def test_after_a_deploy_any_signal_wakes_a_waiting_run_once(node):
+    async def flow(me):
+        replays.append(name)
+        return await me.context.wait(name)
+
+    name, replays = "old", []
+    run = await node.start(flow)
+    await asyncio.sleep(3)
+    await node.restart()
+    for _ in range(3):
+        await node.job.tell("other")
+        await asyncio.sleep(3)
+    assert len(replays) == 2
+    name = "new"
+    await node.restart()
+    await node.job.tell("new", 5)
+    assert await run.result(timeout=3) == 5

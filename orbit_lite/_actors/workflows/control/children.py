@@ -10,16 +10,14 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
-from orbit_lite._actors.workflows.runs import CHILD, ENDED, RunRow, Signal, StepRow
-from orbit_lite.errors import AddressableNotFound, InvocationFailed, quote
+from orbit_lite._actors.workflows.control.reading import saved_run
+from orbit_lite._actors.workflows.runs import CHILD, ENDED, RunRow, Signal
+from orbit_lite.errors import quote
 from orbit_lite.model import AddressableReference, Json, RecordedCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
-from orbit_lite.model.messages import WORKFLOW
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
@@ -27,8 +25,6 @@ if TYPE_CHECKING:
 #: The names of the signals that have a parent look at its children now. The second also starts the missing ones.
 LOOK: Final = "\0look"
 RESUME: Final = "\0resume"
-#: Direct calls at once, for each parent.
-_AT_ONCE = 32
 #: Children that one turn cancels without the parent's code.
 _IN_A_TURN = 1_000
 #: Milliseconds until the next attempt, from which a child's start is scheduled anew.
@@ -135,28 +131,3 @@ async def stop_children(runs: Runs, run: RunRow, operation: str, first: int = 0)
         runs.schedule(f"children of {run.uid}", runs.now(), "children", run.id, operation, first + _IN_A_TURN)
     unknown = ", ".join(repr(row.name) for row in rows if not row.child and row.status == "started")
     return unknown and f". Release 0.2.0 has not saved where these children run, so they go on: {quote(unknown, 500)}"
-
-
-async def spread(runs: Runs, id: str, operation: str) -> bool:
-    """Wait until a run and its descendants have got a cancellation. Return False to be asked again."""
-    records, actor, pause = runs.turns.records, runs.cell.reference, 0.0
-    while (execution := runs.executions.get(id)) is not None and not execution.has_seen_cancel:
-        await asyncio.sleep(pause)
-        pause = min(2 * pause + 0.001, 0.1)
-    await runs.saved()
-    if (run := await saved_run(records, actor, id)) is None or (execution is None and run.status == "running"):
-        return run is None
-
-    def is_stopped(row: StepRow) -> bool:  # code that runs may shield a child, or start one to clean up
-        return row.status == "cancelled" or (row.status == "started" and run.status in ("paused", *ENDED))
-
-    async def work() -> None:
-        while children:
-            child = children.pop()
-            call = child.call(runs, run, operation)
-            with suppress(AddressableNotFound, InvocationFailed):  # it cannot run, and its scheduled call stays
-                while (await runs.system.invoke(child.reference, WORKFLOW, call) or {}).get("is_spreading"):
-                    pass
-
-    children = [ChildRun(*row.child) async for row in saved_steps(records, actor, run) if row.child and is_stopped(row)]
-    return not any(await asyncio.gather(*(work() for _ in children[:_AT_ONCE]), return_exceptions=True))

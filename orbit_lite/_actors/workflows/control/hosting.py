@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from contextvars import Context
@@ -13,10 +14,12 @@ from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.courier import Courier
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.control.operations import Operations
+from orbit_lite._actors.workflows.control.stopping import Stop
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.launchers import Launchers
 from orbit_lite._actors.workflows.runs import ENDED
@@ -37,8 +40,6 @@ from orbit_lite.model.records import delivery_of
 
 _Result = TypeVar("_Result")
 _View = dict[str, Any]
-#: An operation, the workflow if named, the run's id, and whether it only asks after an earlier request.
-_Urgent = tuple[str, str | None, Any, bool]
 
 #: Most seconds for which a call waits for the end of a run. Unlike a `wait`, a `start` cannot be repeated for ever.
 _PATIENCE, _LONGEST_WAIT = 1.0, 43_200.0
@@ -46,8 +47,8 @@ _PATIENCE, _LONGEST_WAIT = 1.0, 43_200.0
 _LONG_BACKLOG, _MOST_PACED = 100, 256
 #: Seconds for which such an answer waits at most.
 _LONGEST_PACE = 2.0
-#: Seconds after which a call that asks about a run, or stops it, passes a step that holds the actor.
-_BEHIND_STEP = 0.5
+#: Seconds after which a call that asks about a run, or stops it, passes the call that holds the actor.
+_HELD = 0.5
 #: Characters of arguments that such a call has at most.
 _SHORT_CALL = 8_192
 
@@ -65,6 +66,8 @@ class Workflows:
         #: Whether all members know the receipts of steps.
         self.has_receipts: Callable[[], bool] = lambda: False
         self.is_draining = False
+        #: Differs wherever the code of the workflows may.
+        self.deploy = secrets.token_hex(4)
         #: For the steps that need a turn of their own actor, and for those that lock another one.
         self.turns, self.locks = Admission(1, 1), Admission(4, 8)
         #: How many steps wait for actors or use them.
@@ -138,8 +141,8 @@ class Workflows:
             call.is_delayed = partial(_is_delayed, cell, call, call.arguments)
         try:
             may_pass = not cell.mailbox.is_idle and call.transaction is None
-            if may_pass and (asked := _urgent_request(call)) is not None:
-                result = await _run_or_pass(cell, call, give, asked)
+            if may_pass and (asked := _urgent_request(call)) and (asked.operation == "status" or self.has_receipts()):
+                result = await self._run_or_pass(cell, call, give, asked)
             else:
                 result = await serving.run_saved(cell, call, give, None)
             if (end := self.waits.get(call)) is None:
@@ -162,6 +165,31 @@ class Workflows:
             call.is_delayed = None
             if (end := self.waits.pop(call, None)) is not None:
                 end.cancel()
+
+    async def _run_or_pass(self, cell: Cell, call: ActorCall, give: Callable[..., _Result], asked: Stop) -> _Result:
+        """Run an urgent call in its turn, or without one if steps or one other call keep the actor for long."""
+        passed, runs = OverloadedError("the actor is held"), None
+        timer: asyncio.TimerHandle
+
+        def look(served: int) -> None:
+            nonlocal timer, runs
+            is_open = cell.mailbox.state in (MailboxState.BUSY, MailboxState.LOCKED)
+            runs = None if cell.durable is None or not is_open else self.runs_of(cell.durable.turns)
+            is_held = runs is not None and not runs.is_closed and (runs.step_in_turn or cell.calls == served)
+            if not (is_held and cell.may_run() and call.take_turn(passed)):
+                timer = cell.loop.call_later(_HELD, look, cell.calls)
+
+        timer = cell.loop.call_later(_HELD, look, cell.calls, context=Context())
+        try:
+            return await serving.run_saved(cell, call, give, None)
+        except OverloadedError as error:
+            if error is not passed:
+                raise
+        finally:
+            timer.cancel()
+        method = None if call.method == WORKFLOW else call.method.partition("$")[0]
+        view = await _while_running(call, Operations(cast(Runs, runs)).serve_beside(call, method, asked))
+        return give(view, "the result")
 
     async def _call(self, cell: Cell, call: ActorCall) -> Json:
         """Start a run for a caller that knows only the method's name, and return its result."""
@@ -193,47 +221,19 @@ class Workflows:
             cell.life.close_unused()
 
 
-def _urgent_request(call: ActorCall) -> _Urgent | None:
+def _urgent_request(call: ActorCall) -> Stop | None:
     """Return what a call asks, if somebody waits to see or stop a run."""
-    name, _, operation = call.method.partition("$")
+    operation = call.method.partition("$")[2]
     if operation in ("start", "wait") or call.size > _SHORT_CALL or delivery_of(call.id):
         return None
     with suppress(OrbitError):  # its turn reports that
         arguments = call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
         match [*arguments] if call.method == WORKFLOW else [operation, *arguments]:
             case ["status" | "cancel" | "terminate" as asked, id, *flag]:
-                return str(asked), None if call.method == WORKFLOW else name, id, any(flag)
-            case ["child", _, id, _, _, True | "terminate" as how]:
-                return "cancel" if how is True else "terminate", None, id, False
+                return Stop(cast(str, id), str(asked), any(flag))
+            case ["child", method, str(id), _, parent, True | "terminate" as how]:
+                return Stop(id, "cancel" if how is True else "terminate", child=[method, parent])
     return None
-
-
-async def _run_or_pass(cell: Cell, call: ActorCall, give: Callable[[object, str], _Result], asked: _Urgent) -> _Result:
-    """Run such a call in its turn, or without one if a step keeps the actor for long."""
-    operation, method, id, is_repeat = asked
-    plain_id = str(id[0] if isinstance(id, list) and id else id)
-    passed, runs = OverloadedError("a step holds the actor"), None
-    timer: asyncio.TimerHandle
-
-    def look() -> None:
-        nonlocal timer, runs
-        runs = _runs_in(cell)
-        if not (
-            runs and Operations(runs).may_pass(operation, plain_id, is_repeat=is_repeat) and call.take_turn(passed)
-        ):
-            timer = cell.loop.call_later(_BEHIND_STEP, look)
-
-    timer = cell.loop.call_later(_BEHIND_STEP, look, context=Context())
-    try:
-        return await serving.run_saved(cell, call, give, None)
-    except OverloadedError as error:
-        if error is not passed:
-            raise
-    finally:
-        timer.cancel()
-    return give(
-        await _while_running(call, Operations(cast(Runs, runs)).serve_beside(operation, method, id)), "the result"
-    )
 
 
 async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:

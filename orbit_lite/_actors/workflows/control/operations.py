@@ -11,14 +11,13 @@ from orbit_lite._actors.calls import serving
 from orbit_lite._actors.queues.declaring import Ticket
 from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.scheduled.scheduler import take_proposal
+from orbit_lite._actors.transactions.stops import STOPPED
+from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._actors.turns.writers import open_runs
-from orbit_lite._actors.workflows.control.children import (
-    ChildRun,
-    look_at,
-    stop_children,
-)
+from orbit_lite._actors.workflows.control.children import ChildRun, look_at, stop_children
 from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.control.steering import Steering
+from orbit_lite._actors.workflows.control.stopping import Stop
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import run_id, start_id
 from orbit_lite._actors.workflows.runs import ENDED, RunRow
@@ -35,7 +34,7 @@ from orbit_lite.errors import (
     TransactionAborted,
     quote,
 )
-from orbit_lite.model import Attempt, ChangeSet, Json
+from orbit_lite.model import Attempt, Json
 
 _View = dict[str, Any]
 
@@ -46,35 +45,19 @@ class Operations:
     def __init__(self, runs: Runs) -> None:
         self._runs = runs
 
-    # ------------------------------------------------------------ calls that pass a step
-
-    def may_pass(self, operation: str, id: str, *, is_repeat: bool = False) -> bool:
-        """Return whether a step holds the actor, and a call can keep its promise without a turn."""
-        runs = self._runs
-        if not runs.step_in_turn or runs.is_closed or not runs.cell.may_run():
-            return False
-        if is_repeat:  # the first request may have been rolled back
-            return operation in runs.stopping.get(id, ()) and self.may_pass(operation, id)
-        execution = runs.executions.get(id)
-        return operation == "status" or (execution is not None and execution.is_alone and runs.workflows.has_receipts())
-
-    async def serve_beside(self, operation: str, method: str | None, id: Any) -> _View:
-        """Answer from the saved row. The step is not interrupted, since its calls may have had their effects."""
-        runs = self._runs
+    async def serve_beside(self, call: ActorCall, method: str | None, asked: Stop) -> _View:
+        """Serve a stop or "status" from the saved row. All other methods run in a turn."""
+        runs, given = self._runs, cast(Any, asked.id)
         await runs.saved()
-        id, *callers = id if isinstance(id, list) and len(id) == 2 else [id]
+        id, *callers = given if isinstance(given, list) and len(given) == 2 else [given]
         found = await saved_run(runs.turns.records, runs.cell.reference, id := run_id(id))
         for caller in callers:
             _check_launcher(found, caller)
-        run = self._expect(found, id, method)
-        if operation == "status":
-            return await self._status(run)
-        if operation not in runs.stopping.get(id, ()):
-            await runs.receipts.commit(run, operation, ChangeSet(()), runs.step_in_turn)
-            runs.stop_soon(run, operation)
-        return run.view() | {"is_spreading": not self.may_pass(operation, id)}
-
-    # ------------------------------------------------------------ calls, each in its turn
+        if asked.operation == "status":
+            return await self._status(self._expect(found, id, method))
+        view = {} if asked.child else self._expect(found, id, method).view()
+        await runs.stops.save(asked._replace(id=id))
+        return runs.stops.spread(call, asked.operation, id, view)
 
     async def serve_caller(
         self, operation: str, method: str, id: Any, arguments: Any = None, waits: Any = False
@@ -93,18 +76,19 @@ class Operations:
                 waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
             else:
                 run, waits = await self._find(run_id(id), method), operation == "wait"
-            is_repeat = arguments is True and operation in ("cancel", "terminate") and run.status != "cancelled"
-            if is_repeat and (operation == "terminate" or not await runs.rows.is_cancelled(run)):
-                return run.view()  # the first request was rolled back
             if operation in ("cancel", "resume", "retry", "terminate"):
                 await Steering(runs).steer(
                     "force" if operation == "retry" and arguments is True else operation,
                     run,
                     is_repeat=arguments is True,
                 )
-                if call.method != f"{method}${operation}" or call.transaction is not None:
+            if operation in ("cancel", "terminate"):
+                if call.transaction is not None or scope_of(runs.system) is not None:
+                    runs.record(f"{STOPPED}{operation} {run.id}")
+                elif call.method == f"{method}${operation}":
+                    return runs.stops.spread(call, operation, run.id, run.view())
+                else:  # in a method of the run's own actor
                     return run.view() | {"is_spreading": True}
-                return Steering(runs).spread(operation, run.id, run.view())
         if waits and run.status not in ENDED and not runs.workflows.is_draining:
             runs.add_waiter(call, run)
         return await self._status(run) if operation == "status" else run.view()
@@ -115,11 +99,11 @@ class Operations:
             return run.view() | {"problem": await Queueing(runs).problem(run)}
         if run.status == "running" and (execution := runs.executions.get(run.id)) is not None:
             run.problem = next(filter(None, (one.problem for one in [*execution.under_way])), run.problem)
-            if run.id in runs.stopping:
-                run.problem = f"it stops once its actor's running step has ended; {run.problem}".removesuffix("; ")
         elif run.waits_for_children and not run.problem.startswith("the step"):
             findings = await look_at(runs, [ChildRun(*child) for child in run.children])
             run.problem = next((one.problem for one in findings if one.problem), "")
+        if run.id in runs.stops.pending and run.status not in ENDED:
+            run.problem = f"it stops once its actor is free; {run.problem}".removesuffix("; ")
         return run.view()
 
     async def serve(self, operation: Any, *arguments: Any) -> Any:
@@ -127,11 +111,12 @@ class Operations:
         runs = self._runs
         if callable(operation):
             return await operation()
+        call = cast(ActorCall, current_call.get())
         match operation, *arguments:
             case "cancel" | "resume" | "retry" | "force" | "terminate", str(id), *again:
                 with _for_caller(operation, runs.cell.actor_type.name):
                     await Steering(runs).steer(operation, run := await self._find(id, None), is_repeat=bool(again))
-                return Steering(runs).spread(operation, id, run.view())
+                return runs.stops.spread(call, operation, id, run.view())
             case "wake" | "recover" | "expire", str(id):
                 await runs.when_due(id, was_lost=operation == "recover")
             case "grant", list(ticket):
@@ -142,7 +127,8 @@ class Operations:
             case "signal", str(id), str(name), view:
                 await Steering(runs).hear_of_child(id, name, view)
             case "child", str(method), str(id), _, list(parent), True | "terminate" as how:
-                return await Steering(runs).stop_child(method, id, parent, "cancel" if how is True else how)
+                await Steering(runs).stop_child(id, stop := "cancel" if how is True else how, method, parent)
+                return runs.stops.spread(call, stop, id, {})
             case "child", str(method), str(id), str(text), list(parent), False | "retry" | "force" as how, *more:
                 await Steering(runs).start_child(method, id, text, parent, *more, retry=how or "")
             case "children", str(id), str(how), int(first):
@@ -153,7 +139,10 @@ class Operations:
                     return await take_proposal(runs.rows, runs.start, proposal)
             case "once", str(key), str(method), list(values):
                 return await self._call_once(key, method, values)
-            case "receipt" | "stop", str(id), _ if not await runs.rows.is_open(id):
+            case "stop", str(id), *_:
+                if (left := await runs.stops.load(id)) is not None:
+                    runs.record(runs.stops.call_for(left))
+            case "receipt", str(id), _ if not await runs.rows.is_open(id):
                 pass
             case "save", str(token) if token in runs.savers:
                 await runs.savers[token]()

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from contextlib import closing, suppress
-from contextvars import Context
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
-from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.queues.declaring import Ticket
 from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.control.children import (
     LOOK,
     RESUME,
     end_signal,
-    spread,
     stop_children,
     tell_parents,
 )
@@ -30,12 +27,10 @@ from orbit_lite.errors import (
     Status,
     quote,
 )
-from orbit_lite.model.records import FAILED_RUN, delivery_of
+from orbit_lite.model.records import FAILED_RUN
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
-
-_View = dict[str, Any]
 
 #: Followers to which one turn can send a result. Further ones find it when they look.
 _MOST_FOLLOWERS = 3
@@ -125,30 +120,10 @@ class Steering:
         self._runs.halt(run)
         self._runs.announce(run, is_durable=False)
 
-    def spread(self, operation: str, id: str, view: _View) -> _View:
-        """Let the running call wait, after its turn, until a cancellation has reached all descendants."""
-        call = cast(ActorCall, current_call.get())
-        if operation not in ("cancel", "terminate") or call.transaction is not None or delivery_of(call.id):
-            return view
-
-        async def work() -> None:
-            try:
-                with suppress(OrbitError):  # its callers ask again
-                    for tell in waiting if await spread(self._runs, id, operation) else ():
-                        tell()
-            finally:
-                del self._runs.spreading[id, operation]
-            self._runs.rest()
-
-        end = self._runs.workflows.waits[call] = self._runs.cell.loop.create_future()
-        if not (waiting := self._runs.spreading.setdefault((id, operation), [])):
-            Context().run(self._runs.tasks.spawn, work(), f"{operation} the children of {self._runs.cell.reference}")
-        waiting.append(lambda: None if end.done() else end.set_result(view))
-        return view | {"is_spreading": True}
-
     async def start_child(self, method: str, id: str, text: str, parent: list[str], *more: Any, retry: str) -> None:
         """Start or retry a child, and see that its parent hears of its end. more: see `ChildRun.call`."""
         key, place, *_ = *more, "", ""
+        await self._runs.stops.load(id)
         try:
             run = await self._runs.start(method, id, text, parent, key=key, place=place)
             if retry and run.status in ("failed", "cancelled"):
@@ -170,7 +145,7 @@ class Steering:
                     row.followers = [*row.followers, parent][:_MOST_FOLLOWERS]
             self._runs.rows.save(run)
 
-    async def stop_child(self, method: str, id: str, parent: list[str], operation: str) -> _View:
+    async def stop_child(self, id: str, operation: str, method: str, parent: list[str]) -> None:
         """Cancel or terminate a child."""
         if (run := await self._runs.rows.run(id)) is None:  # its start may still be on its way
             now = self._runs.now()
@@ -180,7 +155,6 @@ class Steering:
             self._runs.note_cancellation(run, "cancelled before it began")
             self._runs.halt(run)
         await self.steer(operation, run, is_repeat=True)
-        return self.spread(operation, id, {})
 
     async def hear_of_child(self, id: str, name: str, view: Any) -> None:
         """Give a parent what `tell_parents` has sent."""

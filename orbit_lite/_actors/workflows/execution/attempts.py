@@ -10,6 +10,7 @@ import asyncio
 import builtins
 import inspect
 import logging
+import math
 import random
 from contextlib import suppress
 from functools import partial
@@ -94,7 +95,7 @@ _INTERRUPTED = texts_of(InvocationFailed("the step was interrupted after a trans
 class _StepCall(ActorCall):
     """The caller of the calls that a step makes beside its actor. It holds no turn, so they may come back to it."""
 
-    __slots__ = ()
+    __slots__ = ("holds_actors",)
 
     def add_job(self, job: Job) -> None:
         """Keep no job: nothing waits for a thread that outlives the step."""
@@ -131,7 +132,7 @@ class StepAttempt:
         self._entries = 0  # how often its transaction has begun
         self._raised: BaseException | None = None  # in its turn
         self._calls = [] if request.row is None else request.row.calls
-        self._is_put_off = False
+        self._is_put_off = self._is_saved = False
         self._in_line_for: AddressableReference | None = None
         self._transaction: LocalRun | None = None  # its last one
         self._made: MadeCalls | None = None
@@ -147,6 +148,7 @@ class StepAttempt:
         kind = _ActorStepCall if self._has_receipts else _StepCall
         call = kind(activation.system, activation.cell.reference, owner.run.method)
         self._identify(call)
+        call.holds_actors = step.place is not Place.OUTSIDE
         current_call.set(call)
         activation.workflows.launchers.enter(owner.run.launcher)
         current_workflow.set(activation.turns)
@@ -174,6 +176,10 @@ class StepAttempt:
         else:
             if self._receipt is not None:
                 await activation.save(self._redeem)
+            call.holds_actors = False
+            for wait in call.afterwards:
+                self._is_saved = True
+                await wait(math.inf)
         finally:
             del owner.under_way[self]
             self._waits.close()
@@ -183,6 +189,8 @@ class StepAttempt:
     @property
     def problem(self) -> str:
         """For which busy actor it waits, if any."""
+        if self._is_saved:
+            return f"the {self._request} has stopped a run, and waits until that has reached all its children"
         actor = self._in_line_for or self._waits.busy_actor
         return "" if actor is None else f"the {self._request} waits in the backlog of {quote(str(actor))}"
 
@@ -257,7 +265,9 @@ class StepAttempt:
         async def in_turn(call: ActorCall) -> None:
             if timer is not None:
                 timer.cancel()
-            activation.step_in_turn = self._key
+            if self._owner.has_unread_cancel and not self._entries:  # it was ahead in the mailbox
+                return
+            activation.step_in_turn = self._key if step.place is Place.TURN else ""
             try:
                 await self._in_turn(call, limit)
             finally:

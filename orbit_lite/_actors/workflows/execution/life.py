@@ -88,7 +88,6 @@ class Execution:
         #: The steps that an earlier execution may have begun.
         self.doubtful: set[Request] = set()
         self.under_way: dict[StepAttempt, None] = {}
-        self._is_cancel_first = False  # `cancel` has returned, so new requests must start no children
         self._was_paused = self._is_stopped = False
         self._history: Sequence[StepRow] | None = None
         self.ledger = Ledger(activation)
@@ -132,19 +131,14 @@ class Execution:
     @property
     def has_unread_cancel(self) -> bool:
         """Whether the run may have a cancellation that it has not looked at."""
-        return CANCEL in self._waiting.unread and self.run.uid not in self.activation.receipts.stops
+        return CANCEL in self._waiting.unread and self._id not in self.activation.stops.inherited
 
-    @property
-    def is_alone(self) -> bool:
-        """Whether the run is at a step, and no child must hear of its cancellation."""
-        if not self.under_way or self._is_stopped or self._waiting.agenda.children:
-            return False
-        return not any(one.kind == "child" for one in self.ledger.unsaved)
-
-    def expect_stop(self) -> None:
-        """Begin nothing before the run has looked for a cancellation."""
-        self._is_cancel_first = True
-        self.poke(CANCEL)
+    def withdraw(self, numbers: set[int]) -> None:
+        """Cancel the attempts at the steps of these rows, for a stop that the code cannot get yet."""
+        for one in [one for one in self._attempts if one.row and one.row.number in numbers]:
+            if self.has_unread_cancel and one not in self.ledger.slots:
+                self._cancel_attempt(one)
+                self._waiting.agenda.add(one)
 
     def poke(self, signal: str | None = None) -> None:
         """Have the execution look at the time, and for a signal of this name."""
@@ -201,9 +195,8 @@ class Execution:
                 rows.save_step(run, row, earlier.get((row.kind, row.name, row.count)))
                 self.activation.record(receipt_name(run, row))
             return True
-        if "terminate" in self.activation.receipts.stops.get(run.uid, ()):
-            for operation in self.activation.receipts.stops.pop(run.uid):
-                self.activation.stop_soon(run, operation)
+        if not self._is_new:
+            await self.activation.stops.load(run.id)
         may_have_lost = run.ticket and run.status != "paused" and not self._is_new
         if may_have_lost and await Queueing(self.activation).requeue_if_lost(run):
             self._leave()
@@ -264,14 +257,14 @@ class Execution:
                 await prove(replay)
                 continue
             self._note_requests()
-            if self.run.uid in activation.receipts.stops and not activation.workflows.is_draining:
+            if self._id in activation.stops.inherited and not activation.workflows.is_draining:
                 await self._finish_passed_step()
                 continue
-            if self._id in activation.stopping:
+            if self._id in activation.stops.pending:
                 await self._wait(None)
                 continue
             if ledger.unsaved and not (waiting.unread or ledger.slots or self.is_parked):
-                await activation.save(ledger.save_requests)
+                await activation.save(self._save_requests)
                 if ledger.unsaved or ledger.results or ledger.slots or self._is_stopped:
                     continue
             due = agenda.next_time()
@@ -293,6 +286,10 @@ class Execution:
             elif not await self._park(due):
                 break
         return False
+
+    def _save_requests(self) -> None:
+        if CANCEL not in self._waiting.unread:  # it may have come meanwhile, and then no child must start
+            self.ledger.save_requests()
 
     def _note_requests(self) -> None:
         """Decide which requests get a row now: all but a lone one whose row can join a later commit."""
@@ -339,16 +336,15 @@ class Execution:
     async def _finish_passed_step(self) -> None:
         """Repeat an interrupted step that a cancellation has passed, since it may be half done. Then stop the run."""
         activation, steps = self.activation, self._waiting.agenda.steps
-        stops = activation.receipts.stops[self.run.uid]
-        for entry in [entry for entry in steps if self.ledger.key_of(entry[2]) == stops.get("cancel")]:
+        stop = activation.stops.inherited[self._id]
+        for entry in [entry for entry in steps if self.ledger.key_of(entry[2]) == stop.passed]:
             if entry[0] <= activation.now() and (one := entry[2]) in self.ledger.replay.pending:
                 steps.remove(entry)
                 steps.sort()
                 self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
                 await self._attempts[one]
-        if not activation.workflows.is_draining:
-            for operation in activation.receipts.stops.pop(self.run.uid):
-                activation.stop_soon(self.run, operation)
+        if not activation.workflows.is_draining and self._id in activation.stops.inherited:
+            activation.stops.apply_soon(stop)
 
     def _cancel_attempt(self, request: Request) -> None:
         """Cancel a step, unless it may have taken effect in the cluster."""
@@ -383,23 +379,23 @@ class Execution:
     async def _poll(self, _: object) -> None:
         """Save the new requests, and then the first thing that the run has waited for, if any."""
         activation, ledger, waiting, run = self.activation, self.ledger, self._waiting, self.run
+        is_cancelled = ledger.unsaved and CANCEL in waiting.unread and await activation.rows.first_signal(run, CANCEL)
         if ledger.slots:  # an outcome that the code has not seen may cancel a wait, which then must take no signal
             return
-        if self._id in activation.stopping:
+        if self._id in activation.stops.pending:
             return
         if self.is_parked:
             run.status, run.due, run.waits, run.problem = "running", 0, [], ""
             self.is_parked, self.since = False, activation.now()
             activation.rows.save(run)
             activation.guard(run.id, self.since)
-        held = [one for one in ledger.unsaved if one.kind == "child" and not one.row] if self._is_cancel_first else []
+        held = [one for one in ledger.unsaved if one.kind == "child" and not one.row] if is_cancelled else []
         if held:
             ledger.unsaved = [one for one in ledger.unsaved if one.kind != "child" or one.row]
         ledger.save_requests()
         ledger.unsaved += held
         if len(ledger.unsaved) > len(held):
             return
-        self._is_cancel_first = False
         await waiting.take_first()
 
     async def _park(self, due: int) -> bool:

@@ -3,7 +3,6 @@
 To wait for that actor would hold the callee, for which it may be waiting in turn. So the commit carries the step's row
 as a receipt: a scheduled call of the run's actor, the one thing that can be saved without a new version. A later turn
 exchanges it for the row. The actor's epoch guards it, so each activation finds all receipts of earlier ones.
-A cancellation or termination that passes a running step is saved in the same way.
 """
 
 from __future__ import annotations
@@ -28,9 +27,9 @@ _ATTEMPTS = 30
 _NAME = "workflow receipt "
 
 
-def receipt_name(run: RunRow, row: StepRow | str) -> str:
-    """Return the name of the scheduled call that stands for a row, or for "cancel" or "terminate"."""
-    return f"{_NAME}{run.uid} {row if isinstance(row, str) else row.number}"
+def receipt_name(run: RunRow, row: StepRow) -> str:
+    """Return the name of the scheduled call that stands for a row."""
+    return f"{_NAME}{run.uid} {row.number}"
 
 
 class Receipts:
@@ -38,19 +37,23 @@ class Receipts:
 
     def __init__(self, turns: Turns) -> None:
         self.open: dict[str, str] = {}
-        self.stops: dict[str, dict[str, str]] = {}  # what `left_by` has found: by uid and operation, `passed`
         self._turns = turns
         self._inherited: set[str] | None = None  # uids
 
-    async def commit(self, run: RunRow, row: StepRow | str, changes: ChangeSet, passed: str = "") -> None:
-        """Commit changes with a receipt. passed: the key of the step that a stop passes. Raises as `Records.commit`."""
+    async def commit(self, run: RunRow, row: StepRow, changes: ChangeSet) -> None:
+        """Commit changes with a receipt. Raises as `Records.commit`."""
+        arguments, turns = render_arguments(["receipt", run.id, row.to_bytes().decode()]), self._turns
+        due = turns.records.now() + _DELAY
+        await self.commit_call(
+            LaterCall(receipt_name(run, row), turns.activation.actor, WORKFLOW, arguments, due), changes
+        )
+
+    async def commit_call(self, call: LaterCall, changes: ChangeSet) -> None:
+        """Commit changes with a scheduled call of the actor, without a turn."""
         records, activation = self._turns.records, self._turns.activation
         actor, epoch, version = activation.actor, activation.epoch, activation.version
-        operation, text = ("stop", passed) if isinstance(row, str) else ("receipt", row.to_bytes().decode())
-        arguments = render_arguments([operation, run.id, text])
-        later = [LaterCall(receipt_name(run, row), actor, WORKFLOW, arguments, records.now() + _DELAY)]
         for left in reversed(range(_ATTEMPTS)):
-            own = Change(actor, epoch, version, version, later=later)
+            own = Change(actor, epoch, version, version, later=[call])
             try:
                 await records.commit(replace(changes, changes=(*changes.changes, own)))
                 return
@@ -75,11 +78,6 @@ class Receipts:
         found = defaultdict[str, list[str]](list)
         for one in await self._turns.scheduled():
             if one.call.method == WORKFLOW and one.call.name.startswith(_NAME):
-                uid, what = one.call.name.split()[2:]
-                rows = found[uid]
-                if what.isdigit():
-                    rows.append(one.call.arguments)
-                elif uid == run.uid:
-                    self.stops.setdefault(uid, {})[what] = json.loads(one.call.arguments)[2]
+                found[one.call.name.split()[2]].append(one.call.arguments)
         self._inherited = {*found}
         return [StepRow.read(json.loads(text)[2].encode()) for text in found[run.uid]]

@@ -112,7 +112,7 @@ class Waiting:
             run.children = [[*self._ledger.child_of(one)] for one in shown]
             if bool(told) != bool(self.trouble):
                 tell_parents(self._ledger.activation, run, [run.parent, *run.followers])
-            run.waits = sorted(islice(agenda.waits, MOST_WAITS))
+            run.waits, run.deploy = sorted(islice(agenda.waits, MOST_WAITS)), self._ledger.activation.workflows.deploy
 
         return due, describe
 
