@@ -63,6 +63,8 @@ async def run_saved(
     call: ActorCall,
     give: Callable[[object, str], _Result],
     sink: Callable[[_Result], Awaitable[None]] | None,
+    *,
+    has_reply: bool = True,
 ) -> _Result:
     """Hold back the reply until the state that it reflects is durable. Rerun a method whose transaction yields."""
     call.identify()
@@ -86,7 +88,7 @@ async def run_saved(
             raise call.ending
         if cell.mailbox.state is MailboxState.CLOSED:
             raise Moved(f"{quote(str(cell.reference))} has left meanwhile")
-    if call.commit is not None:
+    if call.commit is not None and (has_reply or call.afterwards):
         await call.wait_for(call.commit, SAVING)
     for work in call.afterwards:
         await work(call.deadline)

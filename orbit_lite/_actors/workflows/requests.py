@@ -70,7 +70,6 @@ class Step:
     timeout: float | None
     retry_if: Callable[[Any], object] | None
     callee: AddressableReference | None = None
-    needs_row: bool = True  # a durable one, before it begins
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,8 +230,7 @@ def step(
             shared = {id(one): one for one in own.values()}
             call = partial(_call_with_copies, function, _copy((tuple(args), named), dict(shared)), shared)
         pause = max(0.0, seconds_of(backoff, "backoff"))
-        needs_row = place is Place.OUTSIDE or _uses_key(args[0] if place is Place.TRANSACTION and args else given)
-        work = Step(place, call, is_async, retries, pause, timeout, retry_if, callee, needs_row)
+        work = Step(place, call, is_async, retries, pause, timeout, retry_if, callee)
     request = replay.make(kind, name)
     request.form, request.work = form, work
     if replay.is_behind:  # only a trial asks
@@ -251,12 +249,6 @@ def _form_of_step(name: str, function: Any) -> Form | None:
         return None if getattr(function, "__qualname__", "") == "ActorRef.invoke" else result_form(function)
     except ConfigurationError as error:
         raise Misuse(f"the result of the step {name!r} cannot be saved: {error.message}") from error
-
-
-def _uses_key(function: Any) -> bool:
-    """Return whether a function or its module names `step_key`, the sign of an effect that no crash rolls back."""
-    code = getattr(function := inspect.unwrap(function), "__code__", None)
-    return code is not None and ("step_key" in code.co_names or "step_key" in function.__globals__)
 
 
 def _place_of(context: Any, function: Any) -> Place:

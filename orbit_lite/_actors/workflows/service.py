@@ -121,10 +121,12 @@ class Runs:
 
     # ------------------------------------------------------------ turns for executions
 
-    async def turn(self, work: Callable[[ActorCall], Awaitable[Json]], *, is_durable: bool = False) -> Json:
+    async def turn(
+        self, work: Callable[[ActorCall], Awaitable[Json]], *, is_durable: bool = False, is_step: bool = False
+    ) -> Json:
         """Do work in a turn of this activation, and return its result. Raises OrbitError, or Moved.
 
-        is_durable: also wait for its commit, and run it again if a transaction of it must yield.
+        is_durable: also wait for its commit. is_step: run it again if a transaction of it must yield.
         """
         cell, in_flight = self.cell, self.cell.around.in_flight
         has_begun = False
@@ -145,7 +147,9 @@ class Runs:
                 in_flight.add(call, is_begun=True)
                 try:
                     cell.workflow_calls += 1
-                    return await (serving.run_saved if is_durable else serving.run_turn)(cell, call, json_copy, None)
+                    if is_durable or is_step:
+                        return await serving.run_saved(cell, call, json_copy, None, has_reply=is_durable)
+                    return await serving.run_turn(cell, call, json_copy, None)
                 finally:
                     in_flight.remove(call)
             except OverloadedError:

@@ -63,14 +63,37 @@ async def test_a_run_takes_one_turn_and_an_entry_for_its_start_and_each_step(nod
 
 
 @pytest.mark.skipif(not FAST, reason="each step takes a turn")
+@pytest.mark.parametrize(("kinds", "entries"), [("mmmmm", 6), ("mfmfm", 6), ("ccccc", 11), ("ttttt", 11)])
 @virtual_time
-async def test_a_method_as_a_step_begins_and_ends_in_one_entry(node, counts):
-    async def flow(me):
-        return [await me.context.step("note", me.note, "a") for _ in range(5)]
+async def test_the_next_step_gets_its_row_with_the_result_of_a_method(node, counts, kinds, entries):
+    """The store may refuse a transaction, so the code cannot go on before it has decided."""
 
-    await node.run(count, 1)
+    async def flow(me):
+        add = me.context.actor(node.Account, "a").add
+        steps = {"m": (me.note, "a"), "f": (add_one, 1), "c": (add, 1), "t": (me.context.transact, add, 1)}
+        for kind in kinds:
+            await me.context.step(kind, *steps[kind])
+
+    await node.run(flow)
     counts.clear()
-    assert (await node.run(flow), counts["entries"]) == ([1, 2, 3, 4, 5], 2 + 5)
+    await node.run(flow)
+    assert counts["entries"] == entries
+
+
+@pytest.mark.parametrize("place", ["method", "call", "transaction"])
+@virtual_time
+async def test_no_commit_is_spared_by_beginning_a_step_before_its_row_is_durable(node, place):
+    async def is_saved(_):
+        return commits[0].last is None or commits[0].last.done()
+
+    async def flow(me):
+        commits.append(me.context.recorder.commits)
+        other = me.context.actor(node.Job, "2")
+        step = {"method": [me.call], "call": [other.call], "transaction": [me.context.transact, is_saved]}[place]
+        return [await me.context.step(name, *step, node.script(is_saved)) for name in "ab"]
+
+    commits = []
+    assert await node.run(flow) == [True, True]
 
 
 @pytest.mark.slow

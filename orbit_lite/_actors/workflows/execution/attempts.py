@@ -1,7 +1,7 @@
 """Makes one attempt at a step, and saves how it has ended.
 
-An attempt begins only when all earlier steps are durable. A step of the cluster's own commits its row, or a receipt for
-it, with its changes. So whatever goes wrong, that says whether it has taken effect.
+An attempt begins only when its row and all earlier steps are durable. A step of the cluster's own commits its outcome,
+or a receipt for it, with its changes. So whatever goes wrong, that says whether it has taken effect.
 """
 
 from __future__ import annotations
@@ -143,8 +143,6 @@ class StepAttempt:
         """Make the attempt. Return its row, or the unsaved result of an outside step. Raises OrbitError or Moved."""
         owner, activation, step = self._owner, self._activation, self._step
         await activation.saved()
-        if self._request.row is None:  # what it does in the cluster follows this commit
-            await activation.save(owner.ledger.save_lone)
         kind = _ActorStepCall if self._has_receipts else _StepCall
         call = kind(activation.system, activation.cell.reference, owner.run.method)
         self._identify(call)
@@ -285,7 +283,7 @@ class StepAttempt:
                 if self._entries:
                     timer = cell.loop.call_later(_OWN_TURN, slots.leave_callees)
                 with suppress(_NoSlot):
-                    await activation.turn(in_turn, is_durable=True)
+                    await activation.turn(in_turn, is_step=True)
                     return
         finally:
             workflows.steps -= 1
@@ -330,6 +328,7 @@ class StepAttempt:
             self._made = call.made = MadeCalls(self._activation.system, self._calls)
             result = self._step.call()
             self._write(self._text_of(await result if inspect.isawaitable(result) else result))
+            self._owner.poke()  # ahead of the journal, so that what the code asks for next joins this commit
         except Exception as error:
             self._raised = call.refused = error  # the workflow gets it as it is
             raise

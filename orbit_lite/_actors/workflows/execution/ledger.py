@@ -1,8 +1,8 @@
 """Gives the requests of a run their rows, and its code their outcomes.
 
 The workflow must see outcomes in the order of their numbers. So an outcome takes a slot when it gets its number, and
-waits there for the earlier ones, whose transactions may not be decided yet. The code sees the result of an outside
-step before that is saved, so that one commit has the result and what the code asks for next.
+waits there for the earlier ones, whose transactions may not be decided yet. The code sees the result of a function
+or method before that is durable, so that one commit has the result and what the code asks for next.
 """
 
 from __future__ import annotations

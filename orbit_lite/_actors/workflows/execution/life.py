@@ -292,7 +292,7 @@ class Execution:
             self.ledger.save_requests()
 
     def _note_requests(self) -> None:
-        """Decide which requests get a row now: all but a lone one whose row can join a later commit."""
+        """Decide which requests get a row now: all but a lone wait or sleep, whose row can join a later commit."""
         ledger, waiting, replay, unsaved = self.ledger, self._waiting, self.ledger.replay, self.ledger.unsaved
         if ledger.lone in replay.pending and replay.fresh:
             unsaved.append(ledger.lone)
@@ -311,7 +311,7 @@ class Execution:
             if one.row is None or one.row.status != "cancelled":
                 unsaved.append(one)
         is_lone = len(unsaved) == len(replay.pending) == 1 and (one := unsaved[0]) in replay.pending
-        if is_lone and (one.work is None or (one.kind == "step" and not one.work.needs_row)):
+        if is_lone and one.work is None:
             ledger.lone = unsaved.pop()
         replay.fresh.clear()
         replay.dropped.clear()
