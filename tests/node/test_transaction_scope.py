@@ -10,6 +10,7 @@ import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitClient, OrbitNode, TransactionAborted, actor
 from orbit_lite._actors.transactions import locks
+from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite.errors import Executed, ParseError
 
 
@@ -304,6 +305,21 @@ async def test_no_retry_commits_after_the_outcome_was_not_committed(bank, is_nes
     assert await bank.balances("alice", "bob") == [100, 100]
     await named()
     assert await bank.balances("alice", "bob") == [95, 105]
+
+
+@pytest.mark.parametrize("bank", ["client"], indirect=True)
+async def test_a_client_that_is_cancelled_before_its_commit_is_sent_leaves_no_lock(bank, monkeypatch):
+    async def cancelled(*_):
+        task.cancel()
+        await asyncio.sleep(0)  # as while it waits for a connection
+
+    async def function():
+        await bank.transfer("alice", "bob", 5)
+        monkeypatch.setattr(current_scope.get().run._node, "ask", cancelled)
+
+    await asyncio.wait([task := asyncio.create_task(bank.transact(function))])
+    assert task.cancelled()
+    assert await bank.caller.actor(Account, "alice", timeout=10).add(0) == 100
 
 
 async def test_ids_are_checked_before_anything_runs(bank):

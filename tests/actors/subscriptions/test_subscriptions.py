@@ -24,6 +24,7 @@ from orbit_lite import (
     read_only,
     workflow,
 )
+from orbit_lite.errors import CommitRefused
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
@@ -324,6 +325,18 @@ async def test_the_last_events_of_a_deletion_that_is_refused_stay_unseen(node, r
         with pytest.raises(UniqueViolation):
             await node.actor(Room, "lobby", idempotency_key="once").reopen("taken")
         assert await is_silent(events)
+
+
+@virtual_time
+async def test_the_last_events_of_a_deletion_whose_commit_is_lost_stay_unseen(node, room):
+    await room.say("a")
+    async with node.events(room) as events:
+        assert await take(events, 1) == ["a"]
+        await node.records.claim(AddressableReference.of("Room", "lobby"))  # as a late message does
+        with pytest.raises(CommitRefused):
+            await room.close("bye")
+        await room.say("b")
+        assert await take(events, 1) == ["b"]
 
 
 @virtual_time

@@ -251,6 +251,23 @@ async def test_a_method_whose_transaction_has_lost_its_lock_saves_nothing(bank):
     assert await bank.alice.add(1) == 1
 
 
+@virtual_time
+async def test_a_method_that_runs_again_cannot_commit_what_was_reported_as_not_committed(bank):
+    async def method(me):
+        async def function():
+            await add_ten(me)
+            await asyncio.sleep(2)
+
+        await me.context.transact(function, id="order")
+
+    running = asyncio.ensure_future(bank.run(method))
+    await asyncio.sleep(1)
+    assert not (await bank.outcome("order")).is_committed
+    with pytest.raises(InvocationFailed, match="TransactionAborted"):
+        await running
+    assert await bank.cents("alice") == [0]
+
+
 def test_a_method_shows_nothing_of_a_cancelled_transaction_whose_commit_is_refused():
     denials = []
 

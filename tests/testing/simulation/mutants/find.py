@@ -86,10 +86,10 @@ def run_module(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 
-@cache
-def run_test(folder: Path, test: str) -> int:
-    """Return pytest's exit status for the package in this folder."""
-    return run_module(folder, "pytest", "-x", "-p", "no:cacheprovider", str(ROOT / test)).returncode
+def run_tests(folder: Path, *tests: str) -> subprocess.CompletedProcess[str]:
+    """Run pytest with the package in this folder."""
+    options = ("-x", "--tb=line", "-p", "no:cacheprovider")
+    return run_module(folder, "pytest", *options, *(str(ROOT / test) for test in tests))
 
 
 @cache
@@ -107,10 +107,8 @@ def find(mutant: Mutant, unchanged: Path, last_seed: int | None) -> tuple[bool, 
     """Return whether the mutant is caught, by which seed, and how it was seen or why it was not."""
     with mutated(mutant, unchanged) as copy:
         if mutant.test:
-            if run_test(copy, mutant.test) != TESTS_FAILED:
+            if run_tests(copy, mutant.test).returncode != TESTS_FAILED:
                 return False, None, "its test does not fail"
-            if run_test(unchanged, mutant.test):
-                return False, None, "the unchanged code fails its test, too"
             return True, None, "its test"
         found = None if last_seed is None else simulate(copy, mutant.options, last_seed, 1)
         found = found or simulate(copy, mutant.options, 0, MOST_SEEDS)
@@ -131,6 +129,7 @@ def main() -> int:
     given = parser.parse_args()
     if unknown := set(given.names) - set(table):
         parser.error(f"the table lacks {sorted(unknown)}")
+    names = given.names or list(table)
     seeds = json.loads(SEEDS.read_text(encoding="utf-8"))
 
     def report(unchanged: Path, name: str) -> bool:
@@ -145,10 +144,15 @@ def main() -> int:
     print(f"{'rule taken out':<56} {'seed':>5} {'s':>7}  seen as")
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(given.jobs) as pool:
         compileall.compile_dir(shutil.copytree(ROOT / "orbit_lite", Path(folder, "orbit_lite")), quiet=1)
-        caught = list(pool.map(partial(report, Path(folder)), given.names or table))
+        caught = list(pool.map(partial(report, Path(folder)), names))
+        tests = sorted({table[name].test for name in names} - {""})
+        control = run_tests(Path(folder), *tests) if tests else None
     if given.record:
         kept = {name: seeds[name] for name in table if name in seeds and not table[name].test}
         SEEDS.write_text(json.dumps(kept, indent=2) + "\n", encoding="utf-8")
+    if control is not None and control.returncode:
+        print(f"{control.stdout}{control.stderr}the unchanged code fails the test of a mutant, too")
+        return 1
     print(f"{sum(caught)} of {len(caught)} mutants are caught")
     return 0 if all(caught) else 1
 
