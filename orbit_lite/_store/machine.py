@@ -88,6 +88,7 @@ class RecordsMachine:
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
         #: Called after an entry that has scheduled or changed calls.
         self.on_recorded: Callable[[], None] | None = None
+        self._is_soon: Callable[[float], bool] = lambda _: True
         #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
         self._on_transacted: Callable[[Sequence[str]], None] | None = None
         #: Takes the index and the homes of each entry that has any, whatever the entry does to the records.
@@ -124,7 +125,6 @@ class RecordsMachine:
     def apply(self, index: int, data: bytes) -> bytes:
         """Apply an entry. Raises StoreFailed, StoreCorrupt, ParseError: then this node cannot continue."""
         entry = read_entry(data)
-        last_number = self.state.head.last_number
         self.advance_clock()  # else each member would add the same pause to the clock
         try:
             with self._lock:
@@ -143,7 +143,7 @@ class RecordsMachine:
                 locked := [change.actor for commit in transactions for change in commit.changes]
             ):
                 self._on_transacted(locked)
-        if self.on_recorded is not None and (entry.updates or self.state.head.last_number != last_number):
+        if self.state.first_due < math.inf and self.on_recorded is not None and self._is_soon(self.state.first_due):
             self.on_recorded()
         return reply
 

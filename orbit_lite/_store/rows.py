@@ -73,10 +73,11 @@ class Rows:
         layers, bounds = self._layers, (max(start, space.floor), end, is_reversed)
         in_memory = layers.recent, layers.before
         changed = [layer.rows.get(space.id, {}) for layer in in_memory]
-        scans = [
-            _with_values(layer.sorted_rows[space.id].scan(*bounds) if rows else (), rows)
-            for layer, rows in zip(in_memory, changed, strict=True)
-        ]
+        scans = []
+        for layer, rows in zip(in_memory, changed, strict=True):
+            if rows and space.id not in layer.sorted_rows:  # most spaces are written without ever being scanned
+                layer.sorted_rows[space.id].update(rows)
+            scans.append(_with_values(layer.sorted_rows[space.id].scan(*bounds) if rows else (), rows))
         with closing(layers.tables.scan_rows(space.id, *bounds)) as written:
             yield from layers.merged([*scans, written], changed, 0, is_reversed)
 
@@ -90,7 +91,8 @@ class Rows:
     def apply(self, change: StoredChange) -> None:
         """Change the spaces of an actor."""
         recent = self._layers.recent
-        spaces = recent.spaces[change.actor] = {**(recent.spaces.get(change.actor) or self.spaces(change.actor))}
+        earlier = recent.spaces.get(change.actor) or (self.spaces(change.actor) if change.read else {})
+        spaces = recent.spaces[change.actor] = {**earlier}
         for name, changed in change.spaces.items():
             space = spaces.pop(name, NO_SPACE)
             if changed.is_cleared and space is not NO_SPACE:
@@ -128,7 +130,8 @@ class Rows:
         if rows:
             recent = self._layers.recent
             recent.rows.setdefault(space_id, {}).update(rows)
-            recent.sorted_rows[space_id].update(rows)
+            if space_id in recent.sorted_rows:
+                recent.sorted_rows[space_id].update(rows)
             recent.weight += OVERHEAD * len(rows) + size_of(rows)
 
     def _count(self, space_id: bytes, keys: Iterable[bytes]) -> int:

@@ -94,6 +94,9 @@ def _parts_of(author: str) -> StoredSpace:
 class RecordsState(Layers):
     """tables: may do I/O; `take_recent` returns what they lack."""
 
+    #: The last entry has made no scheduled call due before this time.
+    first_due: float = 0
+
     def __init__(self, tables: Tables, head: Head | None = None) -> None:
         self.head = head or Head()
         self._span = self.head.now_ms // SPAN_MS
@@ -198,7 +201,7 @@ class RecordsState(Layers):
     def apply(self, index: int, entry: Entry) -> bytes:
         """Apply an entry and return the reply. Afterwards the entry has the commits that its parts stood for."""
         head = self.head
-        head.index = index
+        head.index, self.first_due = index, 0 if entry.updates else math.inf
         if entry.now_ms > head.now_ms:
             head.now_ms, self._span = entry.now_ms, entry.now_ms // SPAN_MS
         if self._span not in head.spans:
@@ -343,6 +346,7 @@ class RecordsState(Layers):
             self._cancel(actor, call[0])
             self.head.last_number += 1
             self.head.calls += 1
+            self.first_due = min(self.first_due, call[4])
             recent.keep(actor, lite.RecordedCall(*call, self.head.last_number, at_ms=max(1, call[4])))
 
     def _keep_answers(self, actor: str, answers: Mapping[str, str]) -> None:

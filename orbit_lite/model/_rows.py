@@ -54,7 +54,10 @@ class SpaceChange:
 
 def size_of(rows: Mapping[bytes, bytes | None]) -> int:
     """Return the bytes of the keys and values of changed rows."""
-    return sum(map(len, rows)) + sum(map(len, filter(None, rows.values())))
+    size = 0
+    for key, value in rows.items():  # for speed: most changes have a row or two
+        size += len(key) + len(value or b"")
+    return size
 
 
 class IndexKey(NamedTuple):

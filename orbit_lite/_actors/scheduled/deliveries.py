@@ -104,6 +104,7 @@ class Deliveries:
         self._now = journal.now
         self._check_clock = check_clock
         self._news = asyncio.Event()
+        self._timer: asyncio.TimerHandle | None = None  # for the next look; None during one
         self._under_way: dict[int, asyncio.Task[None]] = {}
         self._quick: dict[int, float] = {}  # recently started calls, oldest first
         self._tasks = Tasks()
@@ -118,13 +119,17 @@ class Deliveries:
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
-        self._store.on_recorded = self._news.set
+        self._store.on_recorded, self._store._is_soon = self._news.set, self._is_soon
         self._tasks.spawn(self._work(calls), "scheduled calls")
 
     async def close(self) -> None:
         """Make no more calls, and cancel those in flight: another node retries them."""
         self._store.on_recorded = None
         await self._tasks.cancel()
+
+    def _is_soon(self, at_ms: float) -> bool:
+        moment = asyncio.get_running_loop().time() + (at_ms - self._now()) / 1000
+        return self._timer is None or moment < self._timer.when()
 
     async def _work(self, calls: InvocationHandler) -> None:
         loop = asyncio.get_running_loop()
@@ -148,11 +153,12 @@ class Deliveries:
             # In virtual time, an endless chain of calls must not stop the clock.
             vain = 0 if self._begun > begun and loop.time() > scanned else vain + 1
             scanned = loop.time()
-            timer = loop.call_later(pause, self._news.set)
+            self._timer = loop.call_later(pause, self._news.set)
             try:
                 await self._news.wait()
             finally:
-                timer.cancel()
+                self._timer.cancel()
+                self._timer = None
             if max(vain, len(self._quick), len(self._under_way) // _AT_ONCE) >= _BUSY:
                 gather = min(pause, _GATHER) + len(self._under_way) // _PER_GATHER * _GATHER
                 end = max(loop.time(), scanned + gather)

@@ -26,6 +26,7 @@ import json
 import re
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from hashlib import sha256
 from itertools import compress
 from json.encoder import encode_basestring_ascii as _quoted
@@ -83,9 +84,13 @@ _STEPS_FLOOR: Final = b"\0"
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 _WRITERS: Final[dict[type, Any]] = {str: _quoted, bool: lambda _: "true"}
 _decode_start = json.JSONDecoder().raw_decode
+_getter = cache(lambda names: attrgetter(*names))
 
 
 class _Row:
+    __slots__ = ()
+    __match_args__: ClassVar[tuple[str, ...]]
+
     #: The fields that hold JSON text, which has no line breaks.
     _texts: ClassVar[tuple[str, ...]]
     #: The fields that release 0.2.0 does not know.
@@ -93,10 +98,10 @@ class _Row:
 
     def to_bytes(self) -> bytes:
         """Return the row as it is stored. Empty fields are left out."""
-        values = vars(self)
-        added, known = self._members(compress(values.items(), values.values()))
-        members = f'"{next(iter(values))}":{{{added[1:]}}}{known}' if added else known[1:]
-        return "\n".join([f"[{_VERSION},{{{members}}}]", *map(values.__getitem__, self._texts)]).encode()
+        values = _getter(self.__match_args__)(self)
+        added, known = self._members(compress(zip(self.__match_args__, values, strict=True), values))
+        members = f'"{self.__match_args__[0]}":{{{added[1:]}}}{known}' if added else known[1:]
+        return "\n".join([f"[{_VERSION},{{{members}}}]", *map(self.__getattribute__, self._texts)]).encode()
 
     def _members(self, fields: Iterable[tuple[str, Any]]) -> list[str]:
         """Return the JSON of the later fields and of the others, with a comma before each."""
@@ -119,7 +124,7 @@ class _Row:
         return cls(**fields, **dict(zip(cls._texts, texts, strict=True)))
 
 
-@dataclass
+@dataclass(slots=True)
 class RunRow(_Row):
     """One run. It is written when its status changes, and not for each step.
 
@@ -203,7 +208,7 @@ class RunRow(_Row):
         return view | {"problem": self.problem and without_holder(self.problem)}
 
 
-@dataclass
+@dataclass(slots=True)
 class StepRow(_Row):
     """Something that a run has waited for, or waits for.
 
@@ -290,7 +295,7 @@ _RARE: Final = StepRow.__match_args__[StepRow.__match_args__.index("result") + 1
 _rare_values = attrgetter(*_RARE)
 
 
-@dataclass
+@dataclass(slots=True)
 class Signal(_Row):
     """run: the only one that it is for. reached: the last run that has its copy, while it is in the inbox."""
 

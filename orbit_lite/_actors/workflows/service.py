@@ -56,6 +56,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.fast import FAST
 from orbit_lite.model import ANSWERS_KEPT, AddressableReference, Json, LaterCall
+from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE
@@ -267,7 +268,7 @@ class Runs:
         if not parent and any(called.stamps(values)):  # with the defaults of the fields that the caller has left out
             values = parse_arguments(arguments := check_size(arguments_for(called, taken), "the arguments of a run"))
         now = self.now()
-        uid = short_digest(reference, id, activation.new_name(), now)
+        uid = short_digest(actor_to_text(reference), id, activation.new_name(), now)
         text = render_arguments(values) if "\n" in arguments else arguments
         run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [], launcher=launcher)
         run.key = key

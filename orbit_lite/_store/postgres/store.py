@@ -102,6 +102,7 @@ class PostgresStore:
         self.waits = f"this node has not opened {database} yet"
         self.counted = Counts()
         self.on_recorded: Callable[[], None] | None = None
+        self._is_soon: Callable[[float], bool] = lambda _: True
         #: Learns of actors whose epoch has ended, and whose activation may still answer reads.
         self.on_ended: Callable[[list[str]], object] = lambda _: None
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []

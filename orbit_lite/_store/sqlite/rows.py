@@ -157,16 +157,16 @@ class RowTables:
                 return
             add_tables(writer)
         self._write_packed("spaces", {actor: pack_spaces(all) for actor, all in recent.spaces.items()})
-        written = []
+        written, gone = [], []
         for space, rows in recent.rows.items():
-            gone, seed = [], crc32(space)
+            seed = crc32(space)
             for key, value in sorted(rows.items()):
                 if value is None:
-                    gone.append(key)
+                    gone.append((space, key))
                 else:
                     written.append((space, key, crc32(value, crc32(key, seed)), value))
-            if gone:
-                for_keys(writer, "DELETE FROM rows WHERE space = ? AND key IN", gone, space)
+        found = ") AS gone CROSS JOIN rows ON space = column1 AND key = column2)"
+        put(writer, "DELETE FROM rows WHERE id IN (SELECT id FROM (VALUES", gone, found)
         update = " ON CONFLICT (space, key) DO UPDATE SET checksum = excluded.checksum, value = excluded.value"
         put(writer, "INSERT INTO rows (space, key, checksum, value) VALUES", written, update)
         garbage = [(space, _ALL if floor is None else floor) for space, floor in recent.dropped.items()]

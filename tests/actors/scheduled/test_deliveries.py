@@ -243,6 +243,10 @@ async def test_calls_for_much_later_do_not_cause_a_scan_each(world: World, monke
     for number in range(10):
         await world.commit(later(f"c-{number}", world.now + DAY))
         await world.soon()
+    assert scan.call_count == 0
+    for number in range(10):  # each comes before the next look
+        await world.commit(later(f"d-{number}", world.now + 30_000 - 1_000 * number))
+        await world.soon()
     assert 0 < scan.call_count <= 4
 
 

@@ -7,6 +7,7 @@ import weakref
 from collections import Counter
 from datetime import date
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -78,6 +79,16 @@ async def test_the_next_step_gets_its_row_with_the_result_of_a_method(node, coun
     counts.clear()
     await node.run(flow)
     assert counts["entries"] == entries
+
+
+@virtual_time
+async def test_the_scheduled_calls_of_quick_runs_cause_no_search_for_due_ones(node):
+    await node.run(count, 1)
+    with patch.object(SqliteTables, "due", autospec=True, side_effect=SqliteTables.due) as search:
+        for _ in range(10):
+            await asyncio.sleep(0.1)
+            await node.run(count, 1)
+    assert search.call_count <= 2
 
 
 @pytest.mark.parametrize("place", ["method", "call", "transaction"])

@@ -157,7 +157,7 @@ class StepAttempt:
         current_waits.set(self._waits)
         owner.under_way[self] = None
         try:
-            with owner.observer.attempt(activation.cell.reference, owner.run, self._request.name):
+            with activation.workflows.observer.attempt(activation.cell.reference, owner.run, self._request.name):
                 if step.place is Place.OUTSIDE:
                     return await self._outside(call, limit)
                 async with limit:

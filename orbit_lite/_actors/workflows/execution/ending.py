@@ -6,9 +6,7 @@ import logging
 from collections.abc import Callable
 
 from orbit_lite._actors.calls.failures import method_failed
-from orbit_lite._actors.workflows.control.children import (
-    stop_children,
-)
+from orbit_lite._actors.workflows.control.children import stop_children
 from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.requests import check_size

@@ -11,10 +11,7 @@ from collections import OrderedDict
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from orbit_lite._actors.workflows.control.children import (
-    ChildRun,
-    view_in,
-)
+from orbit_lite._actors.workflows.control.children import ChildRun, view_in
 from orbit_lite._actors.workflows.failures import texts_of
 from orbit_lite._actors.workflows.handle import failure_of
 from orbit_lite._actors.workflows.history import Request

@@ -33,7 +33,6 @@ from orbit_lite.errors import InvocationFailed, OrbitError, quote
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
-    from orbit_lite._actors.workflows.telemetry import Telemetry
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -80,7 +79,6 @@ class Execution:
 
     def __init__(self, activation: Runs, id: str, *, is_new: bool, was_lost: bool) -> None:
         self.activation = activation
-        self.observer: Telemetry = activation.workflows.observer
         self.since = activation.now()
         self.is_parked = False
         self._id = id

@@ -8,14 +8,7 @@ from heapq import heappop, heappush
 from itertools import islice
 
 from orbit_lite._actors.queues.queueing import Queueing
-from orbit_lite._actors.workflows.control.children import (
-    LOOK,
-    RESUME,
-    Finding,
-    end_signal,
-    look_at,
-    tell_parents,
-)
+from orbit_lite._actors.workflows.control.children import LOOK, RESUME, Finding, end_signal, look_at, tell_parents
 from orbit_lite._actors.workflows.execution.agenda import Agenda
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.history import Request
