@@ -74,6 +74,8 @@ class Commit:
         earlier, change = self.changes[0], later.changes[0]
         if change.epoch != earlier.epoch or change.read != earlier.version or earlier.state is None or self.data:
             return False
+        if change.state is None and change.version == change.read:  # under a new version, it would delete the actor
+            return False
         if max(self.version, later.version) == 3 and not self._may_share_fate(later):
             return False
         try:

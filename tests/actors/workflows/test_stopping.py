@@ -7,6 +7,7 @@ import pytest
 
 from orbit_lite import OrbitClient, OrbitNode
 from orbit_lite._actors.workflows.control.stopping import Stops
+from orbit_lite.model import Change, ChangeSet, LaterCall
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import Job
 from tests.actors.workflows.test_children import child_of, family
@@ -162,3 +163,15 @@ async def test_a_run_whose_last_step_cannot_be_interrupted_completes_as_a_task_d
     task.cancel()
     await run.cancel()
     assert await run.result() is await task is None
+
+
+@virtual_time
+async def test_a_change_without_a_version_keeps_the_state_of_the_commit_before_it(node):
+    await node.job.notes()
+    actor = node.actor(node.Job, "2")._reference
+    epoch, stop = (await node.records.claim(actor)).epoch, LaterCall("stop", actor, "notes", "[]", 2**42)
+    changes = Change(actor, epoch, 0, 1, b"{}"), Change(actor, epoch, 1, 1, later=[stop])
+    await asyncio.gather(*(node.records.commit(ChangeSet([change])) for change in changes))
+    assert (await node.records.claim(actor)).state == b"{}"
+    assert [one.call for one in await node.records.recorded(actor, "stop")] == [stop]
+    assert not await node.records.recorded(actor, "other")
