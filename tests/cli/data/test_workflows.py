@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, BlockingClient, OrbitNode, RunNotFound, WorkflowCancelled, actor, workflow
-from orbit_lite._actors.workflows import execution
 from orbit_lite._actors.workflows.control import reading
+from orbit_lite._actors.workflows.execution import waiting
 from orbit_lite._admin.data import runs as _runs
 from orbit_lite.model import Role
 from orbit_lite.rpc import PermissionDenied
@@ -251,7 +251,7 @@ async def test_an_operator_starts_retries_and_terminates_runs_in_bulk(orbit, mak
 
 @pytest.mark.slow
 async def test_parents_and_children_go_on_after_restores(orbit, tmp_path, monkeypatch):
-    monkeypatch.setattr(execution, "_FIRST_LOOK", 500)
+    monkeypatch.setattr(waiting, "_FIRST_LOOK", 500)
     async with OrbitNode(port=0, data_dir=tmp_path / "old", actors=[Parcel]) as node:
         ask, child = asker(orbit, node), node.actor(Parcel, "child")
         run = await node.launch(node.actor(Parcel, "parent").forward, "child", 500, id="r")

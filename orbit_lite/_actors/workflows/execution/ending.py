@@ -59,6 +59,7 @@ async def start_over(ledger: Ledger, arguments: str) -> None:
         rows.save(run)
         return await rows.purge(run)
 
+    await ledger.activation.saved()  # else the log would have a method's changes, and never its row
     is_purged = await ledger.activation.turn(save, is_durable=True)
     while not is_purged:
         is_purged = await ledger.activation.turn(lambda _: rows.purge(run), is_durable=True)
