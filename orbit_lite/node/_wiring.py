@@ -98,7 +98,7 @@ class Wiring(Generic[_Hosting]):
         scheduler = Scheduler(
             node.registry,
             node.actors.invoke,
-            now=self.records.now,
+            self.records,
             check_clock=node._check_clock,
             members=self.homes.members,
             is_held=lambda: self.raft is not None and self.raft.holds_calls,

@@ -92,6 +92,7 @@ SHELLS = {
     "orbit_lite._actors.turns.working_rows",
     "orbit_lite._actors.turns.working_state",
     "orbit_lite._actors.turns.writers",
+    "orbit_lite._actors.queues.audit",
     "orbit_lite._actors.queues.courier",
     "orbit_lite._actors.queues.keeper",
     "orbit_lite._actors.queues.line",

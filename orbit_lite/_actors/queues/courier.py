@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
@@ -31,7 +32,7 @@ class Courier:
         self.ask_if_held: Callable[[], Awaitable[bool]] | None = None
         self._system = system
         self._tasks = Tasks()
-        self.news: dict[str, list[tuple[str, Ticket, asyncio.Future[int | None]]]] = {}
+        self.news: dict[str, list[tuple[str, Ticket, asyncio.Future[bool | None]]]] = {}
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Do work outside of any turn. If it fails, a scheduled call makes up for it."""
@@ -52,8 +53,8 @@ class Courier:
         """End all work."""
         await self._tasks.cancel()
 
-    def tell(self, what: str, ticket: Ticket) -> asyncio.Future[int | None]:
-        """Have `Line` run its method of this name. The result is its depth; None: the ticket may not be waiting."""
+    def tell(self, what: str, ticket: Ticket) -> asyncio.Future[bool | None]:
+        """Have `Line` run its method of this name. The result: whether the wait is long; None: there may be none."""
         if ticket.queue not in self.news:
             self.news[ticket.queue] = []
             self.spawn(self._send(ticket.queue))
@@ -65,12 +66,14 @@ class Courier:
         declared = self._system.registry._queues.get(name)
         try:
             while batch := left[:BATCH]:
-                call = ["news", declared and vars(declared), [[what, [*ticket]] for what, ticket, _ in batch]]
-                depth, granted = await self._system.invoke(queue, WORKFLOW, call)
+                news = json.dumps([one[:2] for one in batch])  # as text, it is cheaper to copy
+                is_far, granted = await self._system.invoke(
+                    queue, WORKFLOW, ["news", declared and vars(declared), news]
+                )
                 del left[: len(batch)]
                 for _, ticket, answer in batch:
                     if not answer.done():
-                        answer.set_result(None if ticket.id in granted else depth)
+                        answer.set_result(None if ticket.id in granted else is_far)
         finally:
             for *_, answer in self.news.pop(name):
                 if not answer.done():

@@ -8,12 +8,14 @@ from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
+from zlib import crc32
 
 from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.methods import Method
 from orbit_lite.config import seconds_of
 from orbit_lite.errors import ConfigurationError, ParseError, quote
 from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
+from orbit_lite.model.records import QUEUED_RUN_DUES
 
 __all__ = ["Queue"]
 
@@ -88,6 +90,15 @@ class Ticket(NamedTuple):
     @property
     def uid(self) -> str:
         return self.id[-16:]
+
+    def is_for(self, queue: Queue | None, actor: str) -> bool:
+        """Return False if a deploy has changed its run's queue, or an operator its actor's name."""
+        return queue is not None and (self.queue, self.actor) == (queue.name, actor)
+
+
+def mark_time(workflow: Method) -> int:
+    """Return the time of the scheduled calls that mark a workflow's queued runs; see `audit`."""
+    return QUEUED_RUN_DUES[crc32(workflow.label.encode())]
 
 
 def queue_of(method: Method | None) -> Queue | None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import math
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -26,6 +28,8 @@ _GRANTS = 128
 _FIRST_CHECK, _PER_HOLDER, _URGENT_CHECK, _LAST_CHECK = 2_000, 10, 60_000, 3_600_000
 #: Milliseconds until a turn that has left work is continued.
 _SOON = 20
+#: The wait is short up to the first depth, and up to the second one if `_RECENT` grants took less than a second.
+_SHORT, _SHORT_IF_FAST, _RECENT = 100, 1_000, 32
 
 
 @dataclass
@@ -48,9 +52,10 @@ class Keeper:
         self._turns = -1  # differs from the state's after a rollback
         self._granting: set[str] = set()
         self._next_check = 0.0
+        self._recent = deque([0] * _RECENT, _RECENT)  # the times of the last grants
 
-    async def _serve(self, operation: str, limits: Any = None, news: Any = ()) -> list[Any]:
-        """Serve "news", "pause", "unpause" or "tick". Return the depth, and the tickets that have got a slot."""
+    async def _serve(self, operation: str, limits: Any = None, news: str = "") -> list[Any]:
+        """Serve "news", "pause", "unpause" or "tick". Return whether the wait is long, and the ids of the grants."""
         state, turns = self.state, cast(Turns, self.context.recorder)
         is_loaded, self._turns = self._turns == state.turns, -1
         if not is_loaded:
@@ -63,7 +68,7 @@ class Keeper:
         if operation in ("pause", "unpause"):
             line.summary.is_paused = operation == "pause"
         takes = {"enter": line.enter, "begin": line.begin, "end": line.end, "drop": line.drop}
-        for what, fields in news:
+        for what, fields in json.loads(news or "[]"):
             await takes[what](Ticket(*fields))
         ask = self._courier.ask_if_held
         is_held = self._has_old_runs and (await ask() if ask else self._courier.is_held())
@@ -72,13 +77,14 @@ class Keeper:
         if granted or news:
             state.changed = line.now
         self._plan(line.now + _FIRST_CHECK if is_held else due, is_tick=operation == "tick")
-        checked: list[Ticket] = []
-        if (operation == "tick" or not is_loaded) and line.now >= self._next_check and not is_held:
-            checked = [*line.holders.values()]
+        is_check = (operation == "tick" or not is_loaded) and line.now >= self._next_check and not is_held
+        checked = [*line.holders.values()] if is_check else []
         if granted or checked:
             self._courier.spawn(self._after_turn(line, turns.activation.version, granted, checked))
         self._turns = state.turns = state.turns + 1
-        return [line.summary.depth, [ticket.id for ticket in granted]]
+        self._recent += [line.now] * len(granted)
+        short = _SHORT_IF_FAST if line.now - self._recent[0] < 1_000 else _SHORT
+        return [line.summary.depth > short, [ticket.id for ticket in granted]]
 
     def _plan(self, due: float, *, is_tick: bool) -> None:
         """Schedule the next tick, which also brings the queue back after a crash."""

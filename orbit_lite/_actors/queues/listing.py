@@ -9,17 +9,17 @@ from typing import Any, cast
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue
 from orbit_lite._actors.queues.line import AGES, SUMMARY, Summary
-from orbit_lite._actors.queues.table import SPACE
 from orbit_lite._actors.workflows.control.reading import latest_rows
+from orbit_lite._actors.workflows.runs import QUEUE
 from orbit_lite.model import AddressableReference, Records
 from orbit_lite.model._rows import ActorPage, GetRows, ScanActors, ScanRows
 
 
-async def saved_row(records: Records, queue: str, key: str) -> Any:
-    """Return the value of one row of a queue, or None. Raises OrbitError."""
-    question = partial(GetRows, space=SPACE, keys=[key.encode()])
+async def saved_row(records: Records, queue: str, *keys: str) -> Any:
+    """Return the value of the first of these rows that a queue has, or None. Raises OrbitError."""
+    question = partial(GetRows, space=QUEUE, keys=[key.encode() for key in keys])
     page = await latest_rows(records, AddressableReference.of(QUEUE_TYPE, queue), question)
-    return json.loads(dict(page.rows).get(key.encode()) or "null")
+    return next((json.loads(data) for _, data in page.rows if data), None)
 
 
 async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[dict[str, Any]]:
@@ -30,7 +30,7 @@ async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[d
         [page] = cast("list[ActorPage]", await records.read([ScanActors(QUEUE_TYPE, after=last)]))
         has_more = page.has_more
         for last in (one.actor for one in page.actors):
-            first = await latest_rows(records, last, partial(ScanRows, space=SPACE, limit=2))
+            first = await latest_rows(records, last, partial(ScanRows, space=QUEUE, limit=2))
             groups = {key[:1].decode(): json.loads(data) for key, data in first.rows if data}
             wait = max(0, records.now() - groups[AGES]) if AGES in groups else 0
             found[str(last.key.value)] = Summary(**groups.get(SUMMARY, {})), wait

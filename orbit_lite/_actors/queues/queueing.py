@@ -12,7 +12,7 @@ from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.queues.courier import BATCH
-from orbit_lite._actors.queues.declaring import Queue, Ticket, place_of, queue_of
+from orbit_lite._actors.queues.declaring import Queue, Ticket, mark_time, place_of, queue_of
 from orbit_lite._actors.queues.line import HOLDERS, SUMMARY
 from orbit_lite._actors.queues.listing import saved_row
 from orbit_lite._actors.workflows.control.reading import saved_run
@@ -24,20 +24,12 @@ from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
 
-#: Milliseconds until a run enters again, while its queue has not answered, and for each report before its own.
-_UNANSWERED, _PER_REPORT = 5_000, 10
-#: The same once it has: at least, at most because of its age, and for each run that waits.
-_FIRST_LOOK, _LAST_LOOK, _PER_RUN = 10_000, 3_600_000, 50
-#: More for each of the first runs, and for all of those: most backlogs drain before a look can slow them.
-_PER_FIRST_RUN, _FIRST_RUNS = 1_000, 600_000
-#: Up to this depth a run will begin soon: its actor stays active, and its first look is not put off.
-_SHORT = 100
+#: Milliseconds until a run that has neither begun nor got its mark enters again, and for each report before its own.
+_UNANSWERED, _PER_REPORT = 10_000, 10
+#: Least milliseconds until a mark falls due while release 0.2.0, which has no audit, may come back.
+_FOR_ROLLBACK = 60_000
 #: Seconds between two offers of a slot to a run that a step awaits, at first and at most.
 _FIRST_OFFER, _LAST_OFFER = 0.05, 60.0
-
-
-def _pause(age: int, depth: int = 0) -> int:
-    return max(_FIRST_LOOK, min(age // 2, _LAST_LOOK), _PER_RUN * depth, min(_PER_FIRST_RUN * depth, _FIRST_RUNS))
 
 
 class Queueing:
@@ -70,10 +62,14 @@ class Queueing:
             is_new,
         )
         run.status, run.ticket = "queued", [*ticket]
-        before = len(runs.reports) + len(self._courier.news.get(queue.name, ()))
-        runs.schedule_run("wake", run.id, runs.now() + _UNANSWERED + _PER_REPORT * before)
+        self._guard(ticket)
         self.report(ticket)
         return True
+
+    def _guard(self, ticket: Ticket) -> None:
+        runs = self._runs
+        before = len(runs.reports) + len(self._courier.news.get(ticket.queue, ()))
+        runs.schedule_run("wake", ticket.run, runs.now() + _UNANSWERED + _PER_REPORT * before)
 
     async def _lender(self, run: RunRow | None, queue: str) -> Ticket | None:
         """Return the ticket for a queue of a run, or else of its next ancestor that has one."""
@@ -113,11 +109,9 @@ class Queueing:
         self._runs.rows.save(run)
 
     def _is_outdated(self, run: RunRow) -> bool:
-        """Return whether a deploy has changed a run's queue, or an operator its actor's name."""
-        if (queue := self._queue(run)) is None or not run.ticket:
-            return True
-        ticket = Ticket(*run.ticket)
-        return (ticket.queue, ticket.actor) != (queue.name, actor_to_text(self._runs.cell.reference))
+        return not (
+            run.ticket and Ticket(*run.ticket).is_for(self._queue(run), actor_to_text(self._runs.cell.reference))
+        )
 
     async def look(self, run: RunRow) -> None:
         """See that a queued run is known to the queue which its workflow has now."""
@@ -126,7 +120,7 @@ class Queueing:
         if ticket and (self._is_outdated(run) or not runs.reports.get(ticket)):
             self.report(ticket)
         if not self._is_outdated(run):
-            runs.schedule_run("wake", run.id, runs.now() + _pause(runs.now() - Ticket(*run.ticket).since))
+            self._guard(Ticket(*run.ticket))
         elif await self.enter(run, is_new=(is_new := bool(ticket and ticket.is_new))):
             runs.rows.save(run)
         else:
@@ -200,15 +194,15 @@ class Queueing:
 
     async def _report(self, batch: Mapping[Ticket, object]) -> bool:
         """Return whether one of the runs will begin soon."""
-        runs, answers, looks = self._runs, {}, dict[Ticket, int]()
+        runs, answers, marks = self._runs, {}, dict[Ticket, int]()
         rows = {ticket: runs.rows.accepted_run(ticket.run) for ticket in batch}
 
         async def read(_: object) -> None:
             for ticket in batch:
                 rows[ticket] = await runs.rows.run(ticket.run)
 
-        def put_off() -> None:
-            for ticket, due in looks.items():
+        def mark() -> None:
+            for ticket, due in marks.items():
                 if batch[ticket] and runs.reports[ticket] is batch[ticket]:  # else it has another scheduled call
                     runs.schedule_run("wake", ticket.run, due)
 
@@ -219,11 +213,12 @@ class Queueing:
             if run is None or not run.has_ticket(ticket):
                 self._courier.tell("end", ticket)
             elif run.status == "queued":
-                answers[ticket] = self._courier.tell("enter", ticket)
-        for ticket, answer in answers.items():
-            depth, age = await answer, runs.now() - ticket.since
-            if depth is not None and (depth > _SHORT or age >= _UNANSWERED):
-                looks[ticket] = runs.now() + _pause(age, depth)
-        if looks:
-            await runs.save(put_off)
-        return len(looks) < len(answers)
+                answers[ticket] = self._courier.tell("enter", ticket), runs.cell.actor_type.methods.get(run.method)
+        for ticket, (answer, method) in answers.items():
+            is_far, age = await answer, runs.now() - ticket.since
+            if method and is_far is not None and (is_far or age >= _UNANSWERED):
+                is_audited = runs.workflows.has_receipts()
+                marks[ticket] = mark_time(method) if is_audited else runs.now() + max(age, _FOR_ROLLBACK)
+        if marks:
+            await runs.save(mark)
+        return len(marks) < len(answers)

@@ -5,12 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
-from orbit_lite._actors.workflows.runs import RunRows
+from orbit_lite._actors.workflows.runs import QUEUE, RunRows
 from orbit_lite._store.keys import after
-
-SPACE: Final = "queue rows"
 
 #: Rows in memory for a group, and groups in memory.
 _ROWS, _GROUPS = 64, 128
@@ -37,7 +35,7 @@ class Table:
     async def scan(self, group: str, limit: int | None = None) -> AsyncIterator[tuple[str, Any]]:
         """Yield the keys and values of a group."""
         self.flush()
-        async for key, data in self._rows._access(SPACE).scan(group.encode(), after(group.encode()), limit=limit):
+        async for key, data in self._rows._access(QUEUE).scan(group.encode(), after(group.encode()), limit=limit):
             yield key[len(group) :].decode(), json.loads(data)
 
     async def _page(self, group: str) -> _Page:
@@ -62,7 +60,7 @@ class Table:
             return page.rows.get(key)
         if group + key in self._written:
             return self._written[group + key]
-        return json.loads(await self._rows._access(SPACE).get((group + key).encode()) or "null")
+        return json.loads(await self._rows._access(QUEUE).get((group + key).encode()) or "null")
 
     def put(self, group: str, key: str, value: Any) -> None:
         """Write a row. None deletes it."""
@@ -80,4 +78,4 @@ class Table:
         """Give the changes to the running turn."""
         written, self._written = self._written, {}
         if rows := {key.encode(): None if one is None else json.dumps(one).encode() for key, one in written.items()}:
-            self._rows._write(SPACE, rows)
+            self._rows._write(QUEUE, rows)

@@ -16,10 +16,14 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final
 
+from orbit_lite._actors.queues.audit import audit
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.scheduled.declared import TAG, Schedule
 from orbit_lite._actors.scheduled.schedule import moment_of
+from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.runs import ENDED, RunRow, RunRows
+from orbit_lite._store.journal import Journal
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError
@@ -37,25 +41,34 @@ _QUIET, _BETWEEN = 6, 60
 
 @dataclass(eq=False, repr=False)
 class Scheduler:
-    """Follows the schedules of one node. is_held: whether a restore has paused the cluster."""
+    """Follows the schedules of one node, and audits its queued runs. is_held: whether a restore has paused all."""
 
     registry: ActorRegistry
     invoke: Callable[[AddressableReference, str, list[Any]], Awaitable[Any]]
-    now: Callable[[], int]
+    journal: Journal
     check_clock: Callable[[], Awaitable[None]]
     members: Callable[[], Sequence[NodeView]]
     is_held: Callable[[], bool]
 
     def __post_init__(self) -> None:
         self._tasks = Tasks()
-        self._followed = 0
+        self.now = self.journal.now
+        self._followed = 0  # types
 
     def start(self) -> None:
         """Follow the schedules of the registered types, and of those to come."""
         self.registry._watchers[self.start] = None
-        for schedule in self.registry._schedules[self._followed :]:
-            Context().run(self._tasks.spawn, self._follow(schedule), f"schedule of {schedule.method.label}")
-            self._followed += 1
+        types, self._followed = self.registry.types[self._followed :], len(self.registry.types)
+        for schedule in self.registry._schedules:
+            if schedule.actor.addressable_type in types:
+                Context().run(self._tasks.spawn, self._follow(schedule), f"schedule of {schedule.method.label}")
+        methods = (method for name in types for method in self.registry._types[name].methods.values())
+        if workflows := [method for method in methods if is_workflow(method.function)]:
+            Context().run(self._tasks.spawn, audit(self.journal, workflows, self._has_queues), "audit of queued runs")
+
+    def _has_queues(self) -> bool:
+        others = (one.node.capabilities.addressable_types for one in self.members())
+        return any(QUEUE_TYPE in types for types in (self.registry.types, *others))
 
     async def close(self) -> None:
         """Start no more runs."""

@@ -66,6 +66,7 @@ INBOX: Final = "workflow inbox"
 SIGNALS: Final = "workflow signals"
 KEYS: Final = "workflow keys"
 SCHEDULES: Final = "workflow schedules"
+QUEUE: Final = "queue rows"
 
 #: The statuses of a run that is not open.
 ENDED: Final = ("completed", "failed", "cancelled")
@@ -79,8 +80,8 @@ CHILD: Final = "\0child "
 _VERSION: Final = 1
 #: The header of a space that needs none: a space without a header has no rows.
 _IN_USE: Final = b"1"
-#: It hides no step. But the store counts the rows of a space without a floor, which costs a read for each new one.
-_STEPS_FLOOR: Final = b"\0"
+#: It hides no row. But the store counts the rows of a space without a floor, which costs a read for each new one.
+_FLOOR: Final = b"\0"
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 _WRITERS: Final[dict[type, Any]] = {str: _quoted, bool: lambda _: "true"}
 _decode_start = json.JSONDecoder().raw_decode
@@ -361,7 +362,7 @@ class RunRows:
     def _write(self, space: str, rows: Mapping[bytes, bytes | None], header: bytes | None = None) -> None:
         with self._buffer.lock:
             if header is None and not self._buffer.header(space):
-                change = SpaceChange(rows, floor=_STEPS_FLOOR if space == STEPS else b"", header=_IN_USE)
+                change = SpaceChange(rows, floor=_FLOOR if space in (STEPS, QUEUE) else b"", header=_IN_USE)
             else:
                 change = SpaceChange(rows, header=header)
             is_little = len(rows) <= 2 and not self._buffer.has_pending

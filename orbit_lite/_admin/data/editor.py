@@ -28,6 +28,7 @@ from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._limits import LARGEST_STATE, transaction_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
+from orbit_lite.model.records import QUEUED_RUN_DUES
 from orbit_proto.orbit import lite
 
 _log = logging.getLogger("orbit_lite.node")
@@ -202,7 +203,7 @@ class Editor:
         try:
             if revise is not None:
                 edits = [*map(self._with_keys, await revise()), edits[-1]]
-            changes = ChangeSet([_change(*one) for one in zip(edits, claimed, found, strict=True)])
+            changes = ChangeSet([_change(self.journal.now(), *one) for one in zip(edits, claimed, found, strict=True)])
             if problem := transaction_problem(changes):
                 raise ParseError(f"nothing has changed: {problem}")
             if any(edit.is_restore for edit in edits):  # for the transactions whose actors are not known
@@ -229,7 +230,7 @@ def _look(state: RecordsState, actor: str, edit: Edit) -> _Found:
     return _Found(*record, spaces, [call.name for call in state.calls_of(actor)])
 
 
-def _change(edit: Edit, epoch: int, found: _Found) -> Change:
+def _change(now: int, edit: Edit, epoch: int, found: _Found) -> Change:
     """Return the change that makes an edit. Raises OrbitError."""
     if (prepared := prepared_state(found.state)) is not None:
         raise ClusterError(
@@ -250,7 +251,8 @@ def _change(edit: Edit, epoch: int, found: _Found) -> Change:
         max(found.version + 1, edit.least_version),
         edit.state,
         answers={RESTORED: "null"} if edit.is_restore else {},
-        later=edit.later,
+        # A queued run must tell its queue that it is back, or has another name.
+        later=[replace(call, due=now) if call.due in QUEUED_RUN_DUES else call for call in edit.later],
         cancelled=[*found.calls, *edit.cancelled],
         spaces={} if edit.state is None else spaces,
         index_keys=edit.index_keys or (),

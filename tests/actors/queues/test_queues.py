@@ -224,16 +224,18 @@ async def test_a_paused_run_frees_its_slot_and_queues_again():
         assert await run.result(20) == 7
 
 
-@pytest.mark.parametrize("before", [{"concurrency": 1}, {"concurrency_per_key": 1}, {"rate_per_key": "1/1d"}])
+@pytest.mark.parametrize(
+    ("before", "age"), [({"concurrency": 1}, 60), ({"concurrency_per_key": 1}, 1), ({"rate_per_key": "1/1d"}, 20)]
+)
 @pytest.mark.parametrize(
     ("after", "most"), [(Queue("q", concurrency=3), 2), (Queue("new", concurrency=3), 3), (None, 5)]
 )
-async def test_queued_runs_follow_a_deploy(before, after, most):
+async def test_queued_runs_follow_a_deploy(before, age, after, most):
     cls = jobs(Queue("q", **before), seen := Seen())
     async with MemoryNode(actors=[cls]) as node:
         await node.launch(node.actor(cls, "w").wait, queue_key="a")
         runs = await launch(node, cls, "aaaaa")
-        await asyncio.sleep(1)
+        await asyncio.sleep(age)
         await node.restart(actors=[jobs(after, seen)])
         await finish(runs, 30)
     assert seen.most == most
@@ -304,8 +306,8 @@ async def test_a_place_that_would_be_misread_is_refused():
         assert await job.wait(priority=1) is None
 
 
-@pytest.mark.parametrize(("delay", "most"), [(0, 2), (11, 4)])
-async def test_a_backlog_seldom_wakes_its_runs_even_if_its_queue_is_slow(monkeypatch, delay, most):
+@pytest.mark.parametrize(("delay", "most"), [(0, 1), (11, 3)])
+async def test_a_backlog_does_not_poll_even_if_its_queue_is_slow(monkeypatch, delay, most):
     async def slowly(self, count, grant=Line.grant):
         await asyncio.sleep(delay)
         return await grant(self, count)
@@ -317,4 +319,7 @@ async def test_a_backlog_seldom_wakes_its_runs_even_if_its_queue_is_slow(monkeyp
     async with MemoryNode(actors=[cls]) as node:
         await launch(node, cls, "a" * 60)
         await asyncio.sleep(80)
-    assert len(looks) <= 60 * most
+        assert len(looks) <= 60 * most
+        looks.clear()
+        await asyncio.sleep(2 * 3600)
+    assert not looks
