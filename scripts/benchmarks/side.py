@@ -35,12 +35,14 @@ CONTENDERS = {
 Command = Callable[..., Awaitable[Any]]
 
 
-def resident() -> int:
-    """Return the resident bytes of this process; if there is no /proc, the most that it ever had."""
+def resident(pid: int | str = "self") -> int:
+    """Return the resident bytes of a process; if there is no /proc, the most that this one ever had."""
     try:
-        with open("/proc/self/statm", "rb") as file:
+        with open(f"/proc/{pid}/statm", "rb") as file:
             return int(file.read().split()[1]) * resource.getpagesize()
     except OSError:
+        if pid != "self":
+            raise
         unit = 1 if sys.platform == "darwin" else 1024
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
 

@@ -116,7 +116,7 @@ TABLES = {
             for text, metric in (("rate", "rate"), ("others' p99", "p99"))
         ),
         *(Figure(case, queues.SCENARIO, case, "figure") for case in (*queues.COST.values(), queues.RATE)),
-        Figure(f"{queues.MEMORY}, MiB", queues.SCENARIO, queues.MEMORY, "figure"),
+        *(Figure(f"{case}, MiB", queues.SCENARIO, case, "figure") for case in queues.MEMORY.values()),
     ),
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in FAULTS),

@@ -112,7 +112,8 @@ def _workflow_targets() -> Iterator[Target]:
         for case in (workflows.case(nodes, in_flight) for in_flight in workflows.IN_FLIGHT):
             speed = times(workflows.SPEED, case, theirs=workflows.RESTATE)
             yield Target(f"workflows on {case}, against Restate on one", speed, least, goal)
-    yield Target(queues.MEMORY, value(queues.SCENARIO, queues.MEMORY, "figure"), 30, 5, more=False, unit="MiB")
+    for case in queues.MEMORY.values():
+        yield Target(case, value(queues.SCENARIO, case, "figure"), 30, 5, more=False, unit="MiB")
     for case in queues.COST.values():
         yield Target(case, value(queues.SCENARIO, case, "figure"), 2, 1.3, more=False)
     yield Target(queues.RATE, value(queues.SCENARIO, queues.RATE, "figure"), 2, 10)

@@ -14,7 +14,7 @@ from benchmarks.run import OURS, Run, Step
 
 BURST = "burst"
 HOT, MIXED = "one hot actor", "calls and transactions"
-RUNS, QUICK_RUNS = {HOT: 10_000, MIXED: 2_000}, 20
+RUNS, QUICK_RUNS = {HOT: 10_000, MIXED: 10_000}, 20
 
 
 def case(nodes: int, work: str) -> str:

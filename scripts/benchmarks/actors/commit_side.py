@@ -14,10 +14,12 @@ from dataclasses import dataclass
 from random import Random
 
 from benchmarks import load
+from benchmarks.actors import STEPS
+from benchmarks.actors.job import Job
 from benchmarks.side import Command, serve
-from orbit_lite import ActorContext, OrbitClient, actor, read_only, workflow
+from orbit_lite import ActorContext, OrbitClient, actor, read_only
 
-STEPS, DESKS = 5, 16
+DESKS = 16
 
 
 @dataclass
@@ -77,22 +79,6 @@ class Desk:
     async def finish(self, number: int) -> None:
         if (ended := self._waiting.pop(number, None)) is not None:
             ended.set()
-
-
-async def add_one(value: int) -> int:
-    return value + 1
-
-
-@actor("Job")
-class Job:
-    context: ActorContext
-
-    @workflow
-    async def count(self) -> int:
-        value = 0
-        for number in range(STEPS):
-            value = await self.context.step(f"add {number}", add_one, value)
-        return value
 
 
 class Client:

@@ -19,7 +19,7 @@ from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
 SCENARIO = "queues"
 CONCURRENCY = 32
-MEMORY = "a node's memory for 100,000 queued runs"
+MEMORY = {nodes: f"a node's memory for 100,000 queued runs on {text}" for nodes, text in CLUSTERS.items()}
 COST = {nodes: f"CPU of a queued run on {text}, against a bare one" for nodes, text in CLUSTERS.items()}
 RATE = "queued jobs a second on one node, against DBOS"
 
@@ -54,12 +54,13 @@ def queues(run: Run) -> Iterator[Step]:
                 if rates and nodes == 1:
                     note(RATE, contender, queued["rate"], max(rates))
 
-    def weigh(contender: Contender) -> None:
+    def weigh(contender: Contender, nodes: int) -> None:
         with _side(contender.python) as ask:
-            ask("embed")
+            ask("start", nodes=nodes)
             sizes = [ask("fill", count=count) for count in (2, *[waiting // 10] * 10)]
-        for case, before in ((MEMORY, sizes[0]), (SECOND_HALF, sizes[5])):
-            run.results.add(SCENARIO, case, contender.name, {"figure": (sizes[-1] - before) / 2**20})
+        for case, before in ((MEMORY[nodes], sizes[0]), (f"{SECOND_HALF} on {CLUSTERS[nodes]}", sizes[5])):
+            growth = max(last - first for first, last in zip(before, sizes[-1], strict=True))
+            run.results.add(SCENARIO, case, contender.name, {"figure": growth / 2**20})
 
     if (python := os.environ.get("DBOS_PYTHON")) and find_postgres():
         yield "queues: DBOS", partial(ask_dbos, python)
@@ -68,4 +69,4 @@ def queues(run: Run) -> Iterator[Step]:
         run.results.note(SCENARIO, contender.name, f"{waiting:,} runs wait{remark}")
         for nodes in [1] if run.quick else CLUSTERS:
             yield f"queues: {CLUSTERS[nodes]}", partial(compare, contender, nodes)
-        yield "queues: memory", partial(weigh, contender)
+            yield f"queues: memory on {CLUSTERS[nodes]}", partial(weigh, contender, nodes)

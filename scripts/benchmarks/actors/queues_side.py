@@ -1,32 +1,27 @@
-"""orbit-lite's side of benchmarks/actors/queues.py: the client of a cluster that it starts, or a node of its own."""
+"""orbit-lite's side of benchmarks/actors/queues.py: the client of a cluster that it starts."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from typing import Any
 
 from benchmarks import works
+from benchmarks.actors.job import add_one
 from benchmarks.actors.queues import CONCURRENCY
-from benchmarks.relays import HOST
 from benchmarks.served import serving
-from benchmarks.side import Command, serve, usage
-from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowRun, actor, workflow
+from benchmarks.side import Command, resident, serve
+from orbit_lite import ActorContext, Queue, WorkflowRun, actor, workflow
 from orbit_lite._runtime.pauses import limit_pauses
 
 IN_FLIGHT, TENANTS = 64, 8
 
 
-async def add_one(value: int) -> int:
-    return value + 1
-
-
-@actor("Job")
-class Job:
+@actor("Errand")
+class Errand:
     context: ActorContext
 
     @workflow
@@ -58,7 +53,7 @@ class Side:
         self._keys = itertools.count()
 
     def commands(self) -> dict[str, Command]:
-        return {"start": self.start, "burst": self.burst, "embed": self.embed, "fill": self.fill}
+        return {"start": self.start, "burst": self.burst, "fill": self.fill}
 
     async def start(self, nodes: int) -> None:
         enter = self._stack.enter_async_context
@@ -71,7 +66,7 @@ class Side:
 
         async def launch(key: int) -> None:
             tenant = key % TENANTS if method == "queued" else None
-            runs.append(await client.launch(getattr(client.actor(Job, key), method), queue_key=tenant))
+            runs.append(await client.launch(getattr(client.actor(Errand, key), method), queue_key=tenant))
 
         async def check(run: WorkflowRun[int]) -> None:
             works.check(await run.result() == 2)
@@ -81,22 +76,18 @@ class Side:
         await for_each(iter(runs), check)
         return {"rate": jobs / (time.perf_counter() - began), "cpu_us": (self._cluster.cpu() - cpu) / jobs * 1e6}
 
-    async def embed(self) -> None:
-        folder = self._stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-queues-"))
-        self._node = await self._stack.enter_async_context(OrbitNode(bind=HOST, port=0, data_dir=folder, actors=[Job]))
-
-    async def fill(self, count: int) -> float:
-        """Queue so many more runs, and return the resident bytes."""
-        node = self._node
+    async def fill(self, count: int) -> list[int]:
+        """Queue so many more runs, and return the resident bytes of each node."""
+        client = self._client
 
         async def launch(key: int) -> WorkflowRun[None]:
-            return await node.launch(node.actor(Job, key).block, queue_key=key % TENANTS)
+            return await client.launch(client.actor(Errand, key).block, queue_key=key % TENANTS)
 
         await for_each(itertools.islice(self._keys, count - 1), launch)
         last = await launch(next(self._keys))
         await asyncio.sleep(0.1)
         works.check(await last.status() == "queued")
-        return (await usage(collect=True))["rss"]
+        return [resident(process.pid) for process in self._cluster.processes.values()]
 
 
 async def main() -> None:

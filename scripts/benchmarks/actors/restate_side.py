@@ -21,7 +21,7 @@ import aiohttp
 import restate
 
 from benchmarks import load, works
-from benchmarks.actors.workflows import STEPS
+from benchmarks.actors import STEPS
 from benchmarks.relays import HOST
 from benchmarks.served import PATIENCE
 from benchmarks.side import serve

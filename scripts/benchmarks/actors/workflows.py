@@ -20,7 +20,6 @@ from benchmarks.run import OURS, Run, Step
 
 SPEED, SIZE = "workflows", "runs"
 RESTATE = "Restate"
-STEPS = 5
 CLUSTERS = {1: "one node", 3: "three nodes"}
 IN_FLIGHT = (1, 64)
 WAITING, QUICK_WAITING = 100_000, 100

@@ -4,50 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
 from contextlib import AsyncExitStack
 
 from benchmarks import load, works
-from benchmarks.actors.workflows import STEPS
+from benchmarks.actors import STEPS
+from benchmarks.actors.job import Job, ticks
 from benchmarks.relays import HOST
 from benchmarks.served import serving
 from benchmarks.side import Command, serve, usage
-from orbit_lite import ActorContext, OrbitNode, actor, workflow
+from orbit_lite import OrbitNode
 from orbit_lite._runtime.pauses import limit_pauses
 
 #: Runs that are launched at a time, to wait.
 LAUNCHERS = 128
-#: The CPU time of this process at each step of the latest run of `Job.tick`.
-_ticks: list[float] = []
-
-
-async def add_one(value: int) -> int:
-    return value + 1
-
-
-async def note_time() -> None:
-    _ticks.append(time.process_time())
-
-
-@actor("Job")
-class Job:
-    context: ActorContext
-
-    @workflow
-    async def count(self) -> int:
-        value = 0
-        for number in range(STEPS):
-            value = await self.context.step(f"add {number}", add_one, value)
-        return value
-
-    @workflow
-    async def await_approval(self) -> None:
-        await self.context.wait("approved", timeout="3d")
-
-    @workflow
-    async def tick(self, length: int) -> None:
-        for _ in range(length):
-            await self.context.step("tick", note_time)
 
 
 class Side:
@@ -62,7 +31,7 @@ class Side:
         return {command.__name__: command for command in own}
 
     async def start(self, nodes: int) -> None:
-        cluster = await self._stack.enter_async_context(serving(count=nodes, actors="benchmarks.actors.workflows_side"))
+        cluster = await self._stack.enter_async_context(serving(count=nodes, actors="benchmarks.actors.job"))
         await cluster.leader()
         self._client = await self._stack.enter_async_context(await cluster.client())
 
@@ -93,10 +62,10 @@ class Side:
         """Return the µs of CPU from one step to the next, over the last steps of such runs. timed: how many."""
         seconds, steps = 0.0, 0
         while steps < timed:
-            _ticks.clear()
+            ticks.clear()
             await (await self._node.launch(self._node.actor(Job, next(self._keys)).tick, length)).result()
-            works.check(len(_ticks) == length)
-            last = _ticks[-timed - 1 :]
+            works.check(len(ticks) == length)
+            last = ticks[-timed - 1 :]
             seconds, steps = seconds + last[-1] - last[0], steps + len(last) - 1
         return seconds / steps * 1e6
 
