@@ -92,5 +92,5 @@ def history(chat: str) -> list[dict[str, str]]:
 
 @app.get("/<chat>/live")
 def live(chat: str) -> Response:
-    events = orbit.events(orbit.actor(Agent, chat), after=request.headers.get("Last-Event-ID"), drafts=True)
-    return Response(events.sse(), mimetype="text/event-stream")
+    events = orbit.events(orbit.actor(Agent, chat), drafts=True)
+    return Response(events.sse(request.headers.get("Last-Event-ID")), mimetype="text/event-stream")

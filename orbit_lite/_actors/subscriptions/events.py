@@ -24,7 +24,7 @@ from orbit_lite.model import JsonText
 from orbit_lite.model._limits import LARGEST_EVENT
 from orbit_lite.model._rows import SpaceChange
 
-__all__ = ["EVENTS", "NOW", "START", "Event", "Head", "check_cursor", "key_after", "number_of"]
+__all__ = ["CURSOR", "EVENTS", "NOW", "START", "Event", "Head", "check_cursor", "key_after", "number_of"]
 
 #: The space. No collection has such a name.
 EVENTS: Final = "published events"
@@ -33,7 +33,7 @@ START: Final = "0"
 NOW: Final = "now"
 
 _LONGEST_TAG = 32
-_CURSOR = re.compile(rf"0|[1-9][0-9]{{0,17}}-[0-9a-zA-Z_-]{{1,{_LONGEST_TAG}}}")
+CURSOR = re.compile(rf"0|[1-9][0-9]{{0,17}}-[0-9a-zA-Z_-]{{1,{_LONGEST_TAG}}}")
 #: Old events are dropped in batches of this share of the retention.
 _BATCHES = 16
 #: Begins each stored event, and the header of their space.
@@ -110,6 +110,6 @@ def number_of(cursor: str) -> int:
 
 def check_cursor(after: object) -> str:
     """Return what a subscriber has given as a cursor. Raises ParseError."""
-    if not isinstance(after, str) or not (after in ("", NOW) or _CURSOR.fullmatch(after)):
+    if not isinstance(after, str) or not (after in ("", NOW) or CURSOR.fullmatch(after)):
         raise ParseError(f'after={quote(repr(after))}: must be a cursor that the actor has sent, or "now"')
     return after

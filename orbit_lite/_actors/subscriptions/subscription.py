@@ -17,7 +17,7 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
 
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import raise_original
-from orbit_lite._actors.subscriptions.events import NOW, stamp_in
+from orbit_lite._actors.subscriptions.events import CURSOR, NOW, stamp_in
 from orbit_lite._actors.subscriptions.feed import Batch, Outlet
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.forms import Form
@@ -224,20 +224,26 @@ class Subscription(Generic[_Item]):
             raise_original(failed, self._errors)
             raise
 
-    def sse(self, *, keep_alive: Duration = 15.0) -> AsyncGenerator[bytes, None]:
+    def sse(self, last_id: str | None = None, *, keep_alive: Duration = 15.0) -> AsyncGenerator[bytes, None]:
         """Return the items as server-sent events: the body of a response of the type `text/event-stream`.
 
         Each has its JSON as data, and its cursor as id. Drafts have the type `draft`. If events would be missing, the
         last one has the type `expired`, and resets the id. Closing the body ends the subscription.
 
+        last_id: the request's `Last-Event-ID`, if any. It replaces the `after` of events; a malformed one has expired.
         keep_alive: a comment is sent after so long a silence, by which a server notices that its reader has left.
         """
         if not (seconds := seconds_of(keep_alive, "keep_alive")) > 0:
             raise ConfigurationError(f"keep_alive={keep_alive!r}: must be more than 0")
-        return self._sse(seconds)
+        return self._sse(last_id, seconds)
 
-    async def _sse(self, keep_alive: float) -> AsyncGenerator[bytes, None]:
+    async def _sse(self, last_id: str | None, keep_alive: float) -> AsyncGenerator[bytes, None]:
         try:
+            if last_id and not self._topic.method:
+                if not CURSOR.fullmatch(last_id):
+                    raise CursorExpired(f"the Last-Event-ID {quote(last_id)!r} is no cursor that the actor has sent")
+                await self.aclose()  # it may have begun elsewhere
+                self._topic, self._reader, self._is_closed = replace(self._topic, after=last_id), None, False
             await self.__aenter__()
             start = f"id: {self.cursor}\n" if self._topic.after == NOW else ""  # or a reconnect would miss events
             yield f": connected\n{start}\n".encode()

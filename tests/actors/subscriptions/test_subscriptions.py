@@ -506,20 +506,21 @@ async def test_server_sent_events_have_ids_drafts_and_keep_alives():
         assert node.system._subscribers.attached == 0
 
         await room.say("two\n\nlines")
-        body = node.events(room, after=id).sse()
+        body = node.events(room, after="now").sse(id)
         assert await anext(body) == b": connected\n\n"
         assert (await anext(body)).splitlines()[1:] == [rb'data: "two\n\nlines"', b""]
         await body.aclose()
 
-        [last] = [piece async for piece in node.events(room, after="7-gone").sse()]
-        assert last.startswith(b"event: expired\nid:\ndata: ")
+        for id in "7-gone", "no\ncursor", "9" * 5000:
+            [last] = [piece async for piece in node.events(room).sse(id)]
+            assert last.startswith(b"event: expired\nid:\ndata: ")
         with pytest.raises(ConfigurationError, match="keep_alive"):
             node.events(room).sse(keep_alive=0)
 
 
 async def test_a_wsgi_server_ends_a_subscription_by_closing_its_body():
     def serve(orbit):
-        body = orbit.events(orbit.actor(Room, "lobby")).sse(keep_alive=0.001)
+        body = orbit.events(orbit.actor(Room, "lobby")).sse("0", keep_alive=0.001)
         assert [next(body), next(body)] == [b": connected\n\n", b": keep-alive\n\n"]
         assert node.system._subscribers.attached == 1
         body.close()
