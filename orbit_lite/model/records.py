@@ -34,7 +34,8 @@ ANSWERS_KEPT = 600.0
 MOST_REPEATED = 1_000
 #: Begins the name of the scheduled call that marks a failed run, and its time: the stores find calls only by that.
 FAILED_RUN, FAILED_RUN_DUE = "failed run ", 253_370_764_800_001
-#: The times of those that mark queued runs.
+#: The times of those that mark schedules and queued runs.
+SCHEDULE_DUE = FAILED_RUN_DUE + 1
 QUEUED_RUN_DUES = range(FAILED_RUN_DUE + 2, FAILED_RUN_DUE + 2 + 2**32)
 #: The id of a delivery. No number in it is too large for SQLite, since callers can choose their calls' ids.
 _DELIVERY = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")

@@ -96,6 +96,7 @@ class Wiring(Generic[_Hosting]):
 
     def _schedule(self, node: LocalNode) -> Part:
         scheduler = Scheduler(
+            str(node.node_id),
             node.registry,
             node.actors.invoke,
             self.records,

@@ -4,14 +4,19 @@ A schedule's actor has one row for it: the version of the rule in force, its nex
 whose code has that version waits for that time, and then asks for a compare-and-set of the row. The one that succeeds
 starts the run in the same commit. So a schedule stops with the last node that has it, wherever its actor lives. A node
 with another version replaces the saved one only once no member has that any more.
+
+A scheduled call that never falls due marks a schedule. A node that sees it leave the code cancels that mark. So one
+that comes back makes up for downtime, but not for its absence.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 import random
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final
@@ -22,13 +27,16 @@ from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.scheduled.declared import TAG, Schedule
 from orbit_lite._actors.scheduled.schedule import moment_of
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.runs import ENDED, RunRow, RunRows
+from orbit_lite._actors.workflows.runs import ENDED
+from orbit_lite._actors.workflows.service import Runs
 from orbit_lite._store.journal import Journal
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference, NodeView
 from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import SCHEDULE_DUE
+from orbit_proto.orbit import lite
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -37,12 +45,14 @@ _LONGEST_SLEEP, _LOOK_AGAIN = 60.0, 1.0
 _PAUSES: Final = Backoff(0.2, 10.0, growth=2.0)
 #: Failures in a row before the first warning, and between two warnings.
 _QUIET, _BETWEEN = 6, 60
+_MOST_MARKS = 10_000
 
 
 @dataclass(eq=False, repr=False)
 class Scheduler:
     """Follows the schedules of one node, and audits its queued runs. is_held: whether a restore has paused all."""
 
+    node: str
     registry: ActorRegistry
     invoke: Callable[[AddressableReference, str, list[Any]], Awaitable[Any]]
     journal: Journal
@@ -57,6 +67,8 @@ class Scheduler:
 
     def start(self) -> None:
         """Follow the schedules of the registered types, and of those to come."""
+        if self.start not in self.registry._watchers:
+            Context().run(self._tasks.spawn, self._note_removals(), "removed schedules")
         self.registry._watchers[self.start] = None
         types, self._followed = self.registry.types[self._followed :], len(self.registry.types)
         for schedule in self.registry._schedules:
@@ -109,27 +121,53 @@ class Scheduler:
                 if not is_ours:
                     return await self._propose(schedule, seen, schedule.next(now, now))
 
+    async def _note_removals(self) -> None:
+        """Cancel the marks of schedules that no member has, if this node has their class or has fired them last."""
+        began, is_done = self.now(), False
+        while not is_done:
+            await asyncio.sleep(min(max((self.now() - began) / 4000, _LOOK_AGAIN), _LONGEST_SLEEP))
+            with suppress(OrbitError):
+                marks = await self.journal._store.read(lambda state: state.calls_at(SCHEDULE_DUE, _MOST_MARKS))
+                is_done = all([await self._note_removal(mark, began) for _, mark in marks])
+
+    async def _note_removal(self, mark: lite.RecordedCall, began: int) -> bool:
+        """Return whether this node is done with a mark."""
+        _, method, version, due, node = json.loads(mark.arguments)
+        owner = mark.target.partition(":")[0]
+        is_ours = any((one.method.owner, one.method.name) == (owner, method) for one in self.registry._schedules)
+        if is_ours or (owner not in self.registry and node != self.node):
+            return True
+        may_be_registered = self.now() < began + 1000 * _LONGEST_SLEEP and not began < due <= self.now()
+        if self._is_declared(version) or (owner not in self.registry and may_be_registered):
+            return False
+        await self.journal.update(lite.RecordedCallUpdate(number=mark.number, is_cancelled=True))
+        return True
+
     def _is_declared(self, version: str) -> bool:
         tags = (tag for one in self.members() if one.reachable for tag in one.node.capabilities.tags.items())
         return any(name.startswith(TAG) and version in value for name, value in tags)
 
     async def _propose(self, schedule: Schedule, seen: Any, following: int, *run: Any) -> Any:
-        proposal = ["schedule", schedule.method.name, seen, [schedule.version, following], *run]
+        proposal = ["schedule", self.node, schedule.method.name, seen, [schedule.version, following], *run]
         return await self.invoke(schedule.actor, WORKFLOW, proposal)
 
 
-async def take_proposal(rows: RunRows, start: Callable[[str, str, str], Awaitable[RunRow]], proposal: Any) -> Any:
+async def take_proposal(runs: Runs, proposal: Any) -> Any:
     """In a turn: set a schedule's version and next time, unless they differ from those seen. Return those in force."""
-    method, seen, proposed, *run = proposal
+    node, method, seen, proposed, *run = proposal
+    rows, mark = runs.rows, f"schedule of {method}"
     *saved, last_id = await rows.schedule(method) or [""]
     if saved and saved != seen:
-        return saved
+        if seen or await runs.turns.records.recorded(runs.cell.reference, mark):
+            return saved
+        proposed = saved if saved[1] > runs.now() else proposed  # it is back in the code
     if run:
         due, id, arguments = run
         last = await rows.run(last_id) if last_id else None
         if last is not None and (last.status not in ENDED or last.ended > due):
             _log.warning("the run %s is skipped, since %s was still open", id, last_id)
         else:
-            last_id = (await start(method, id, arguments)).id
+            last_id = (await runs.start(method, id, arguments)).id
     rows.save_schedule(method, [*proposed, last_id])
+    runs.schedule(mark, SCHEDULE_DUE, "mark", method, *proposed, node)
     return proposed

@@ -131,11 +131,27 @@ async def test_a_new_rule_makes_up_only_for_a_time_of_its_own(every, minutes):
     await asyncio.sleep(-time.time() % 86_400 + 3660)  # to 1:01
     async with MemoryNode(actors=[reports(fired := [], every="30 * * * *")]) as node:
         await asyncio.sleep(1)
-        await node.restart(actors=[reports(fired)])
-        await asyncio.sleep(3 * 3600)
         await node.restart(actors=[reports(fired, every=every)])
+        await node._stop()
+        await asyncio.sleep(3 * 3600)
+        await node._start()
         await asyncio.sleep(5)
     assert [due.minute for due in fired] == minutes
+
+
+@pytest.mark.parametrize("between", [[], [reports([])]])
+@virtual_time
+async def test_it_does_not_make_up_for_the_time_in_which_the_code_lacked_it(between):
+    async with MemoryNode(actors=[cls := reports(fired := [], every="1m")]) as node:
+        for seconds, actors in (70, between), (200, [cls]):
+            await asyncio.sleep(seconds)
+            await node._stop()
+            node._registry = ActorRegistry()
+            for one in actors:
+                node._registry.register(one)
+            await node._start()
+        await asyncio.sleep(130)
+    assert gaps(fired) == [270, 60]
 
 
 @virtual_time

@@ -136,7 +136,7 @@ class Operations:
                     await stop_children(runs, found, how, first)
             case "schedule", *proposal:
                 with _for_caller(operation, runs.cell.actor_type.name):
-                    return await take_proposal(runs.rows, runs.start, proposal)
+                    return await take_proposal(runs, proposal)
             case "once", str(key), str(method), list(values):
                 return await self._call_once(key, method, values)
             case "stop", str(id), *_:
