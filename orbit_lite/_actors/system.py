@@ -120,8 +120,8 @@ class ActorSystem(Dispatcher):
                 node_id, records, coordinators, owner=self, call=self._call_in_transaction, spawn=tasks.spawn
             )
         wound = lambda attempt: self.transactions.ask(attempt, wound=True)  # noqa: E731
-        self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound=wound, spawn=tasks.spawn)
-        self._workflows = Workflows(self)
+        flows = self._workflows = Workflows(self)
+        self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound, tasks.spawn, flows.lend)
         host_queues(registry)
         around = Surroundings(
             node_id,

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import Context, ContextVar
 from typing import Any, NamedTuple
 
@@ -35,6 +35,17 @@ def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
     return timeout > SPARE / 2 and bool(
         request.transaction or step_of(request.call_id) or is_scheduled(request.call_id)
     )
+
+
+@contextmanager
+def lending(awaited: tuple[AddressableReference, str] | ActorCall) -> Iterator[None]:
+    """In a step, share its run's slots with a run, or with those that a call awaits on other nodes."""
+    offers = waits.lend(awaited) if (waits := current_waits.get()) and waits.lend else None
+    try:
+        yield
+    finally:
+        if offers is not None:
+            offers.cancel()
 
 
 def awaits_run(call: ActorCall) -> bool:
@@ -82,12 +93,13 @@ class Waits:
 
     async def send(self, call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> JsonText:
         """Send a call to another node with a long time limit, and keep the true one here, where it can grow."""
-        if call not in self._calls:
-            return await send(timeout=timeout)
-        limit = self._calls[call] = asyncio.timeout(timeout)
+        limit = asyncio.timeout(timeout if call in self._calls else None)
+        if call in self._calls:
+            self._calls[call], timeout = limit, timeout + SPARE
         try:
-            async with limit:
-                return await send(timeout=timeout + SPARE)
+            with lending(call) if self.lend and not (call.transaction or awaits_run(call)) else nullcontext():
+                async with limit:
+                    return await send(timeout=timeout)
         except builtins.TimeoutError:
             if not limit.expired():
                 raise

@@ -11,6 +11,7 @@ from itertools import islice
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.queues.courier import BATCH
 from orbit_lite._actors.queues.declaring import Queue, Ticket, mark_time, place_of, queue_of
 from orbit_lite._actors.queues.line import HOLDERS, SUMMARY
@@ -28,8 +29,8 @@ if TYPE_CHECKING:
 _UNANSWERED, _PER_REPORT = 10_000, 10
 #: Least milliseconds until a mark falls due while release 0.2.0, which has no audit, may come back.
 _FOR_ROLLBACK = 60_000
-#: Seconds between two offers of a slot to a run that a step awaits, at first and at most.
-_FIRST_OFFER, _LAST_OFFER = 0.05, 60.0
+#: Seconds between two offers of a slot to a run that a step awaits: at first, at first through a call, and at most.
+_FIRST_OFFER, _FIRST_PROBE, _LAST_OFFER = 0.05, 1.0, 60.0
 
 
 class Queueing:
@@ -80,7 +81,7 @@ class Queueing:
     async def _saved(self, actor: str, id: str, key: str = "") -> RunRow | None:
         return await saved_run(self._runs.turns.records, actor_from_text(actor), id, key)
 
-    async def lend(self, waiter: RunRow, actor: str, id: str, key: str = "") -> None:
+    async def lend(self, waiter: RunRow | None, actor: str, id: str, key: str = "") -> None:
         """Let a run and its descendants share the slots of one that awaits it without being its parent."""
         found = [(actor, id, key)]
         for name in found:
@@ -90,15 +91,19 @@ class Queueing:
             if run.status == "queued" and run.ticket and (lender := await self._lender(waiter, run.ticket[0])):
                 self._courier.tell("enter", Ticket(*run.ticket)._replace(lender=lender.uid or lender.lender))
 
-    def keep_lending(self, waiter: RunRow, actor: AddressableReference, id: str) -> Future[None]:
+    def keep_lending(self, waiter: RunRow, awaited: tuple[AddressableReference, str] | ActorCall) -> Future[None]:
         """Repeat `lend` until the result is cancelled. Any thread may call this."""
 
-        async def repeat(pause: float = _FIRST_OFFER) -> None:
+        async def repeat() -> None:
+            pause = _FIRST_OFFER if isinstance(awaited, tuple) else _FIRST_PROBE
             while not self._runs.is_closed:
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _LAST_OFFER)
                 with suppress(OrbitError):
-                    await self.lend(waiter, actor_to_text(actor), id)
+                    if isinstance(awaited, tuple):
+                        await self.lend(waiter, actor_to_text(awaited[0]), awaited[1])
+                    else:
+                        await self._runs.system.deadlocks.offer_slots(awaited, self._runs.cell.reference, waiter.id)
 
         return Context().run(asyncio.run_coroutine_threadsafe, repeat(), self._runs.cell.loop)
 

@@ -46,6 +46,8 @@ _FOR_RUNS = 3_600.0
 #: The numbers of a trail's first wait if it is a question, which ends no call: whether a call leads to any wait, or to
 #: a cycle. Both also follow the calls of a method's tasks, for which it may or may not wait.
 _ANY_WAIT, _ANY_CYCLE = 0, 1
+#: The same for `offer_slots`. That wait names the run's actor, and the goal, which is no actor, has its id as key.
+_OFFER = 2
 
 
 def victim_of(cycle: Trail) -> Wait:
@@ -81,7 +83,7 @@ class DeadlockDetector:
     """The searches of one node.
 
     cells: its actors. others: None if there are no other nodes. wound: asks a transaction to yield. spawn: runs a task,
-    and logs its failure.
+    and logs its failure. lend: see `Workflows.lend`.
     """
 
     node_id: NodeId
@@ -90,6 +92,7 @@ class DeadlockDetector:
     others: OtherCoordinators | None
     wound: Callable[[TransactionContext], Awaitable[object]]
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
+    lend: Callable[[ActorCall, AddressableReference, str], Awaitable[None]]
     _looks: dict[Cell, _Look] = field(default_factory=dict)
     _timer: asyncio.TimerHandle | None = None
     _known: dict[object, list[ActorCall | Forwarded]] | None = None
@@ -185,13 +188,17 @@ class DeadlockDetector:
         """Follow each call that `_calls_of` returns, up to the first cycle."""
         for nested in self._calls_of(whom):
             is_of_task = nested.caller is whom and nested.parent is None
-            if (not is_of_task or _asks(trail, _ANY_WAIT, _ANY_CYCLE)) and (cycle := await self._follow(nested, trail)):
+            if (not is_of_task or _asks(trail, _ANY_WAIT, _ANY_CYCLE, _OFFER)) and (
+                cycle := await self._follow(nested, trail)
+            ):
                 return cycle
         return None
 
     async def _follow(self, call: ActorCall | Forwarded, trail: Trail) -> Trail | None:
         if call.away is not None:
             return None if self.others is None else await self.others.follow(call.away, call.id, trail)
+        if _asks(trail, _OFFER):
+            await self.lend(call, trail.waits[0].actor, str(trail.goal.key.value))
         if _asks(trail, _ANY_WAIT) and (call.is_waiting or call.is_delayed or call.stage is Stage.WAITING):
             return trail if self.waits_here(call) else None
         if call.stage is Stage.WAITING:
@@ -254,6 +261,10 @@ class DeadlockDetector:
             return await self._follow(call, self._question(call.reference, _ANY_WAIT)) is not None
         except OrbitError:
             return False
+
+    async def offer_slots(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
+        """Lend a run's slots in queues to all runs to which its step's call leads. Raises OrbitError."""
+        await self._follow(call, replace(self._question(actor, _OFFER), goal=AddressableReference.of("orbit.Run", run)))
 
     def close(self) -> None:
         """Stop checking."""

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
 
-from orbit_lite._actors.backlog.waits import current_waits
+from orbit_lite._actors.backlog.waits import lending
 from orbit_lite._actors.idempotency import call_digest, keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.declaring import place_of, queue_of
@@ -162,8 +162,9 @@ class Target:
         while True:
             began = clock()
             try:
-                if (view := await self.ask("wait", id, timeout=limit))["status"] in ENDED:
-                    return view
+                with lending((self.reference, id)):
+                    if (view := await self.ask("wait", id, timeout=limit))["status"] in ENDED:
+                        return view
             except TimeoutError:  # the call needs a turn, and a step may keep the actor busy for longer
                 if clock() - began < 0.9 * limit:  # an outer limit has ended it
                     raise
@@ -206,7 +207,6 @@ class WorkflowRun(Generic[_Result]):
 
     async def _result(self, seconds: float | None, *, spent: float) -> _Result:
         limit = asyncio.timeout(None if seconds is None else seconds - spent)
-        lending = waits.lend(self.actor, self.id) if (waits := current_waits.get()) and waits.lend else None
         try:
             async with limit:
                 view = await self._target.end_of(self.id)
@@ -215,9 +215,6 @@ class WorkflowRun(Generic[_Result]):
                 raise
             problem = f"{self._name} did not end in {seconds:g} s, and goes on"
             raise TimeoutError(problem, executed=Executed.YES, retryable=False) from error
-        finally:
-            if lending is not None:
-                lending.cancel()
         return cast(_Result, self._target.result_of(view))
 
     async def status(self) -> RunStatus:

@@ -6,7 +6,7 @@ import pytest
 
 from orbit_lite import Queue, actor, workflow
 from orbit_lite.errors import InvocationFailed, WorkflowCancelled
-from orbit_lite.testing import MemoryNode
+from orbit_lite.testing import MemoryCluster, MemoryNode
 from tests.actors.queues.test_queues import Seen, finish, jobs, launch, left_in
 
 
@@ -64,6 +64,32 @@ async def test_a_run_lends_its_slot_to_one_that_it_awaits(how):
         await finish(runs, 20)
         await asyncio.sleep(0.1)
         assert (seen.order, seen.most, await left_in(node.system)) == (how + "!", 1, 0)
+
+
+@actor("Relay")
+class Relay:
+    @workflow(queue=Queue("q", concurrency=1))
+    async def work(self, hops: int) -> int:
+        return 1 + await self.context.step("relay", self.relay, hops) if hops else 0
+
+    async def relay(self, hops: int) -> int:
+        key = self.context.key.value + "+"
+        if hops == 2:
+            return await self.context.actor(Relay, key).work(0)
+        if hops > 2:
+            return await self.context.actor(Relay, key, timeout=10).relay(hops - 1)
+        return await self.context.actor("Relay", key).invoke("work", 0)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_slot_is_lent_by_name_and_through_other_nodes(nodes):
+    cluster = MemoryCluster(nodes, actors=[Relay])
+
+    async def play():
+        for key, hops in zip("abc", (1, 1, 4), strict=True):
+            assert await (await cluster.launch(cluster.actor(Relay, key).work, hops)).result(10) == 1
+
+    cluster.play(play())
 
 
 @pytest.mark.parametrize("chains", [("ab", "ba"), ("b", "b"), ("b", "c", "a"), ("bab", "aba"), ("c", "c", "ab")])

@@ -6,9 +6,11 @@ import json
 import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
+from orbit_lite._actors.queues import audit, keeper
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite.model import AddressableReference
+from orbit_lite.model.records import QUEUED_RUN_DUES
 from orbit_lite.model.shards import shard_of
 
 pytestmark = pytest.mark.slow
@@ -69,6 +71,34 @@ async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind,
         await until(lambda: has(0, 1))
         assert "error" not in await ask("actors delete Mail a --yes")
         assert "error" not in await ask(f"actors import {tmp_path}/queued")
+        await until(lambda: has(1, 1))
+
+
+async def test_runs_that_wait_on_disk_survive_an_import_and_the_deletion_of_their_queue(orbit, tmp_path, monkeypatch):
+    async def ask(words):
+        assert (await asyncio.to_thread(orbit, *words.split(), "-e", node.url, "--timeout", 50)).status == 0
+
+    async def has(depth, running):
+        found = await list_queues(node.actors.transactions.records, {})
+        return [(one["depth"], one["running"]) for one in found] == [(depth, running)]
+
+    async def is_marked():
+        [one] = await node.actors.transactions.records.recorded(AddressableReference.of("Mail", "b"))
+        return one.call.due in QUEUED_RUN_DUES
+
+    monkeypatch.setattr(keeper, "_SHORT", 0)
+    monkeypatch.setattr(audit, "_FIRST", 0.2)
+    monkeypatch.setattr(audit, "_LONGEST", 0.2)
+    async with OrbitNode(port=0, actors=[Mail], data_dir=tmp_path / "n") as node:
+        await ask("queues pause mail")
+        _, second = [await node.launch(node.actor(Mail, key).send) for key in "ab"]
+        await until(is_marked)
+        await ask(f"actors export --actor Mail:b {tmp_path}/b")
+        await second.cancel()
+        await until(lambda: has(1, 0))
+        await ask(f"actors import --replace {tmp_path}/b")
+        await until(lambda: has(2, 0))
+        await ask("actors delete orbit.Queue mail --yes")
         await until(lambda: has(1, 1))
 
 

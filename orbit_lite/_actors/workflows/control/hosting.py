@@ -17,8 +17,10 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.courier import Courier
+from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.control.operations import Operations
+from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.control.stopping import Stop
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.launchers import Launchers
@@ -34,7 +36,8 @@ from orbit_lite.errors import (
     OverloadedError,
     Status,
 )
-from orbit_lite.model import Json, JsonText
+from orbit_lite.model import AddressableReference, Json, JsonText
+from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
 
@@ -75,6 +78,7 @@ class Workflows:
         self._pace, self._paced = asyncio.Lock(), 0
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
+        self._by_name: dict[ActorCall, str] = {}  # the runs that `_call` awaits
         self._system = system
 
     def runs_of(self, turns: Turns) -> Runs:
@@ -115,6 +119,14 @@ class Workflows:
     def is_awaited(self, cell: Cell) -> bool:
         """Return whether a caller waits for a run of an actor, or a long run waits in memory."""
         return (runs := _runs_in(cell)) is not None and bool(runs.waiters or runs.executions)
+
+    async def lend(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
+        """Let the run that a call awaits here, if any, share the slots of another one. Raises OrbitError."""
+        if (cell := self._system._cells.get(call.reference)) and (runs := _runs_in(cell)):
+            end, named = self.waits.get(call), self._by_name.get(call)
+            for id in [id for id, ends in runs.waiters.items() if end in ends or id == named]:
+                waiter = await saved_run(runs.turns.records, actor, run)
+                await Queueing(runs).lend(waiter, actor_to_text(call.reference), id)
 
     def drain(self) -> None:
         """Let the running steps end, begin no others, and send waiting callers to other nodes."""
@@ -209,6 +221,7 @@ class Workflows:
             if delivery is not None:  # nobody waits for a scheduled call
                 return None
             if view["status"] not in ENDED:
+                self._by_name[call] = view["id"]
                 view = await target.end_of(view["id"])
             if view["status"] != "completed":
                 raise failure_of(view, ())
@@ -218,6 +231,7 @@ class Workflows:
             call.refuse_circle()
             return await _while_running(call, run())
         finally:
+            self._by_name.pop(call, None)
             cell.life.close_unused()
 
 
