@@ -88,7 +88,7 @@ class Execution:
         self.under_way: dict[StepAttempt, None] = {}
         self._was_paused = self._is_stopped = False
         self._history: Sequence[StepRow] | None = None
-        self.ledger = Ledger(activation)
+        self.ledger: Ledger = Ledger(activation)
         self._waiting = Waiting(self.ledger, {} if is_new else {CANCEL: None})
         self._attempts: dict[Request, asyncio.Task[None]] = {}
         self._news: asyncio.Future[None] | None = None
