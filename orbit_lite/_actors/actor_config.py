@@ -28,12 +28,12 @@ class ActorConfig(Config):
     """Maximum bytes of arguments queued for one actor. Further calls fail as with `mailbox_size`."""
 
     call_memory_bytes: int = size(256 * MIB, 1 << 16, 1 << 40)
-    """Maximum total memory of running and waiting calls on this node. Further calls fail with OverloadedError. Parsed
+    """Maximum total memory of running and waiting calls on this node. New calls fail with OverloadedError. Parsed
     arguments take up to thirty times the memory of their text, and count in full."""
 
     max_addressables: int = whole(100_000, 1, (1 << 32) - 1)
     """Maximum active actors on this node. To make room, the node deactivates the least recently used idle actor whose
-    type has an idle timeout. If there is none, the call fails with OverloadedError. Announced to other nodes."""
+    type has an idle timeout and that runs no step. Else new calls fail with OverloadedError. Announced to peers."""
 
     idle_timeout: float | None = seconds(300.0, none="off")
     """Time without calls after which an actor is deactivated; None = never. As in Orbit-RS."""

@@ -90,6 +90,7 @@ class ActorCall:
         "answer",
         "arguments",
         "attempt",
+        "awaited",
         "away",
         "begun",
         "caller",
@@ -100,7 +101,6 @@ class ActorCall:
         "hold",
         "id",
         "is_accepted",
-        "is_delayed",
         "is_over",
         "is_reading",
         "jobs",
@@ -140,9 +140,8 @@ class ActorCall:
         self.is_over: bool = False
         #: Whether the call may run beside other readers. Set it before `Mailbox.admit`.
         self.is_reading = False
-        self.is_accepted = False  # `Waits` watches it
-        #: For a call that awaits a run, or room on a node: returns whether load delays it now.
-        self.is_delayed: Callable[[], bool] | None = None
+        self.is_accepted = False  # it is a scheduled call, or part of one or of a step
+        self.awaited = ""  # the id of the run for whose end it waits
         self.stage: Stage = SEEKING
         #: The running loop, if known: looking it up costs a system call.
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -198,7 +197,9 @@ class ActorCall:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the call is in a mailbox of this node, or waits for one of its threads."""
+        """Whether the call waits on this node: for room, in a mailbox, or for a thread."""
+        if self.stage is Stage.CROWDED:
+            return self.away is None
         return (self.turn is not None and not self.turn.done()) or any(job.is_queued for job in self.jobs)
 
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:

@@ -36,6 +36,7 @@ from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
+from orbit_lite._actors.workflows.control.delays import is_delayed
 from orbit_lite._actors.workflows.control.hosting import Workflows
 from orbit_lite._compat import old_calls
 from orbit_lite.background import Tasks, create_task
@@ -121,7 +122,8 @@ class ActorSystem(Dispatcher):
             )
         wound = lambda attempt: self.transactions.ask(attempt, wound=True)  # noqa: E731
         flows = self._workflows = Workflows(self)
-        self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound, tasks.spawn, flows.lend)
+        asks = flows.lend, lambda *question: is_delayed(around, *question)
+        self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound, tasks.spawn, *asks)
         host_queues(registry)
         around = Surroundings(
             node_id,

@@ -28,6 +28,8 @@ current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default
 _LOOKS, _LONGEST_PAUSE = 10, 5.0
 #: The longest wait on another node, in seconds.
 SPARE = 86_400.0
+#: Seconds after which a wait is taken for a deadlock, if it holds actors and no search can tell: for room, or a run.
+PRESUMED_DEADLOCK = 3_600.0
 
 
 def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
@@ -65,37 +67,30 @@ class Detector(NamedTuple):
 class Waits:
     """The calls of one attempt. limit, seconds: its own time limit, if any. `close` must follow."""
 
-    __slots__ = ("_away", "_calls", "_given", "_is_closed", "_pause", "_timer", "lend", "limits")
+    __slots__ = ("_given", "_pause", "_timer", "calls", "is_closed", "lend", "limits")
 
     def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
         self.lend: Callable[..., Future[None]] | None = None  # `Queueing.keep_lending` for the step's run
         self.limits = [] if limit is None else [limit]  # and those of its running transactions
         self._pause = _LONGEST_PAUSE if seconds is None else min(seconds / _LOOKS, _LONGEST_PAUSE)
-        self._calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
+        self.calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
         self._timer: asyncio.TimerHandle | None = None
-        self._away: list[ActorCall] = []  # those that waited on other nodes at the last look
         self._given = 0.0  # seconds
-        self._is_closed = False
-
-    @property
-    def is_delayed(self) -> bool:
-        """Whether a call waits. Waits for runs are left out, since runs may await each other."""
-        waiting = [*self._away, *(call for call in self._calls if call.is_waiting)]
-        return not all(call.is_over or awaits_run(call) for call in waiting)
+        self.is_closed = False
 
     def watch(self, call: ActorCall, seconds: float, detector: Detector) -> None:
         """Note a new call, with its time limit."""
-        if not self._is_closed:
-            self._calls[call], call.is_accepted = None, True
+        if not self.is_closed:
+            self.calls[call] = None
             self._pause = min(self._pause, seconds / _LOOKS)
             if self._timer is None:
                 self._look_later(detector, asyncio.get_running_loop().time())
 
     async def send(self, call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> JsonText:
         """Send a call to another node with a long time limit, and keep the true one here, where it can grow."""
-        limit = asyncio.timeout(timeout if call in self._calls else None)
-        if call in self._calls:
-            self._calls[call], timeout = limit, timeout + SPARE
+        limit = asyncio.timeout(timeout if call in self.calls else None)
+        if call in self.calls:
+            self.calls[call], timeout = limit, timeout + SPARE
         try:
             with lending(call) if self.lend and not (call.transaction or awaits_run(call)) else nullcontext():
                 async with limit:
@@ -106,7 +101,7 @@ class Waits:
             raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
 
     def _watched(self, detector: Detector) -> list[ActorCall]:
-        calls = (call for call in self._calls if not call.is_over)
+        calls = (call for call in self.calls if not call.is_over)
         return [call for call in calls if not awaits_run(call) or detector.may_await_run(call, self._given)]
 
     def _look_later(self, detector: Detector, since: float) -> None:
@@ -120,10 +115,10 @@ class Waits:
     async def _ask(self, detector: Detector, since: float) -> None:
         now = asyncio.get_running_loop().time()
         has_waited = any(map(detector.waits_here, calls := self._watched(detector)))
-        self._away = [call for call in calls if not call.is_over and await detector.waits_elsewhere(call)]
-        self._extend(self._away, now - since, is_counted=has_waited)
-        self._calls, self._timer = {call: limit for call, limit in self._calls.items() if not call.is_over}, None
-        if self._calls:
+        away = [call for call in calls if not call.is_over and await detector.waits_elsewhere(call)]
+        self._extend(away, now - since, is_counted=has_waited)
+        self.calls, self._timer = {call: limit for call, limit in self.calls.items() if not call.is_over}, None
+        if self.calls:
             self._look_later(detector, now)
 
     def _extend(self, waiting: list[ActorCall], seconds: float, *, is_counted: bool = False) -> None:
@@ -135,7 +130,7 @@ class Waits:
         self._given += seconds
         delayed, busy = {*waiting}, {call.reference for call in waiting}
         transactions = {call.transaction for call in waiting} - {None}  # their calls do not know who has made them
-        for call, limit in reversed(self._calls.items()):
+        for call, limit in reversed(self.calls.items()):
             if call in delayed or (call.transaction in transactions and call.reference not in busy):
                 call.deadline += seconds
                 _postpone(limit, seconds)
@@ -146,13 +141,13 @@ class Waits:
     @property
     def busy_actor(self) -> AddressableReference | None:
         """An actor for which a call waits here, or has had to wait on another node."""
-        calls = (call for call in self._calls if not call.is_over)
+        calls = (call for call in self.calls if not call.is_over)
         return next((call.reference for call in calls if call.is_waiting or (call.away and self._given)), None)
 
     def close(self) -> None:
         """Note the end of the attempt. Tasks that it has left behind get no more time."""
-        self._is_closed, self.limits, self.lend = True, [], None
-        self._calls.clear()
+        self.is_closed, self.limits, self.lend = True, [], None
+        self.calls.clear()
         if self._timer is not None:
             self._timer.cancel()
 

@@ -18,7 +18,15 @@ from functools import cached_property, partial
 from time import monotonic
 from typing import Any, TypeVar
 
-from orbit_lite._actors.backlog.waits import SPARE, Detector, Waits, awaits_run, current_waits, has_spare_time
+from orbit_lite._actors.backlog.waits import (
+    PRESUMED_DEADLOCK,
+    SPARE,
+    Detector,
+    Waits,
+    awaits_run,
+    current_waits,
+    has_spare_time,
+)
 from orbit_lite._actors.call import ActorCall, Stage, call_ids, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.at_once import AtOnce
@@ -81,8 +89,6 @@ _AnySink = Callable[[Any], Awaitable[None]]
 _LARGE = 4_096
 #: For speed: see `mailbox.IDLE`.
 _IF_DURABLE = Attempt.IF_DURABLE
-#: How often a call of accepted work asks again for room on a full node: for about six minutes.
-_TRIES_FOR_ROOM = 100
 
 
 class Dispatcher:
@@ -218,7 +224,8 @@ class Dispatcher:
             if self._scheduled >= self._most_accepted:
                 raise OverloadedError(f"{self._scheduled} scheduled calls are under way")
             self._scheduled += 1
-        if timeout is not None and has_spare_time(request, timeout) and current_waits.get() is None:
+        is_spared = timeout is not None and has_spare_time(request, timeout) and current_waits.get() is None
+        if is_spared and timeout and not self._coordinates(request):
             current_waits.set(waits := Waits())
             if request.transaction is None:  # else only the coordinator sees the waits of its calls
                 timeout = max(timeout - SPARE, self._time_limit(reference))
@@ -229,7 +236,7 @@ class Dispatcher:
             if cell is None and pass_on is not None and request.call_id and self._is_cut_off():
                 # A caller that names its calls also retries them, and another node may serve it at once.
                 raise self._ownership.refusal(reference)
-            call = self._call(cell, reference, method, request.arguments, timeout)
+            call = self._call(cell, reference, method, request.arguments, timeout, id=request.call_id)
             call.transaction, call.id, call.attempt = request.transaction, request.call_id, request.attempt
             if call.attempt >= _IF_DURABLE:
                 self._check_repeat(call)
@@ -306,6 +313,8 @@ class Dispatcher:
         method: str,
         arguments: JsonText | tuple[Json, ...],
         timeout: float | None,
+        *,
+        id: str = "",
     ) -> ActorCall:
         """Create a call and count it; `InFlight.remove` must follow. Its deadline is not later than its caller's."""
         if timeout is None:
@@ -333,7 +342,8 @@ class Dispatcher:
         if caller is not None and not caller.is_over:
             call.caller = caller
         waits = current_waits.get()
-        self._in_flight.add(call, waits is not None and caller is not None)
+        call.is_accepted = waits is not None and not waits.is_closed
+        self._in_flight.add(call, call.is_accepted and not delivery_of(id))
         if waits is not None and (timeout > 0.9 * self._time_limit(reference) or awaits_run(call)):
             waits.watch(call, timeout, self._detector)  # a shorter limit is its caller's choice, and stands
         return call
@@ -354,7 +364,7 @@ class Dispatcher:
         retries. None: the call is the node's own, and results are values. forwards, pass_on: as `attempts` and
         `pass_on` of `handle`. sink: takes the values of a streaming method.
         """
-        is_own, retries = request is None, None
+        is_own, retries, waited = request is None, None, 0.0
         if is_own and (origin := current_call.get()) is not None and origin.hold is not None:
             await origin.hold(call)
             cell = self._cells.get(call.reference)  # the earlier one may have closed meanwhile
@@ -381,6 +391,11 @@ class Dispatcher:
             except Moved:
                 forwards = min(forwards, 1)  # it reached its actor, so this is no routing loop
             except OrbitError as error:
+                may_wait = call.is_accepted and cell is None and waited < PRESUMED_DEADLOCK
+                if may_wait and (is_own or self._coordinates(call)):
+                    waited += (pause := min(0.1 + waited / 10, 2.0))
+                    if await self._wait_for_room(call, error, pause):
+                        continue
                 if not is_own:
                     raise
                 retries = retries or self._retries_of(call, is_stream=sink is not None)
@@ -458,23 +473,22 @@ class Dispatcher:
             repeat = Attempt.IF_DURABLE
         return Retries(Caller.NODE, self._backoff, call.deadline, repeat, bool(is_durable))
 
+    async def _wait_for_room(self, call: ActorCall, error: OrbitError, pause: float) -> bool:
+        """Pause a call if it was refused for lack of room. Return whether it asks again."""
+        if not (isinstance(error, OverloadedError) and error.executed is Executed.NO and error.retryable):
+            return False
+        self._in_flight.take_back(call)
+        call.stage, call.task = Stage.CROWDED, None
+        await asyncio.sleep(min(pause, call.deadline - self._loop.time()))
+        call.stage = Stage.SEEKING
+        return call.ending is None and self._loop.time() < call.deadline
+
     async def _back_off(self, call: ActorCall, error: OrbitError, retries: Retries, *, had_cell: bool) -> None:
         """Wait until the cluster may have another home for the actor, or raise the error that ends the call.
 
         Only a call that has failed on its way is retried: an error of the actor's cell, or of the first search for
         its home, stands.
         """
-        has_no_room = isinstance(error, OverloadedError) and error.executed is Executed.NO and not had_cell
-        if has_no_room and call.is_accepted and retries.pauses < _TRIES_FOR_ROOM:
-            retries.pauses += 1
-            self._in_flight.take_back(call)
-            call.is_delayed = lambda: True
-            try:
-                await asyncio.sleep(min(0.1 * retries.pauses, 5.0))
-            finally:
-                call.is_delayed = None
-            if call.ending is None and self._loop.time() < call.deadline:
-                return
         was_sent = call.away is not None and call.stage is not Stage.RUNNING
         is_on_its_way = _follows_actor(call, error) or was_sent or (retries.doubt is not None and not had_cell)
         pause = retries.after(error, self._loop.time(), random.random()) if is_on_its_way else None
@@ -538,6 +552,9 @@ class Dispatcher:
         if self._transactions is None:
             raise ConfigurationError(f"node {self.node_id} has no transactions: it keeps no records")
         return self._transactions
+
+    def _coordinates(self, call: ActorCall | InvocationRequest) -> bool:
+        return call.transaction is not None and call.transaction.coordinator == self.node_id
 
     async def run_transaction(
         self,

@@ -63,11 +63,11 @@ class InFlight:
     def add(self, call: ActorCall, is_begun: bool = False) -> None:
         """Add a call; `remove` must follow. Raises OverloadedError when all calls together hold too much memory.
 
-        is_begun: it is part of accepted work that has begun here, and that frees its memory only by going on.
+        is_begun: it is part of accepted work that has begun, and that frees its memory only by going on.
         """
         size = call.size + CALL_SIZE
         if size * 2 > self._memory - self._held and not (is_begun and size * 2 <= self._memory):
-            raise self._full(size)
+            raise self._full(size, may_fit=not is_begun)
         call.size = size
         self._held += size
         self._calls[call] = None
@@ -76,8 +76,8 @@ class InFlight:
 
     def grow(self, call: ActorCall, size: int) -> None:
         """Count `size` more bytes for a call. Raises OverloadedError when there is no room for them."""
-        if self._held + size > self._memory - self._memory // 8:
-            raise self._full(size)
+        if (call.size if call.is_accepted else self._held) + size > self._memory - self._memory // 8:
+            raise self._full(size, may_fit=not call.is_accepted)
         self._held += size
         call.size += size
 
@@ -129,9 +129,9 @@ class InFlight:
         if self._quiet is not None:
             self._wake_if_quiet()
 
-    def _full(self, size: int) -> OverloadedError:
+    def _full(self, size: int, *, may_fit: bool) -> OverloadedError:
         held = f"{len(self._calls)} calls hold {self._held} of {self._memory} bytes here (call_memory_bytes)"
-        return OverloadedError(f"{held}, which leaves no room for {size} more")
+        return OverloadedError(f"{held}, which leaves no room for {size} more", retryable=may_fit)
 
     async def quiet(self, timeout: float) -> None:
         """Wait until no call runs or waits here, `timeout` seconds at most."""

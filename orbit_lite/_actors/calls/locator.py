@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -51,10 +52,10 @@ class Locator:
         is_here = home == self._around.node_id
         if home is not None and not (is_here or forwards or is_retry or call.reference in self._population.cells):
             return Forward(home, 1)
-        deadline = call.deadline
-        if not is_own:
-            now = asyncio.get_running_loop().time()
-            call.deadline = now + (deadline - now) * _SEEKING
+        kept = 0.0
+        if not is_own and call.deadline < math.inf:
+            kept = (call.deadline - asyncio.get_running_loop().time()) * (1 - _SEEKING)
+            call.deadline -= kept
             self._around.in_flight.take_back(call)
         call.enter(Stage.SEEKING)
         is_claimed = is_here and known is None and self._claim_early(call, actor_type)
@@ -73,7 +74,7 @@ class Locator:
                 ending.args = (ending.message,)
             raise ending from error
         finally:
-            call.deadline = deadline
+            call.deadline += kept
             if is_claimed and call.reference not in self._population.cells:
                 self._ownership.drop_claim(call.reference)
 
@@ -126,10 +127,10 @@ class Locator:
                 is_admitted = True
                 if await self._population.slow_down(call):
                     continue  # others may have opened it, or it may live elsewhere now
-            if (cell := self._population.open(actor_type, call.reference)) is not None:
+            if (cell := self._population.open(actor_type, call)) is not None:
                 return cell
             call.stage = Stage.CROWDED
-            await self._population.make_room(call)
+            await self._population.make_room()
 
     async def _route(self, call: ActorCall, is_hosted: bool, forwards: int) -> Forward | None:
         """Return the node to forward the call to; None: run it here, as this node may run the actor now."""

@@ -50,9 +50,9 @@ class Places(Generic[_T]):
         return max(0.0, due - now)
 
     def oldest(self) -> _T | None:
-        """Return the least recently used idle actor, if possible one without a running step; None: none is idle."""
+        """Return the least recently used idle actor without a running step, which would run again."""
         for _ in range(min(len(self.idle), _MOST_SPARED)):
             if not self.is_working(actor := next(iter(self.idle))):
-                break
+                return actor
             self.idle.move_to_end(actor)
-        return next(iter(self.idle), None)
+        return None

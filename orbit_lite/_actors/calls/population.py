@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import islice
 
-from orbit_lite._actors.backlog.waits import awaits_run
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
 from orbit_lite._actors.registry import ActorType
@@ -19,7 +18,6 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.identifiers import actor_caches
-from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
 
 __all__ = ["HOOKS_AT_ONCE", "Population"]
@@ -58,10 +56,14 @@ class Population:
 
     # ------------------------------------------------------------ starting actors
 
-    def open(self, actor_type: ActorType, reference: AddressableReference) -> Cell | None:
-        """Return a new cell for the actor; None if there is no place, see `make_room`. Raises LeaseExpired."""
+    def open(self, actor_type: ActorType, call: ActorCall) -> Cell | None:
+        """Return a new cell for the call's actor; None if there is no place, see `make_room`. Raises LeaseExpired."""
         if len(self.cells) >= self._places.limit:
-            return None
+            # Work that has begun frees its places only by going on. An actor without idle timeout would keep this one.
+            may_exceed = call.is_accepted and not delivery_of(call.id) and actor_type.idle_timeout(self.around.config)
+            if not may_exceed or self._leaving or self._places.oldest() is not None:
+                return None
+        reference = call.reference
         permit = self._ownership.permit()
         if (epoch := self._ownership.epoch_of(reference)) is None:
             raise self._ownership.refusal(reference)
@@ -85,15 +87,12 @@ class Population:
         await asyncio.sleep(delay)
         return True
 
-    async def make_room(self, call: ActorCall) -> None:
+    async def make_room(self) -> None:
         """Deactivate the least recently used idle actor, unless room has opened up."""
         async with self._evictions:
             if len(self.cells) < self._places.limit:
                 return
             oldest = self._places.oldest()
-            can_wait = self._leaving or awaits_run(call) or (call.method == WORKFLOW and delivery_of(call.id))
-            if oldest is not None and can_wait and self._places.is_working(oldest):
-                oldest = None  # its step would run again
             if oldest is not None and (hook := oldest.life.retire()) is not None:
                 self._leaving.add(hook)
                 hook.add_done_callback(self._leaving.discard)

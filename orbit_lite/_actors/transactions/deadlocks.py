@@ -15,10 +15,12 @@ import asyncio
 import contextvars
 import logging
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
+from orbit_lite._actors.backlog.waits import PRESUMED_DEADLOCK
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.in_flight import Forwarded, InFlight
 from orbit_lite._actors.ports import OtherCoordinators
@@ -40,14 +42,14 @@ _MOST_LOOKS = 20
 #: Least seconds between checks for each call of the node, since a search passes over all of them.
 _PER_CALL = 2e-5
 #: Maximum waits that a search follows.
-_LONGEST = 32
-#: Seconds for which a method may keep its actor while it awaits delayed runs.
-_FOR_RUNS = 3_600.0
+LONGEST_TRAIL = 32
 #: The numbers of a trail's first wait if it is a question, which ends no call: whether a call leads to any wait, or to
 #: a cycle. Both also follow the calls of a method's tasks, for which it may or may not wait.
 _ANY_WAIT, _ANY_CYCLE = 0, 1
 #: The same for `offer_slots`. That wait names the run's actor, and the goal, which is no actor, has its id as key.
 _OFFER = 2
+#: Before a run's id, where a question names that in place of a call.
+RUN = "run "
 
 
 def victim_of(cycle: Trail) -> Wait:
@@ -83,7 +85,7 @@ class DeadlockDetector:
     """The searches of one node.
 
     cells: its actors. others: None if there are no other nodes. wound: asks a transaction to yield. spawn: runs a task,
-    and logs its failure. lend: see `Workflows.lend`.
+    and logs its failure. lend: see `Workflows.lend`. is_delayed: see `workflows.control.delays`.
     """
 
     node_id: NodeId
@@ -93,6 +95,7 @@ class DeadlockDetector:
     wound: Callable[[TransactionContext], Awaitable[object]]
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
     lend: Callable[[ActorCall, AddressableReference, str], Awaitable[None]]
+    is_delayed: Callable[[str, Trail, bool], Awaitable[bool]]
     _looks: dict[Cell, _Look] = field(default_factory=dict)
     _timer: asyncio.TimerHandle | None = None
     _known: dict[object, list[ActorCall | Forwarded]] | None = None
@@ -199,11 +202,14 @@ class DeadlockDetector:
             return None if self.others is None else await self.others.follow(call.away, call.id, trail)
         if _asks(trail, _OFFER):
             await self.lend(call, trail.waits[0].actor, str(trail.goal.key.value))
-        if _asks(trail, _ANY_WAIT) and (call.is_waiting or call.is_delayed or call.stage is Stage.WAITING):
+        if _asks(trail, _ANY_WAIT) and call.awaited:
+            is_delayed = await self.is_delayed(call.awaited, replace(trail, goal=call.reference), call.is_waiting)
+            return trail if is_delayed else None
+        if _asks(trail, _ANY_WAIT) and (call.is_waiting or call.stage is Stage.WAITING):
             return trail if self.waits_here(call) else None
         if call.stage is Stage.WAITING:
             wait = Wait(call.reference, call.waits_since, self.node_id, id(call), call.transaction)
-            if wait in trail.waits or len(trail.waits) >= _LONGEST:
+            if wait in trail.waits or len(trail.waits) >= LONGEST_TRAIL:
                 return None  # a cycle without the actor where the search began
             actor = self.cells.get(call.reference)
             if call.is_reading and actor is not None and actor.mailbox.holds_readers:
@@ -222,6 +228,8 @@ class DeadlockDetector:
 
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
         """Follow a call that another node has sent here. Return the cycle, if there is one. Raises OrbitError."""
+        if _asks(trail, _ANY_WAIT) and call_id.startswith(RUN):
+            return trail if await self.is_delayed(call_id.removeprefix(RUN), trail, False) else None
         if (cycle := await self._after(call_id, trail)) is not None:
             self.end_victim(cycle)
         return cycle
@@ -237,15 +245,14 @@ class DeadlockDetector:
     def waits_here(self, call: ActorCall) -> bool:
         """Return whether a call waits on this node, unless perhaps for ever: then its time limit must end it."""
         look = None if (actor := self.cells.get(call.reference)) is None else self._looks.get(actor)
-        is_waiting = call.is_waiting if call.is_delayed is None else call.is_delayed()
-        return is_waiting and not (look is not None and look.is_stuck)
+        return call.is_waiting and not call.awaited and not (look is not None and look.is_stuck)
 
     def may_await_run(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a wait for a run may go on. No trail leads through runs, and one may need a caller's actor."""
+        """Return whether a wait for a run may go on. It, or one before it in a queue, may need a caller's actor."""
         while (caller := call.parent or call.caller) is not None:
             call, actor = caller, self.cells.get(caller.reference)
             is_held = actor is not None and call in actor.mailbox.running
-            if actor is not None and is_held and (seconds > _FOR_RUNS or actor.mailbox.has_steps):
+            if actor is not None and is_held and (seconds > PRESUMED_DEADLOCK or actor.mailbox.has_steps):
                 return False
         return True
 
@@ -254,13 +261,18 @@ class DeadlockDetector:
         return Trail(goal, (Wait(goal, time.time() + 86_400, self.node_id, number, None),))
 
     async def waits_elsewhere(self, call: ActorCall) -> bool:
-        """Return whether another node says that a call waits, or one that it has made."""
-        if call.away is None or not call.id:
+        """Return whether a call waits on another node, or for a run that load delays."""
+        if not (call.awaited or (call.away and call.id)):
             return False
-        try:
-            return await self._follow(call, self._question(call.reference, _ANY_WAIT)) is not None
-        except OrbitError:
-            return False
+        return await self.any_waits([call], self._question(call.reference, _ANY_WAIT))
+
+    async def any_waits(self, calls: Iterable[ActorCall], question: Trail) -> bool:
+        """Return whether one of the calls leads to a wait, as far as the nodes answer."""
+        for call in [*calls]:
+            with suppress(OrbitError):
+                if not call.is_over and await self._follow(call, question):
+                    return True
+        return False
 
     async def offer_slots(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
         """Lend a run's slots in queues to all runs to which its step's call leads. Raises OrbitError."""

@@ -27,11 +27,13 @@ from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import parse_result, render_arguments
 from orbit_lite.background import create_task
 from orbit_lite.errors import (
+    ClusterError,
     CommitRefused,
     ConfigurationError,
     Executed,
     InternalError,
     InvocationFailed,
+    NetworkError,
     OrbitError,
     StateUnknown,
     TransactionAborted,
@@ -337,6 +339,7 @@ class LocalRun:
         self._waits = current_waits.get()
         #: Is asked before each call. If it says no, the attempt yields.
         self.may_call: Callable[[AddressableReference], bool] | None = None
+        #: Whether an older transaction or the loss of a node has undone its work.
         self.has_yielded = False
         self.afterwards: Sequence[Callable[[float], Awaitable[None]]] = ()
         #: The ids of nested transactions that end with the attempt, and have its result.
@@ -402,6 +405,7 @@ class LocalRun:
                 self._coordinator.spoil(error.message)
             held = next((detail for detail in error.details if isinstance(detail, Held)), None)
             is_certain = held is not None or error.executed is Executed.NO
+            self.has_yielded |= not is_certain and isinstance(error, NetworkError | ClusterError)  # to a node's end
             flaw = "" if is_certain else f"a call of it may have run: {error}"
             error.details = tuple(detail for detail in error.details if detail is not held)
             raise
@@ -467,7 +471,8 @@ class LocalRun:
         """See `Run.commit`."""
         try:
             return await self._commit(result)
-        except TransactionAborted:
+        except TransactionAborted as error:
+            self.has_yielded |= error.retryable and not self._outside
             await self.abandon()
             await self._check_nested()
             raise

@@ -17,7 +17,6 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
-from functools import partial
 from hashlib import sha256
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
@@ -103,7 +102,6 @@ class Runs:
         self.is_closed = False  # the activation has ended, or ends now
         self.executions: dict[str, Execution] = {}
         self.waiters: dict[str, dict[asyncio.Future[_View | None], None]] = {}
-        self.queued: set[str] = set()  # the runs with waiters that are queued
         self.savers: dict[str, Callable[[], Awaitable[None]]] = {}
         self.workflows = workflows
         self.cell, self.turns, self.rows = turns.host, turns, RunRows(turns)
@@ -320,7 +318,6 @@ class Runs:
         if get_ident() != self.turns.thread:
             self.cell.loop.call_soon_threadsafe(self._begin, id, context=Context())
         elif id not in self.executions and not self.is_closed:
-            self.queued.discard(id)
             self.executions[id] = Execution(self, id, is_new=is_new, was_lost=was_lost)
 
     # ------------------------------------------------------------ signals
@@ -375,20 +372,11 @@ class Runs:
             del self.waiters[id][end]
             if not self.waiters[id]:
                 del self.waiters[id]
-                self.queued.discard(id)
 
         end = self.workflows.waits[call] = self.cell.loop.create_future()
         self.waiters.setdefault(id, {})[end] = None
         end.add_done_callback(remove, context=Context())
-        call.is_delayed = partial(self.is_delayed, call, id)
-        if run.status == "queued":
-            self.queued.add(id)
-
-    def is_delayed(self, call: ActorCall, id: str) -> bool:
-        """Return whether load delays the run that a call awaits."""
-        if (execution := self.executions.get(id)) is not None and execution.under_way:
-            return any(attempt.is_delayed for attempt in execution.under_way)
-        return id in self.queued or call.is_waiting
+        call.awaited = id
 
     def announce(self, run: RunRow, *, is_durable: bool = True) -> None:
         """Tell telemetry, its queue and callers what `halt` has saved. Until that is durable, callers ask again."""

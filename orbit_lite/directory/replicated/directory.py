@@ -320,7 +320,8 @@ class ReplicatedDirectory:
         Only its own ticks use up that lease, so its replica says how much is left. Half is for ticks under way.
         """
         log, registration = self._log, self._registration
-        if self._heartbeats is None or registration.info is None or not registration.is_current:
+        is_raft = self._heartbeats is not None or isinstance(log, RaftConsensus)
+        if not is_raft or registration.info is None or not registration.is_current:
             return 0.0
         record = self.machine.nodes[registration.info.id]
         is_alone = log.is_leader() and list(log.get_cluster_nodes()) == [record.info.id]

@@ -12,6 +12,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, cast
 
+from orbit_lite._actors.backlog.waits import SPARE, has_spare_time
 from orbit_lite.converters.actors import read_call, read_short, with_attempt, write_call, write_result
 from orbit_lite.errors import ConversionError, DrainingError, OrbitError
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
@@ -21,7 +22,7 @@ from orbit_lite.rpc.wire.errors import EXECUTED_METADATA, RETRYABLE_METADATA, De
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actors.peer import INVOKE, STREAM
 from orbit_lite.services.actors.peers import PeerStreams
-from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
+from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation, check_node
 from orbit_proto.orbit import lite
 
 __all__ = ["ActorsService", "for_caller"]
@@ -81,7 +82,7 @@ class ActorsService(lite.ActorsBase):
                 if (result := self._handler.run_at_once(reference, method, arguments)) is not None:
                     return write_result(result)
                 _note_wait(method)
-                if not forwards:
+                if not forwards and (timeout or 0) <= SPARE / 2:
                     forward = partial(self._pass_on, data)
                     answer = self._handler.pass_on_at_once(reference, method, call_id, timeout, forward)
                     if answer is not None:
@@ -90,6 +91,7 @@ class ActorsService(lite.ActorsBase):
             else:
                 data, request, forwards = self._read(data)
                 _note_wait(request.method)
+            _check_spare(request, timeout)
             pass_on = partial(self._fetch, data)
             value = await self._handler.handle(
                 request, source=self._source(), attempts=forwards, timeout=timeout, pass_on=pass_on
@@ -115,6 +117,7 @@ class ActorsService(lite.ActorsBase):
 
         try:
             data, request, attempts = self._read(data)
+            _check_spare(request, _time_left())
             await self._handler.handle(
                 request, source=self._source(), attempts=attempts, timeout=_time_left(), pass_on=pass_on, sink=send
             )
@@ -158,6 +161,12 @@ def _note_wait(method: str) -> None:
     """Let no drain wait for a caller that waits for a run, perhaps on another node. The caller asks again."""
     if method.endswith("$wait") and (call := current_call()) is not None:
         cast("ServerCall[bytes, bytes]", call._answering())._is_standing = True
+
+
+def _check_spare(request: InvocationRequest, timeout: float | None) -> None:
+    """Raise ClusterError if a client's call poses as part of a step, which may exceed the node's limits."""
+    if timeout and has_spare_time(request, timeout):
+        check_node(current_call())
 
 
 def _time_left() -> float | None:

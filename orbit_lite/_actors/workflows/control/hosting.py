@@ -7,7 +7,6 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from contextvars import Context
-from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite._actors.backlog.admission import Admission
@@ -36,7 +35,7 @@ from orbit_lite.errors import (
     OverloadedError,
     Status,
 )
-from orbit_lite.model import AddressableReference, Json, JsonText
+from orbit_lite.model import AddressableReference, Json
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
@@ -149,8 +148,10 @@ class Workflows:
         if operation == "wait" and self.is_draining:
             cell.life.close_unused()
             raise DrainingError("the node is shutting down: wait for the run on another one")
-        if operation == "wait":
-            call.is_delayed = partial(_is_delayed, cell, call, call.arguments)
+        if operation == "wait" and call.is_accepted:
+            with suppress(OrbitError, IndexError):  # the call fails in its turn
+                given = call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
+                call.awaited = str(given[0])
         try:
             may_pass = not cell.mailbox.is_idle and call.transaction is None
             if may_pass and (asked := _urgent_request(call)) and (asked.operation == "status" or self.has_receipts()):
@@ -172,9 +173,11 @@ class Workflows:
                 view = await _while_running(call, end)
             finally:
                 timer.cancel()
+            if view is None and operation == "wait" and call.is_accepted and not self.is_draining:
+                await _while_running(call, asyncio.sleep(_PATIENCE))  # here, as a pause of `end_of` would count
             return result if view is None else give(view, "the result")
         finally:
-            call.is_delayed = None
+            call.awaited = ""
             if (end := self.waits.pop(call, None)) is not None:
                 end.cancel()
 
@@ -259,17 +262,6 @@ async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
         if call.was_cut() and call.ending is not None:
             raise call.ending from error
         raise
-
-
-def _is_delayed(cell: Cell, call: ActorCall, arguments: JsonText | tuple[Json, ...]) -> bool:
-    """Return whether load delays the run that a call awaits. Its id is the first argument."""
-    try:
-        id = next(iter(arguments if isinstance(arguments, tuple) else parse_arguments(arguments)), None)
-    except OrbitError:  # the call fails in its turn
-        return False
-    if (runs := _runs_in(cell)) is None or not isinstance(id, str):
-        return call.is_waiting
-    return runs.is_delayed(call, id)
 
 
 def _runs_in(cell: Cell) -> Runs | None:

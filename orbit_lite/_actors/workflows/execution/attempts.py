@@ -118,7 +118,7 @@ class _NoSlot(Exception):
 class StepAttempt:
     """`run` needs a task of its own."""
 
-    _waits: Waits
+    waits: Waits
     _slots: Slots
 
     def __init__(self, owner: Execution, request: Request) -> None:
@@ -129,7 +129,7 @@ class StepAttempt:
         self._number = 1 + (0 if request.row is None else request.row.attempts)
         self._key = owner.ledger.key_of(request)
         self._row: StepRow | None = None  # the last one that it has written
-        self._entries = 0  # how often its transaction has begun
+        self._entries = self._fresh = 0  # how often its transaction has begun; the last time with a new limit
         self._raised: BaseException | None = None  # in its turn
         self._calls = [] if request.row is None else request.row.calls
         self._is_put_off = self._is_saved = False
@@ -151,10 +151,10 @@ class StepAttempt:
         activation.workflows.launchers.enter(owner.run.launcher)
         current_workflow.set(activation.turns)
         limit = self._limit = asyncio.Timeout(None)
-        self._waits = Waits(limit, step.timeout)
+        self.waits = Waits(limit, step.timeout)
         if owner.run.ticket or owner.run.parent:
-            self._waits.lend = partial(Queueing(activation).keep_lending, owner.run)
-        current_waits.set(self._waits)
+            self.waits.lend = partial(Queueing(activation).keep_lending, owner.run)
+        current_waits.set(self.waits)
         owner.under_way[self] = None
         try:
             with activation.workflows.observer.attempt(activation.cell.reference, owner.run, self._request.name):
@@ -180,7 +180,7 @@ class StepAttempt:
                 await wait(math.inf)
         finally:
             del owner.under_way[self]
-            self._waits.close()
+            self.waits.close()
             call.end()
         return self._row
 
@@ -189,13 +189,13 @@ class StepAttempt:
         """For which busy actor it waits, if any."""
         if self._is_saved:
             return f"the {self._request} has stopped a run, and waits until that has reached all its children"
-        actor = self._in_line_for or self._waits.busy_actor
+        actor = self._in_line_for or self.waits.busy_actor
         return "" if actor is None else f"the {self._request} waits in the backlog of {quote(str(actor))}"
 
     @property
-    def is_delayed(self) -> bool:
-        """Whether it waits for an actor now: before it has begun, or in a call."""
-        return self._waits.is_delayed or (self._step.place is not Place.OUTSIDE and self._limit.when() is None)
+    def is_in_line(self) -> bool:
+        """Whether it waits for an actor before it begins."""
+        return self._step.place is not Place.OUTSIDE and self._limit.when() is None
 
     def _identify(self, call: ActorCall) -> None:
         """Give the step's own calls the ids that they had before a crash, as a retried method does."""
@@ -211,6 +211,7 @@ class StepAttempt:
         self._entries += 1
         step_limit.set(limit)
         if limit.when() is None or (self._has_yielded and not limit.expired()):
+            self._fresh = self._entries
             limit.reschedule(self._activation.cell.loop.time() + (self._step.timeout or LONGEST_SHARED_STEP))
 
     def _text_of(self, result: object) -> str:
@@ -405,8 +406,8 @@ class StepAttempt:
         """Return whether the cluster could not serve a transaction, which so has not counted as an attempt."""
         if self._step.place not in (Place.CALL, Place.TRANSACTION):
             return False
-        if is_late:
-            return self._step.timeout is None and self._entries > 1
+        if is_late:  # a `timeout` ends a lasting outage, but not the failover after a run that was undone
+            return self._entries > 1 if self._step.timeout is None else 1 < self._fresh < self._entries
         if isinstance(error, TransactionInDoubt | AddressableNotFound):
             return self._step.timeout is None or isinstance(error, TransactionInDoubt)
         return isinstance(error, OrbitError) and error.retryable and not isinstance(error, TimeoutError)
