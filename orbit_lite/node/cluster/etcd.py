@@ -12,6 +12,7 @@ from orbit_lite._admin.status.diagnosis import Contact
 from orbit_lite._admin.status.readiness import Facts
 from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.directory import Placement, ReplicatedDirectory
+from orbit_lite.directory.etcd._standby import stand_by
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.service import DirectoryPeerClient, DirectoryPeerService
 from orbit_lite.directory.etcd.session import PATIENCE
@@ -55,8 +56,9 @@ class EtcdMembership(Membership):
         self._claim = None if raft is None else _RaftClaim(node, raft, self._etcd.config.url)
         self._was_ready = False
         self.refuse_to_run = node.refuse_to_run
+        self._store = EtcdStore(self._etcd, config.cluster_id)
         directory = self.directory = EtcdDirectory(
-            EtcdStore(self._etcd, config.cluster_id),
+            self._store,
             partial(DirectoryPeerClient, node.pool, max(lease, config.lease_duration) * PATIENCE),
             self,
             incarnation=node.incarnation,
@@ -133,6 +135,7 @@ class EtcdMembership(Membership):
             if actor_type is not None and actor_type.state is not None and self._identity() is None:
                 raise ConfigurationError(f"{actor_type.name} has a durable `state`, but {NO_STORAGE}")
         self.directory.start()
+        self.directory.spawn(stand_by(self.directory.session, self._etcd.config, self._store.prefix), "stand by")
         if self._claim is not None:
             self.directory.spawn(self._claim.take(), "replace the directory of Raft")
 

@@ -133,7 +133,7 @@ def orbit(request, monkeypatch):
 @virtual_time
 async def test_a_call_that_can_never_fit_does_not_wait(orbit):
     for key in range(3):
-        with pytest.raises(OrbitError, match="call_memory_bytes"):
+        with pytest.raises(OrbitError, match="OverloadedError"):
             await orbit.actor(Shop, key, timeout=20).do("flood", [], False)
 
 

@@ -7,6 +7,7 @@ import json
 import re
 import shutil
 import subprocess
+import time
 import urllib.request
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
@@ -16,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite import OrbitClient, OrbitNode, actor
+from orbit_lite import OrbitClient, OrbitNode, actor, workflow
 from orbit_lite._admin.doctor.checks import Verdict, examine
 from orbit_lite._store.postgres.address import Address
 from orbit_lite.cli._cluster.doctor import see
@@ -128,6 +129,32 @@ async def test_a_bank_on_raft_changes_to_etcd_and_postgresql_with_its_money(
         await ready(node)
     async with await cluster.start("b", state=database_url, actors=[Account]) as node:
         assert await node.actor(Account, "alice").balance() == 100
+
+
+async def test_a_paused_node_keeps_its_lease_until_another_registers(cluster: Cluster, database_url: str) -> None:
+    pauses = []
+
+    @actor("Debugged")
+    class Debugged:
+        async def pause(self) -> None:
+            pauses.append(self.context.epoch)
+            time.sleep(4)  # noqa: ASYNC251  # a whole lease
+
+        @workflow
+        async def run(self) -> None:
+            await self.context.step("pause", self.pause)
+
+    async def register() -> None:
+        async with Etcd(cluster.etcd.url) as etcd:
+            await etcd.put("/orbit-lite/default/members/default:b", "")
+
+    node = await cluster.start("a", state=database_url, actors=[Debugged], failover_timeout=4)
+    await ready(node)
+    await node.actor(Debugged, 0, timeout=30).run()
+    assert (len(pauses), node.directory.session.leases_lost) == (1, 0)
+    await register()  # an invalid key, so that the node's view lacks it, like one that comes during the pause
+    time.sleep(4)  # noqa: ASYNC251
+    assert node.directory.permit() is None
 
 
 @pytest.mark.smoke
