@@ -95,6 +95,7 @@ class ActorCall:
         "begun",
         "caller",
         "commit",
+        "crowded_until",
         "deadline",
         "ending",
         "has_counted",
@@ -141,6 +142,7 @@ class ActorCall:
         #: Whether the call may run beside other readers. Set it before `Mailbox.admit`.
         self.is_reading = False
         self.is_accepted = False  # it is a scheduled call, or part of one or of a step
+        self.crowded_until = 0.0  # the loop time until which it counts as waiting, since it has found no room
         self.awaited = ""  # the id of the run for whose end it waits
         self.stage: Stage = SEEKING
         #: The running loop, if known: looking it up costs a system call.
@@ -198,6 +200,8 @@ class ActorCall:
     @property
     def is_waiting(self) -> bool:
         """Whether the call waits on this node: for room, in a mailbox, or for a thread."""
+        if self.stage is SEEKING and self.crowded_until:
+            return asyncio.get_running_loop().time() < self.crowded_until
         if self.stage is Stage.CROWDED:
             return self.away is None
         return (self.turn is not None and not self.turn.done()) or any(job.is_queued for job in self.jobs)

@@ -89,6 +89,8 @@ _AnySink = Callable[[Any], Awaitable[None]]
 _LARGE = 4_096
 #: For speed: see `mailbox.IDLE`.
 _IF_DURABLE = Attempt.IF_DURABLE
+#: Seconds that a full cluster takes to refuse a call: its directory first lets the nodes make room.
+_REFUSAL = 2.0
 
 
 class Dispatcher:
@@ -478,9 +480,8 @@ class Dispatcher:
         if not (isinstance(error, OverloadedError) and error.executed is Executed.NO and error.retryable):
             return False
         self._in_flight.take_back(call)
-        call.stage, call.task = Stage.CROWDED, None
+        call.stage, call.task, call.crowded_until = Stage.SEEKING, None, self._loop.time() + pause + _REFUSAL
         await asyncio.sleep(min(pause, call.deadline - self._loop.time()))
-        call.stage = Stage.SEEKING
         return call.ending is None and self._loop.time() < call.deadline
 
     async def _back_off(self, call: ActorCall, error: OrbitError, retries: Retries, *, had_cell: bool) -> None:

@@ -199,6 +199,8 @@ class DeadlockDetector:
 
     async def _follow(self, call: ActorCall | Forwarded, trail: Trail) -> Trail | None:
         if call.away is not None:
+            if _asks(trail, _ANY_WAIT) and isinstance(call, ActorCall) and call.is_waiting:
+                return trail
             return None if self.others is None else await self.others.follow(call.away, call.id, trail)
         if _asks(trail, _OFFER):
             await self.lend(call, trail.waits[0].actor, str(trail.goal.key.value))
@@ -262,7 +264,7 @@ class DeadlockDetector:
 
     async def waits_elsewhere(self, call: ActorCall) -> bool:
         """Return whether a call waits on another node, or for a run that load delays."""
-        if not (call.awaited or (call.away and call.id)):
+        if not (call.awaited or (call.away and call.id and not call.is_waiting)):
             return False
         return await self.any_waits([call], self._question(call.reference, _ANY_WAIT))
 

@@ -11,7 +11,9 @@ from orbit_lite.converters.actors import write_call
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import AddressableReference, Key
 from orbit_lite.rpc import Channel
+from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+from orbit_lite.testing.simulation.actors import network
 
 begun = Counter()
 
@@ -69,7 +71,7 @@ class Shop:
     @workflow
     async def do(self, method: str, args: list[int], is_transaction: bool) -> None:
         way = [self.context.transact] if is_transaction else []
-        await self.context.step("do", *way, getattr(self, method), *args, timeout=30)
+        await self.context.step("do", *way, getattr(self, method), *args, timeout=8)
 
     async def tell(self, number: int) -> None:
         self.context.signal("news", number)
@@ -145,6 +147,7 @@ async def test_a_step_that_has_begun_may_need_more_actors_than_there_are_places(
     assert begun == {("chain", left): 1 for left in range(10)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_transaction", [False, True])
 @virtual_time
 async def test_a_call_waits_for_room_as_long_as_it_takes_and_new_ones_are_refused(monkeypatch, is_transaction):
@@ -164,8 +167,10 @@ async def test_a_call_waits_for_room_as_long_as_it_takes_and_new_ones_are_refuse
 @pytest.mark.slow
 @pytest.mark.parametrize("orbit", [MemoryCluster], indirect=True)
 @virtual_time
-async def test_a_transaction_waits_for_a_home_in_a_full_cluster(orbit):
-    busy = asyncio.gather(*(orbit.actor(Shop, key, timeout=60).hold(35) for key in range(1, 6)))
+async def test_a_transaction_waits_for_a_home_in_a_full_cluster(orbit, monkeypatch):
+    status_of = network.status_of  # real nodes also tell a transaction whether its call has run
+    monkeypatch.setattr(network, "status_of", lambda error: status_of(for_caller(error)))
+    busy = asyncio.gather(*(orbit.actor(Shop, key, timeout=60).hold(20) for key in range(1, 6)))
     await asyncio.sleep(1)
     await asyncio.gather(busy, orbit.actor(Shop, 0).do("chain", [1], True))
     assert begun == {("chain", 1): 1, ("chain", 0): 1}
@@ -174,9 +179,10 @@ async def test_a_transaction_waits_for_a_home_in_a_full_cluster(orbit):
 @virtual_time
 async def test_a_step_that_holds_the_only_place_does_not_wait_for_ever(monkeypatch):
     limit_nodes(monkeypatch, max_addressables=1)
+    monkeypatch.setattr("orbit_lite._actors.calls.dispatch.PRESUMED_DEADLOCK", 20)
     async with MemoryNode(actors=[Shop, Resident]) as node:
         with pytest.raises(OrbitError, match="OverloadedError"):
-            await node.actor(Shop, 0, timeout=3_700).do("visit", [], False)
+            await node.actor(Shop, 0, timeout=30).do("visit", [], False)
 
 
 async def test_a_client_cannot_pose_as_a_step():
