@@ -24,6 +24,12 @@ from orbit_lite.services import ActivityClient, DiagnosisClient
 TOKEN, WRONG = "canary-in-the-file-of-tokens", "canary-that-nobody-knows"
 
 
+@pytest.fixture(autouse=True)
+def _no_garbage() -> None:
+    """Earlier tests leave objects whose constructor has raised, and these cannot show themselves."""
+    gc.collect()
+
+
 def reprs() -> Iterator[str]:
     """Yield how each of the library's objects shows itself."""
     for one in gc.get_objects():
