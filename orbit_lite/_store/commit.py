@@ -55,7 +55,7 @@ class Commit:
         self.version = 2 if set.nested else 1
         for change in set.changes:
             self.actors.append(actor_to_text(change.actor))
-            if change.spaces or change.index_keys:
+            if change._carried.extent[3] if change._carried else change.spaces or change.index_keys:
                 self.version = 3
         #: Whether later changes of the same actor may join.
         self.is_single = len(set.changes) == 1 and not set.transaction and not set.nested
@@ -169,7 +169,7 @@ def _checked_keys(change: Change) -> list[IndexKey]:
 
 
 def _check(change: Change) -> None:
-    if problem := change_problem(change):
+    if problem := change._carried.extent[4] if change._carried else change_problem(change):
         raise SerializationError(problem)
 
 

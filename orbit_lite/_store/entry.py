@@ -19,7 +19,6 @@ from orbit_lite.converters.records import (
     UNREADABLE,
     UNWRITABLE,
     Read,
-    StoredChange,
     change_to_proto,
     check_fields,
     named,
@@ -49,7 +48,7 @@ _NO_TRANSACTION: Final = "", "", 0, (), 0
 class StoredCommit(NamedTuple):
     """A `ChangeSet` in an entry. parts: it came in so many parts, and has nothing else here."""
 
-    changes: Sequence[StoredChange]
+    changes: Sequence[Change]
     transaction: str
     result: str
     begun: int

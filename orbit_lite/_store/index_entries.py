@@ -14,8 +14,9 @@ from heapq import merge
 from itertools import chain, filterfalse
 
 from orbit_lite._store.layers import OVERHEAD, Layers, Position, Recent, SortedKeys
-from orbit_lite.converters.records import StoredChange, pack_index_keys, unpack_index_keys
 from orbit_lite.errors import quote
+from orbit_lite.model import Change
+from orbit_lite.model._rows import pack_index_keys, unpack_index_keys
 from orbit_proto.orbit import lite
 
 
@@ -106,9 +107,9 @@ class IndexEntries:
         kept = [key for key in unpack_index_keys(self.packed(actor)) if key.is_reserved or key.name not in names]
         self.replace(actor, pack_index_keys([*kept, *new]))
 
-    def refusal(self, changes: Sequence[StoredChange]) -> lite.RefusedCommit | None:
+    def refusal(self, changes: Sequence[Change]) -> lite.RefusedCommit | None:
         """Return why a unique key forbids a commit, or None. Only the keys after all of its changes count."""
-        after = {one.actor: None if one.state is None else one.index_keys for one in changes if one.version != one.read}
+        after = {one._name: None if one.state is None else one._keys for one in changes if one.version != one.read}
         gained = [(actor, name, key) for actor, packed in after.items() for name, key in self._gained(actor, packed)]
         if not gained:
             return None

@@ -140,7 +140,7 @@ class RecordsMachine:
         if (transactions := [*filter(_TRANSACTION, entry.commits)]) or entry.aborts:
             self._tell_ends(index, entry, reply)
             if self._on_transacted is not None and (
-                locked := [change.actor for commit in transactions for change in commit.changes]
+                locked := [change._name for commit in transactions for change in commit.changes]
             ):
                 self._on_transacted(locked)
         if self.state.first_due < math.inf and self.on_recorded is not None and self._is_soon(self.state.first_due):
@@ -164,7 +164,7 @@ class RecordsMachine:
             refused = {commit.position for commit in reply.refused}
             for position, commit in commits:
                 if position not in refused:
-                    listener(TransactionEnd(commit.transaction, index, [one.to_change() for one in commit.changes]))
+                    listener(TransactionEnd(commit.transaction, index, commit.changes))
             for position, transaction in aborts:
                 if not reply.outcomes[position].is_committed:
                     listener(TransactionEnd(transaction, index))

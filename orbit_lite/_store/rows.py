@@ -14,7 +14,7 @@ from operator import countOf
 from typing import Final
 
 from orbit_lite._store.layers import OVERHEAD, Layers, StoredSpace
-from orbit_lite.converters.records import StoredChange
+from orbit_lite.model import Change
 from orbit_lite.model._rows import SpaceChange, size_of
 
 #: Stands for a space that does not exist.
@@ -37,9 +37,9 @@ def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
     }
 
 
-def new_space_id(change: StoredChange, name: str) -> bytes:
+def new_space_id(change: Change, name: str) -> bytes:
     """Return the id of a space that a change creates or clears. An actor's epoch and version never repeat together."""
-    seed = f"{change.epoch} {change.version} {len(name)} {name}{change.actor}"
+    seed = f"{change.epoch} {change.version} {len(name)} {name}{change._name}"
     return blake2b(seed.encode(), digest_size=16).digest()
 
 
@@ -88,11 +88,11 @@ class Rows:
 
     # ------------------------------------------------------------ changes
 
-    def apply(self, change: StoredChange) -> None:
+    def apply(self, change: Change) -> None:
         """Change the spaces of an actor."""
         recent = self._layers.recent
-        earlier = recent.spaces.get(change.actor) or (self.spaces(change.actor) if change.read else {})
-        spaces = recent.spaces[change.actor] = {**earlier}
+        earlier = recent.spaces.get(change._name) or (self.spaces(change._name) if change.read else {})
+        spaces = recent.spaces[change._name] = {**earlier}
         for name, changed in change.spaces.items():
             space = spaces.pop(name, NO_SPACE)
             if changed.is_cleared and space is not NO_SPACE:

@@ -30,10 +30,9 @@ from orbit_lite._store.index_entries import IndexEntries
 from orbit_lite._store.layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
 from orbit_lite._store.rows import NO_SPACE, Rows
 from orbit_lite.codec.wire import varint
-from orbit_lite.converters.records import StoredChange, unpack_index_keys
 from orbit_lite.errors import quote
-from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Life
-from orbit_lite.model._rows import Space
+from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Change, Life
+from orbit_lite.model._rows import Space, unpack_index_keys
 from orbit_lite.model.records import delivery_of
 from orbit_proto.orbit import lite
 
@@ -54,7 +53,10 @@ _GENERATED: Final = re.compile(r"[^0-9a-f]?[0-9a-f]{24}").fullmatch
 #: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
-_ACTOR: Final = attrgetter("actor")
+_ACTOR: Final = attrgetter("_name")
+_FIELDS: Final = attrgetter(
+    "_name", "epoch", "read", "version", "state", "answers", "repeated", "cancelled", "_keys", "_calls", "spaces"
+)
 #: The tag of `lite.RecordsReply.epoch`. Most replies have nothing else, and every member writes them.
 _EPOCH: Final = b"\x08"
 
@@ -283,12 +285,12 @@ class RecordsState(Layers):
                 return _refused(f"nested transaction {quote(inner.id)}: {problem}")
         has_keys = False
         for change in changes:
-            record = self.recent.records.get(change.actor) or self.version_of(change.actor)
+            record = self.recent.records.get(change._name) or self.version_of(change._name)
             if record is None or record[0] != change.epoch:
-                return _refused(f"{quote(change.actor)} has begun another life since")
+                return _refused(f"{quote(change._name)} has begun another life since")
             if record[1] != change.read:
-                return _refused(f"the record of {quote(change.actor)} has version {record[1]}, not {change.read}")
-            if change.index_keys:
+                return _refused(f"the record of {quote(change._name)} has version {record[1]}, not {change.read}")
+            if change._keys:
                 has_keys = True
         if len(changes) > 1 and len({*map(_ACTOR, changes)}) < len(changes):
             return _refused("it changes an actor twice")
@@ -313,8 +315,8 @@ class RecordsState(Layers):
             return "a transaction of this id has committed before"
         return "it was aborted"
 
-    def _change(self, change: StoredChange) -> None:
-        actor, epoch, read, version, state, answers, repeated, cancelled, keys, later, spaces = change
+    def _change(self, change: Change) -> None:
+        actor, epoch, read, version, state, answers, repeated, cancelled, keys, later, spaces = _FIELDS(change)
         recent = self.recent
         if version == read:
             if read and keys:

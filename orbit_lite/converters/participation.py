@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import struct
+from binascii import crc32
 from functools import lru_cache
-from io import BytesIO
 
 from orbit_lite.codec.wire import varint
 from orbit_lite.converters._derived import Converter, Field
@@ -16,16 +16,15 @@ from orbit_lite.converters.records import (
     UNREADABLE,
     UNWRITABLE,
     actor_to_text,
+    carry_change,
     change_from_proto,
     change_to_proto,
     pack_change,
     pack_texts,
-    unpack_change,
-    unpack_texts,
 )
 from orbit_lite.errors import ParseError, SerializationError
 from orbit_lite.model import Held, InvocationRequest, NodeId, Outcome, Tentative, Trail, TransactionContext, Wait
-from orbit_lite.model._limits import LONGEST_ID
+from orbit_lite.model._limits import LONGEST_ID, extent_of
 from orbit_proto.orbit import lite
 
 __all__ = [
@@ -41,8 +40,9 @@ __all__ = [
 #: Most characters of a transaction's id.
 MAX_ID = LONGEST_ID
 
-#: lock, turn, the size of home and flaw, and whether a change follows.
-_HELD = struct.Struct("<QQI?")
+#: lock, turn, and the numbers of the change's `Extent`. Then come home, flaw and the extent's problem, the change if
+#: there is one, and a checksum: the coordinator does not read the change, and no member could apply a damaged one.
+_HELD = struct.Struct("<5Q?")
 _CHANGE = Form(
     lambda change: change_to_proto(change, actor_to_text(change.actor)),
     lambda proto: domain("actor", change_from_proto, proto),
@@ -138,25 +138,24 @@ class TransactedResultConverter:
 def _pack_held(held: Held) -> bytes:
     change = held.change
     try:
-        texts = pack_texts((str(held.home), held.flaw))
+        *extent, problem = (0, 0, 0, False, "") if change is None else extent_of(change)
         packed = b"" if change is None else pack_change(change, actor_to_text(change.actor))
-        return b"".join([_HELD.pack(held.lock, held.turn, len(texts), bool(packed)), texts, packed, END])
+        data = _HELD.pack(held.lock, held.turn, *extent) + pack_texts((str(held.home), held.flaw, problem)) + packed
     except UNWRITABLE as error:
         raise SerializationError(f"what a transaction has changed cannot be sent: {error}") from error
+    return data + crc32(data).to_bytes(4)
 
 
 def _unpack_held(data: bytes) -> Held:
-    read = BytesIO(data).read
+    if crc32(data[:-4]).to_bytes(4) != data[-4:]:
+        raise ParseError("cannot be read: its checksum is not that of its content")
     try:
-        lock, turn, size, has_change = _HELD.unpack(read(_HELD.size))
-        (home, flaw), change = unpack_texts(read(size)), unpack_change(read).to_change() if has_change else None
+        lock, turn, calls, rows, size, has_rows = _HELD.unpack_from(data)
+        home, flaw, problem, packed = data[_HELD.size : -4].split(END, 3)
+        change = carry_change(packed, (calls, rows, size, has_rows, problem.decode())) if packed else None
+        return Held(NodeId.parse(home.decode()), lock, change, turn, flaw.decode())
     except UNREADABLE as error:
         raise ParseError(f"cannot be read: {error!r}") from error
-    if read() != END:
-        raise ParseError("its size is not that of its content")
-    if change is not None:
-        change._packed = data[_HELD.size + size : -1]
-    return Held(NodeId.parse(home), lock, change, turn, flaw)
 
 
 class TrailConverter(Converter[Trail, lite.WaitTrail]):

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from io import BytesIO
 from itertools import chain, repeat
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from orbit_lite.errors import ParseError
 from orbit_lite.model import Change, LaterCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
-from orbit_lite.model._rows import IndexKey, SpaceChange
+from orbit_lite.model._rows import SpaceChange, pack_index_keys
+from orbit_lite.model.records import Carried, Extent
 from orbit_proto.orbit import lite
 
 __all__ = [
@@ -43,7 +46,7 @@ Read: TypeAlias = Callable[[int], bytes]
 _CHANGE: Final = struct.Struct("<3Q2i?")
 #: The sizes of repeated, cancelled and index keys; how many calls and spaces.
 _EXTRAS: Final = struct.Struct("<5i")
-_NO_EXTRAS: Final[tuple[object, ...]] = {}, (), b"", (), {}
+_NO_EXTRAS: Final[tuple[Any, ...]] = {}, (), b"", (), {}
 #: Makes a named tuple of a plain one, in half the time of its constructor.
 named: Final = tuple.__new__
 #: When a scheduled call is due, and the size of its texts.
@@ -54,33 +57,6 @@ _SPACE: Final = struct.Struct("<?4i")
 _ROW: Final = struct.Struct("<2i")
 #: The fields that hold messages, at any depth of an entry.
 _INNER: Final = frozenset({"commits", "updates", "move", "part", "changes", "nested", "later", "spaces"})
-#: What precedes the name and the key of a packed index key: flags, and their sizes.
-_INDEX_KEY: Final = struct.Struct(">BHH")
-_UNIQUE, _NO_KEY, _RESERVED = 1, 2, 4
-
-
-class StoredChange(NamedTuple):
-    """A `Change` as the store takes it: actors are text, index keys are bytes, and a `LaterCall` is its fields."""
-
-    actor: str
-    epoch: int
-    read: int
-    version: int
-    state: bytes | None
-    answers: Mapping[str, str]
-    repeated: Mapping[str, str]
-    cancelled: Sequence[str]
-    index_keys: bytes
-    later: Sequence[tuple[str, str, str, str, int, str]]
-    spaces: Mapping[str, SpaceChange]
-
-    def to_change(self) -> Change:
-        """Raises ParseError for an actor that cannot be read."""
-        cancelled, keys, calls, spaces = self[7:]
-        later = tuple([LaterCall(call[0], actor_from_text(call[1]), *call[2:]) for call in calls]) if calls else ()
-        return Change(
-            actor_from_text(self.actor), *self[1:7], later, cancelled, spaces, unpack_index_keys(keys) if keys else ()
-        )
 
 
 def pack_texts(texts: Iterable[str]) -> bytes:
@@ -95,8 +71,8 @@ def unpack_texts(data: bytes) -> list[str]:
 
 def pack_change(change: Change, actor: str) -> bytes:
     """Return a packed change. actor: its text form. Raises one of UNWRITABLE."""
-    if change._packed:
-        return change._packed
+    if change._carried:
+        return change._carried.packed
     texts, state = END.join(map(str.encode, chain((actor,), *change.answers.items()))), change.state
     has_extras = change.spaces or change.later or change.index_keys or change.repeated or change.cancelled
     size = -1 if state is None else len(state)
@@ -125,15 +101,30 @@ def _pack_extras(change: Change) -> bytes:
     return b"".join(pieces)
 
 
-def unpack_change(read: Read) -> StoredChange:
+def unpack_change(read: Read) -> Change:
     """Read a packed change. Raises one of UNREADABLE."""
-    epoch, before, version, size, state, has_extras = _CHANGE.unpack(read(_CHANGE.size))
+    change = object.__new__(Change)
+    change.epoch, change.read, change.version, size, state, has_extras = _CHANGE.unpack(read(_CHANGE.size))
     texts = map(bytes.decode, read(size).split(END))
-    main = next(texts), epoch, before, version, None if state < 0 else read(state), dict(zip(texts, texts))  # noqa: B905
-    return named(StoredChange, main + (_unpack_extras(read) if has_extras else _NO_EXTRAS))
+    change._name = next(texts)
+    change.answers = dict(zip(texts, texts))  # noqa: B905
+    change.state = None if state < 0 else read(state)
+    change.repeated, change.cancelled, change._keys, change._calls, change.spaces = (
+        _unpack_extras(read) if has_extras else _NO_EXTRAS
+    )
+    return change
 
 
-def _unpack_extras(read: Read) -> tuple[object, ...]:
+def carry_change(packed: bytes, extent: Extent) -> Change:
+    """Return a packed change of which only the actor and the numbers are read. Raises one of UNREADABLE, ParseError."""
+    change = object.__new__(Change)
+    change.epoch, change.read, change.version, size, _, _ = _CHANGE.unpack_from(packed)
+    change.actor = actor_from_text(packed[_CHANGE.size : _CHANGE.size + size].partition(END)[0].decode())
+    change._carried = Carried(packed, extent, lambda: unpack_change(BytesIO(packed).read))
+    return change
+
+
+def _unpack_extras(read: Read) -> tuple[Any, ...]:
     repeated, cancelled, keys, calls, spaces = _EXTRAS.unpack(read(_EXTRAS.size))
     return (
         _paired(unpack_texts(read(repeated))) if repeated else {},
@@ -200,25 +191,20 @@ def check_fields(message: object) -> None:
 def change_from_proto(proto: lite.RecordChange) -> Change:
     """Raises ParseError for an actor that cannot be read, and for fields of a newer version."""
     check_fields(proto)
-    return stored_from_proto(proto).to_change()
+    return replace(stored_from_proto(proto))  # which parses every field
 
 
-def stored_from_proto(proto: lite.RecordChange) -> StoredChange:
-    """Raises ValueError for a key without a value."""
-    get = vars(proto).get  # reading an absent list creates it
-    return StoredChange(
-        proto.actor,
-        proto.epoch,
-        proto.read,
-        proto.version,
-        proto.state,
-        _paired(get("answers", ())),
-        _paired(get("repeated", ())),
-        tuple(get("cancelled", ())),
-        proto.index_keys,
-        tuple([(one.name, one.target, one.method, one.arguments, one.due_ms, one.every) for one in get("later", ())]),
-        {space.name: _space_from_proto(space) for space in get("spaces", ())},
-    )
+def stored_from_proto(proto: lite.RecordChange) -> Change:
+    """Return a change as `unpack_change` does. Raises ValueError for a key without a value."""
+    change, get = object.__new__(Change), vars(proto).get  # reading an absent list creates it
+    change._name, change.epoch, change.read, change.version = proto.actor, proto.epoch, proto.read, proto.version
+    change.state, change._keys, change.cancelled = proto.state, proto.index_keys, tuple(get("cancelled", ()))
+    change.answers, change.repeated = _paired(get("answers", ())), _paired(get("repeated", ()))
+    change._calls = [
+        (one.name, one.target, one.method, one.arguments, one.due_ms, one.every) for one in get("later", ())
+    ]
+    change.spaces = {space.name: _space_from_proto(space) for space in get("spaces", ())}
+    return change
 
 
 def _space_to_proto(name: str, space: SpaceChange) -> lite.SpaceChange:
@@ -231,32 +217,6 @@ def _space_from_proto(proto: lite.SpaceChange) -> SpaceChange:
     rows: dict[bytes, bytes | None] = dict.fromkeys(proto.deleted)
     rows.update(zip(proto.rows[::2], proto.rows[1::2], strict=True))
     return SpaceChange(rows, proto.is_cleared, proto.floor, proto.header)
-
-
-def pack_index_keys(keys: Iterable[IndexKey]) -> bytes:
-    """Return index keys as the log and the tables have them. Most changes only compare and copy these bytes."""
-    parts: list[bytes] = []
-    for name, key, is_unique, is_reserved in keys:
-        text, flags = name.encode(), _UNIQUE * is_unique + _NO_KEY * (key is None) + _RESERVED * is_reserved
-        parts += _INDEX_KEY.pack(flags, len(text), len(key or b"")), text, key or b""
-    return b"".join(parts)
-
-
-def unpack_index_keys(packed: bytes) -> tuple[IndexKey, ...]:
-    """Read what `pack_index_keys` returned. Raises ParseError."""
-    keys, end = [], 0
-    try:
-        while end < len(packed):
-            flags, name_size, key_size = _INDEX_KEY.unpack_from(packed, end)
-            start = end + _INDEX_KEY.size + name_size
-            end = start + key_size
-            name, key = packed[start - name_size : start].decode(), None if flags & _NO_KEY else packed[start:end]
-            keys.append(IndexKey(name, key, bool(flags & _UNIQUE), bool(flags & _RESERVED)))
-    except (struct.error, UnicodeDecodeError) as error:
-        raise ParseError(f"index keys: {error}") from error
-    if end > len(packed):
-        raise ParseError("index keys: the last one is cut off")
-    return tuple(keys)
 
 
 def call_to_proto(call: LaterCall) -> lite.RecordedCall:

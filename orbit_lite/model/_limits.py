@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
 from typing import Final
 
 from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model._rows import size_of
-from orbit_lite.model.records import Change, ChangeSet
+from orbit_lite.model.records import Change, ChangeSet, Extent
 
 #: Bytes of an actor's state. Each change writes all of it, and it must fit into an entry of every release's log.
 LARGEST_STATE: Final = 1_000_000
@@ -121,16 +122,26 @@ def rows_in(changes: Iterable[Change]) -> tuple[int, int]:
     return count, size
 
 
+def extent_of(change: Change) -> Extent:
+    """Measure a change, unless its participant has."""
+    if change._carried:
+        return change._carried.extent
+    size = len(change.state or b"") if change.version != change.read else 0
+    if change.later:
+        size += _bytes([call.arguments for call in change.later])
+    if not (change.spaces or change.index_keys):
+        return len(change.later), 0, size, False, ""
+    rows, in_rows = rows_in([change])
+    return len(change.later), rows, size + in_rows, True, change_problem(change)
+
+
 def transaction_problem(transaction: ChangeSet) -> str:
     """Return why a transaction is too large to commit, or an empty text."""
-    changes = transaction.changes
-    scheduled = [call.arguments for change in changes for call in change.later]
-    rows, size = rows_in(changes)
-    size += sum([len(change.state or b"") for change in changes if change.version != change.read])
-    size += _bytes([transaction.result, *scheduled, *(inner.result for inner in transaction.nested)])
+    results = 0, 0, _bytes([transaction.result, *map(attrgetter("result"), transaction.nested)])
+    calls, rows, size = map(sum, zip(results, *map(extent_of, transaction.changes), strict=False))
     return (
-        _past(len(changes), MOST_ACTORS, "durable actors in one transaction")
-        or _past(len(scheduled), MOST_SCHEDULED, "calls scheduled at once")
+        _past(len(transaction.changes), MOST_ACTORS, "durable actors in one transaction")
+        or _past(calls, MOST_SCHEDULED, "calls scheduled at once")
         or _past(rows, MOST_ROWS, "rows changed at once")
         or _past(size, LARGEST_TRANSACTION, "bytes of states, rows, scheduled calls and results in one transaction")
     )

@@ -9,15 +9,20 @@ answer is a bounded page: it may be shorter than asked for, but it is never empt
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import struct
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
+from orbit_lite.errors import ParseError
 from orbit_lite.model.identifiers import AddressableReference
 
 #: Most items in a page, and the bytes after which it ends. A node reads a page in one step of its event loop.
 PAGE_ITEMS: Final = 1_000
 PAGE_BYTES: Final = 1 << 20
+#: What precedes the name and the key of a packed index key: flags, and their sizes.
+_INDEX_KEY: Final = struct.Struct(">BHH")
+_UNIQUE, _NO_KEY, _RESERVED = 1, 2, 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +81,32 @@ class IndexKey(NamedTuple):
     key: bytes | None
     is_unique: bool = False
     is_reserved: bool = False
+
+
+def pack_index_keys(keys: Iterable[IndexKey]) -> bytes:
+    """Return index keys as the log and the tables have them. Most changes only compare and copy these bytes."""
+    parts: list[bytes] = []
+    for name, key, is_unique, is_reserved in keys:
+        text, flags = name.encode(), _UNIQUE * is_unique + _NO_KEY * (key is None) + _RESERVED * is_reserved
+        parts += _INDEX_KEY.pack(flags, len(text), len(key or b"")), text, key or b""
+    return b"".join(parts)
+
+
+def unpack_index_keys(packed: bytes) -> tuple[IndexKey, ...]:
+    """Read what `pack_index_keys` returned. Raises ParseError."""
+    keys, end = [], 0
+    try:
+        while end < len(packed):
+            flags, name_size, key_size = _INDEX_KEY.unpack_from(packed, end)
+            start = end + _INDEX_KEY.size + name_size
+            end = start + key_size
+            name, key = packed[start - name_size : start].decode(), None if flags & _NO_KEY else packed[start:end]
+            keys.append(IndexKey(name, key, bool(flags & _UNIQUE), bool(flags & _RESERVED)))
+    except (struct.error, UnicodeDecodeError) as error:
+        raise ParseError(f"index keys: {error}") from error
+    if end > len(packed):
+        raise ParseError("index keys: the last one is cut off")
+    return tuple(keys)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,10 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeAlias
 
-from orbit_lite.model._rows import IndexKey, Page, Question, Space, SpaceChange
+from orbit_lite.model._actor_text import actor_from_text
+from orbit_lite.model._rows import IndexKey, Page, Question, Space, SpaceChange, unpack_index_keys
 from orbit_lite.model.identifiers import AddressableReference
 
 __all__ = [
@@ -104,6 +105,19 @@ class Life:
     index_keys: Sequence[IndexKey] = ()
 
 
+#: What the limits need to know of a change: its scheduled calls, rows and bytes; whether it has spaces or index keys,
+#: and why the store cannot take these.
+Extent: TypeAlias = tuple[int, int, int, bool, str]
+
+
+class Carried(NamedTuple):
+    """The bytes of a participant's change, which its coordinator puts into the entry as they are."""
+
+    packed: bytes
+    extent: Extent
+    unpack: Callable[[], Change]
+
+
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Change:
     """What a commit does to one actor.
@@ -134,8 +148,30 @@ class Change:
     cancelled: Sequence[str] = ()
     spaces: Mapping[str, SpaceChange] = field(default_factory=dict)
     index_keys: Sequence[IndexKey] = ()
-    #: The bytes in which it came from a participant. They go into the entry as they are.
-    _packed: bytes = field(default=b"", init=False, repr=False, compare=False)
+    #: A change that was read has `actor`, `later` and `index_keys` as they are stored: the rules need no more.
+    _name: str = field(init=False, repr=False, compare=False)
+    _calls: Sequence[tuple[str, str, str, str, int, str]] = field(init=False, repr=False, compare=False)
+    _keys: bytes = field(init=False, repr=False, compare=False)
+    _carried: Carried | None = field(default=None, init=False, repr=False, compare=False)
+
+    if not TYPE_CHECKING:  # else any attribute would pass
+
+        def __getattr__(self, name):
+            """Work out a field at its first use. Raises ParseError for an actor that cannot be read."""
+            if name not in Change.__slots__:
+                raise AttributeError(f"'Change' object has no attribute {name!r}")
+            if name in ("_name", "_calls", "_keys", "_carried"):
+                return None
+            if name == "actor":
+                self.actor = actor_from_text(self._name)
+            elif self._carried:
+                whole = self._carried.unpack()
+                for one in Change.__match_args__:
+                    setattr(self, one, getattr(whole, one))
+            else:
+                self.later = tuple(LaterCall(call[0], actor_from_text(call[1]), *call[2:]) for call in self._calls)
+                self.index_keys = unpack_index_keys(self._keys)
+            return object.__getattribute__(self, name)
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,16 +3,19 @@
 import asyncio
 from contextlib import closing
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite._store.commit import Commit
 from orbit_lite._store.entry import Draft, read_commit, read_entry, write_commit
 from orbit_lite.converters.participation import TransactedResultConverter
 from orbit_lite.converters.records import PACKED, actor_to_text
-from orbit_lite.errors import ParseError, SerializationError
+from orbit_lite.errors import OrbitError, ParseError, SerializationError
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, LaterCall, NodeId, Tentative
+from orbit_lite.model._limits import extent_of, transaction_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.model.records import NestedTransaction
 from orbit_lite.raft import MachineMissing
@@ -71,7 +74,7 @@ def test_both_forms_give_the_rules_the_same_entry(commits, questions, part, vers
 @given(CHANGE, CHANGE, st.booleans())
 def test_changes_come_back_as_they_were(one, other, is_packed):
     commit = read_commit(written(ChangeSet([one, other]), is_packed))
-    assert [change.to_change() for change in commit.changes] == [one, other]
+    assert commit.changes == [one, other]
 
 
 @given(st.builds(Held, st.just(NodeId("n")), NUMBER, st.none() | CHANGE, NUMBER, TEXT), st.booleans())
@@ -143,3 +146,27 @@ async def test_a_commit_that_found_no_room_in_an_old_entry_is_packed_for_the_nex
         await asyncio.gather(*(journal.commit(ChangeSet([one], f"t{one.read}")) for one in changes))
         assert ((await journal.claim(ALICE)).version, log.are_packed[-2]) == (15, True)
         await journal.close()
+
+
+@given(CHANGE)
+def test_a_coordinator_checks_and_writes_a_change_without_reading_it(change):
+    def commit(one):
+        told = ChangeSet([one], "t", "1")
+        try:
+            return extent_of(one), transaction_problem(told), Commit(told, None).encode(1 << 20, True)
+        except SerializationError as error:
+            return error.message
+
+    sent = TransactedResultConverter.to_proto(Tentative.of("1", Held(NodeId("n"), 1, change)), is_packed=True)
+    with patch("orbit_lite.converters.records.unpack_change", side_effect=AssertionError):
+        assert commit(TransactedResultConverter.from_proto(sent).held.change) == commit(change)
+
+
+def test_a_coordinator_refuses_a_damaged_change():
+    data = TransactedResultConverter.to_proto(
+        Tentative.of("1", Held(NodeId("n"), 1, PLAIN)), is_packed=True
+    ).packed_held
+    for at in range(1, len(data)):
+        for wrong in (data[:at], data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]):
+            with pytest.raises(OrbitError, match="cannot be read"):
+                TransactedResultConverter.from_proto(lite.TransactedResult("1", packed_held=wrong))

@@ -42,7 +42,7 @@ from orbit_lite._store.postgres.schema import (
 from orbit_lite._store.postgres.seen import Seen, SeenRecords
 from orbit_lite._store.rows import pack_spaces, unpack_spaces
 from orbit_lite._store.rules import SPAN_MS, Answer, Head, Recent, Record, RecordsState, Result, StoredCall
-from orbit_lite.converters.records import StoredChange
+from orbit_lite.model import Change
 from orbit_lite.model._actor_text import PLAIN, key_of
 from orbit_lite.model._rows import ScanActors
 from orbit_proto.orbit import lite
@@ -116,27 +116,27 @@ def rows_of(recent: Recent, index: int, span: int) -> Iterator[_Changed]:
 def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[bytes]) -> Iterator[tuple[str, int]]:
     """Yield actor and epoch of the activations that have given a refused transaction a version that is not stored."""
 
-    def differs(change: StoredChange) -> bool:
-        if change.version == change.read and change.later:  # a step's receipt, which holds no lock and tries again
+    def differs(change: Change) -> bool:
+        if change.version == change.read and change._calls:  # a step's receipt, which holds no lock and tries again
             return False
-        record = state.record(change.actor)
+        record = state.record(change._name)
         return record is not None and record[0] == change.epoch and record[1] != change.read
 
     for refused in lite.RecordsReply.FromString(reply).refused:
         commit = entry.commits[refused.position]
         # The rules stop at the first reason. Only if that is a version are the other records worth loading.
-        if commit.transaction and any(key_of(one.actor) in loaded and differs(one) for one in commit.changes):
-            yield from ((change.actor, change.epoch) for change in commit.changes if differs(change))
+        if commit.transaction and any(key_of(one._name) in loaded and differs(one) for one in commit.changes):
+            yield from ((change._name, change.epoch) for change in commit.changes if differs(change))
 
 
-def _expected(change: StoredChange, seen: SeenRecords) -> Seen | None:
+def _expected(change: Change, seen: SeenRecords) -> Seen | None:
     """Return the record on which a change probably builds, or None if it has to be read.
 
     Rows are counted before the statement. So one with spaces must have been seen: its commit may be under way.
     """
-    if not change.read or (seen.is_plain(change.actor) and not change.index_keys and not change.spaces):
+    if not change.read or (seen.is_plain(change._name) and not change._keys and not change.spaces):
         return _PLAIN_RECORD
-    record = seen.get(change.actor)
+    record = seen.get(change._name)
     return record if record is not None and record[:2] == (change.epoch, change.read) else None
 
 
@@ -189,15 +189,15 @@ class Excerpt:
         found[_BY_ID[JOURNALS], key_of(entry.journal)] = ()
         changes = [change for commit in entry.commits for change in commit.changes]
         # A claim and a fill keep the state, so they must know it.
-        kept = {*entry.claims, *(one.actor for one in changes if one.version == one.read and one.index_keys)}
+        kept = {*entry.claims, *(one._name for one in changes if one.version == one.read and one._keys)}
         for commit in entry.commits:
             if commit.transaction:
                 found[_BY_ID[TRANSACTIONS], key_of(commit.transaction)] = ()
         for change in changes:
-            if change.actor not in kept:
-                kept.add(change.actor)
+            if change._name not in kept:
+                kept.add(change._name)
                 if (record := _expected(change, seen)) is not None:
-                    key = key_of(change.actor)
+                    key = key_of(change._name)
                     found[records, key] = [(key, change.epoch, change.read, None, b"", *record[2:])]
 
     def apply(self, entry: Entry, last_number: int) -> tuple[bytes, Writes | None]:

@@ -8,7 +8,7 @@ from orbit_lite._store.postgres.keys import digest, digests, past, position
 from orbit_lite._store.postgres.scans import Hit, Scan
 from orbit_lite._store.postgres.seen import SeenRecords
 from orbit_lite._store.rows import NO_SPACE, unpack_spaces
-from orbit_lite.converters.records import actor_from_text, actor_to_text, unpack_index_keys
+from orbit_lite.converters.records import actor_from_text, actor_to_text
 from orbit_lite.errors import CommitRefused, quote
 from orbit_lite.model._actor_text import key_of
 from orbit_lite.model._rows import (
@@ -21,6 +21,7 @@ from orbit_lite.model._rows import (
     ScanActors,
     ScanIndex,
     ScanRows,
+    unpack_index_keys,
 )
 
 

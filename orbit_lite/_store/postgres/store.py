@@ -144,7 +144,7 @@ class PostgresStore:
             await self._excerpt_for(version)
             return b""
         entry = read_entry(data)
-        has_calls = any(change.later for commit in entry.commits for change in commit.changes)
+        has_calls = any(change._calls for commit in entry.commits for change in commit.changes)
         for attempt in range(_ATTEMPTS):
             try:
                 excerpt, reply, writes = await self._decide(entry, has_calls=has_calls, presumes=not attempt)

@@ -37,7 +37,7 @@ class Commits:
 
 def changes_in(commits: Iterable[StoredCommit]) -> list[Change]:
     """Return the changes of commits, without the actors that they have only read."""
-    return [one.to_change() for commit in commits for one in commit.changes if one.version != one.read or one.later]
+    return [one for commit in commits for one in commit.changes if one.version != one.read or one.later]
 
 
 def values_in(state: RecordsState, actor: AddressableReference, space: str) -> list[Any]:
