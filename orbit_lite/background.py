@@ -118,10 +118,14 @@ class Tasks:
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Start a background task, and keep it until it ends."""
-        task = spawn(work, name)
+        task = create_task(work, name=name, context=Context())
         self.running[task] = None
-        task.add_done_callback(self.running.pop)
+        task.add_done_callback(self._ended)
         return task
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        del self.running[task]
+        report_failure(task)
 
     def cancel(self) -> Awaitable[object]:
         """Cancel the running tasks at once. Await the result to know that they have ended."""

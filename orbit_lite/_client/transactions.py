@@ -19,7 +19,7 @@ from orbit_lite._actors.transactions.coordinator import CANCELLED, is_abandoned
 from orbit_lite._values.arguments import parse_result, render_arguments
 from orbit_lite.background import Tasks
 from orbit_lite.converters.actors import write_call
-from orbit_lite.converters.participation import OutcomeConverter, write_attempt_call, write_attempt_end, write_beginning
+from orbit_lite.converters.participation import ClientRequests, OutcomeConverter
 from orbit_lite.converters.presence import build, fields, flag, uint64
 from orbit_lite.errors import (
     ConnectError,
@@ -57,6 +57,7 @@ class CoordinatingNode:
         self.ask = cast(PooledChannel, stub.channel).unary_unary
         self.client = uint64(state, "client")
         self.may_roll_back_late = flag(state, "may_roll_back_late")
+        self.write = ClientRequests(self.client, reads_fixed=flag(state, "reads_fixed"))
         self.numbers = itertools.count(1)
         self._ahead = uint64(state, "now") / 1000 - monotonic()
         self._coordinators = coordinators
@@ -219,9 +220,10 @@ class ClientRun:
     ) -> Json:
         if (node := self._node) is None or self._is_over:
             raise _ended()
-        request = write_attempt_call(call, node.client, self._number)
-        if learn_home is not None:
-            request += write_beginning(self.id, self.since or 0)
+        if learn_home is None:
+            request = node.write.call(call, self._number)
+        else:
+            request = node.write.first_call(call, self._number, self.id, self.since or 0)
         try:
             reply = await node.ask(_INVOKE, request, lite.TransactedResult, timeout=timeout)
         except BaseException as error:
@@ -258,9 +260,7 @@ class ClientRun:
         if not node.may_roll_back_late:
             self._node = None
         try:
-            reply = await node.ask(
-                _COMMIT, write_attempt_end(node.client, self._number, result), lite.TransactionOutcome
-            )
+            reply = await node.ask(_COMMIT, node.write.commit(self._number, result), lite.TransactionOutcome)
         except (NetworkError, TimeoutError, TransactionInDoubt) as error:
             if isinstance(error, TimeoutError) and error.executed is Executed.YES:  # in the coordinator's `afterwards`
                 self.afterwards = [partial(_fail, error)]

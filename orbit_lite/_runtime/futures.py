@@ -30,9 +30,9 @@ class Batched(asyncio.Future[None]):
 
 def when_done(future: asyncio.Future[None], listener: Callable[[asyncio.Future[None]], object]) -> None:
     """Like `add_done_callback`, but the listener may run in any context."""
-    if type(future) is Batched and future.listeners is not None:
-        future.listeners.append(listener)
-    else:
+    try:
+        future.listeners.append(listener)  # type: ignore[attr-defined]
+    except AttributeError:  # it is not `Batched`, or its listeners are being told
         future.add_done_callback(listener)
 
 

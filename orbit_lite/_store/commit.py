@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from operator import attrgetter
 from typing import Final
 
 from orbit_lite._runtime.futures import Batched
@@ -29,6 +30,7 @@ _PER_CHANGE: Final = 100
 _SHORT: Final = 1_000
 #: Packed commits have longer headers, which must not lower the limit of an answer: such a commit travels in parts.
 _HEADERS: Final = 128
+_ACTOR: Final = attrgetter("actor")
 
 
 class Commit:
@@ -48,17 +50,16 @@ class Commit:
 
     def __init__(self, set: ChangeSet, done: Batched) -> None:
         self.set = set
-        self.changes = [*set.changes]
-        self.actors: list[str] = []
+        self.changes = changes = [*set.changes]
+        self.actors = [*map(actor_to_text, map(_ACTOR, changes))]
         self.waiting = [done]
         self.moments: tuple[Moment, ...] = ()
         self.version = 2 if set.nested else 1
-        for change in set.changes:
-            self.actors.append(actor_to_text(change.actor))
-            if change._carried.extent[3] if change._carried else change.spaces or change.index_keys:
+        for change in changes:
+            if change._carried.extent.has_rows if change._carried else change.spaces or change.index_keys:
                 self.version = 3
         #: Whether later changes of the same actor may join.
-        self.is_single = len(set.changes) == 1 and not set.transaction and not set.nested
+        self.is_single = len(changes) == 1 and not (set.transaction or set.nested)
 
     @property
     def novelty(self) -> str:
@@ -169,7 +170,7 @@ def _checked_keys(change: Change) -> list[IndexKey]:
 
 
 def _check(change: Change) -> None:
-    if problem := change._carried.extent[4] if change._carried else change_problem(change):
+    if problem := change._carried.extent.problem if change._carried else change_problem(change):
         raise SerializationError(problem)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from io import BytesIO
-from itertools import repeat
+from itertools import islice, repeat
 from typing import Any, Final, NamedTuple
 
 from orbit_lite.converters.records import (
@@ -118,7 +118,7 @@ def read_entry(data: bytes) -> Entry:
     read = BytesIO(data).read
     try:
         _, number, now_ms, version, journal, commits, has_rest = _ENTRY.unpack(read(_ENTRY.size))
-        main = read(journal).decode(), number, now_ms, version, [*map(_unpack_commit, repeat(read, commits))]
+        main = read(journal).decode(), number, now_ms, version, _unpack_commits(read, commits) if commits else []
         entry = main + (_unpack_rest(read) if has_rest else _NO_REST)
     except UNREADABLE as error:
         raise ParseError(f"an entry cannot be read: {error!r}") from error
@@ -139,10 +139,12 @@ def _unpack_rest(read: Read) -> tuple[object, ...]:
     )
 
 
-def _unpack_commit(read: Read) -> StoredCommit:
-    _, count, has_about = _COMMIT.unpack(read(_COMMIT.size))
-    changes = [*map(unpack_change, repeat(read, count))]
-    return named(StoredCommit, (changes, *(_unpack_about(read) if has_about else _NO_TRANSACTION)))
+def _unpack_commits(read: Read, commits: int) -> list[StoredCommit]:
+    heads, changes = map(_COMMIT.unpack, map(read, repeat(_COMMIT.size, commits))), map(unpack_change, repeat(read))
+    return [
+        named(StoredCommit, ([*islice(changes, count)],) + (_unpack_about(read) if has_about else _NO_TRANSACTION))
+        for _, count, has_about in heads
+    ]
 
 
 def _unpack_about(read: Read) -> tuple[Any, ...]:
@@ -194,7 +196,7 @@ def name_parts(count: int, *, is_packed: bool) -> bytes:
 
 def read_commit(data: bytes) -> StoredCommit:
     """Read the joined parts of a commit. They may have an older version than the entry that names them."""
-    return _unpack_commit(BytesIO(data).read) if data.startswith(PACKED) else _read_old(data).commits[0]
+    return _unpack_commits(BytesIO(data).read, 1)[0] if data.startswith(PACKED) else _read_old(data).commits[0]
 
 
 def _read_old(data: bytes) -> Entry:

@@ -98,7 +98,7 @@ class IndexEntries:
         recent.unsorted.setdefault(actor, recent.index_keys.get(actor))
         recent.index_keys[actor] = packed
         if packed:
-            recent.weight += OVERHEAD + 2 * len(packed)
+            recent.size += OVERHEAD + len(packed)
 
     def fill(self, actor: str, packed: bytes) -> None:
         """Set an actor's keys in some indexes, and keep those in the others."""

@@ -2,7 +2,7 @@
 
 One entry is in flight at a time. Changes that arrive meanwhile go into the next entry, merged per actor. So a busy node
 needs few entries, and a busy actor is not limited to one call per write. An entry costs as much as ten calls, and a
-quick disk leaves no time for changes to arrive. So a busy journal also waits while they keep coming.
+quick disk leaves no time for changes to arrive. So a busy journal also waits for its callers to come back.
 
 An entry that may have been lost is resent with the same number, so the machine detects duplicates. So a commit is
 either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import chain, islice
 from operator import attrgetter
 from typing import Any, Final, Protocol
@@ -88,7 +88,10 @@ _READ_PATIENCE: Final = 1.0
 _VERSION_PAUSE: Final = 10.0
 #: Turns of the loop without a new change after which a busy journal sends: a call needs some from its socket to here.
 _QUIET_TURNS: Final = 4
-#: Most seconds for which it waits while they keep coming. It waits no longer than the last entry took, either.
+#: From so many callers on, it waits for those that it has answered, and allows them so many seconds more.
+_CROWD: Final = 8
+_ROUND_TRIP: Final = 0.002
+#: Most seconds for which it waits for changes. Apart from a crowd, no longer than the last entry took.
 _LONGEST_GATHERING: Final = 0.01
 _MOMENTS, _WAITING, _VERSION = map(attrgetter, ("moments", "waiting", "version"))
 
@@ -109,16 +112,14 @@ class _Question:
     waiting: list[asyncio.Future[Any]]
 
 
-@dataclass(slots=True)
 class _Entry:
     """An entry in flight. left: room for more. partial: the commit of which it has a part."""
 
-    left: int
-    draft: Draft = field(default_factory=Draft)
-    is_empty: bool = True
-    partial: Commit | None = None
-    commits: list[Commit] = field(default_factory=list)
-    questions: list[_Question] = field(default_factory=list)
+    def __init__(self, left: int) -> None:
+        self.left, self.draft, self.is_empty = left, Draft(), True
+        self.partial: Commit | None = None
+        self.commits: list[Commit] = []
+        self.questions: list[_Question] = []
 
     def reserve(self, size: int) -> bool:
         """Take the room for an item if it fits, or if it is the first. Return whether it may be added."""
@@ -132,7 +133,8 @@ class _Entry:
         """Tell all callers what the cluster has decided."""
         for refusal in reply.refused:
             settle(self.commits[refusal.position].waiting, _error_of(refusal))
-        _end(self.commits, None)
+        if self.commits:
+            _end(self.commits, None)
         outcomes = iter(reply.outcomes if self.draft.aborts else ())
         for question in self.questions:
             if question.kind == "aborts":
@@ -186,6 +188,8 @@ class Journal:
         self._early: dict[str, asyncio.Future[int]] = {}  # by actor: see `_claim_early`
         self._sending: asyncio.Task[None] | None = None
         self._arrived = 0  # how many changes and questions have come since the last entry was taken
+        self._callers = 0  # how many there were when the last entry ended, with its own
+        self._gathered: list[asyncio.Future[None]] = []  # waits until as many have come again
         self._gathering: float | None = None  # while the journal is busy: the seconds that the last entry took
         self._is_closed = False
         self._committed = self._refused = self._claimed = 0
@@ -294,13 +298,26 @@ class Journal:
         if (name := actor_to_text(actor)) not in self._early and name not in self._held:
             self._early[name] = self._ask("claims", _encoded(name))
 
-    def _drop_claim(self, actor: AddressableReference) -> None:
-        """Give up the actor's early claim, if it has one. Delete a record that holds only that claim."""
-        early = self._early.pop(name := actor_to_text(actor), None)
-        if early is not None and early.done() and isinstance(self._store, RecordsMachine):
+    def _new_life(self, name: str) -> Life | None:
+        """Return the life of an early claim that is decided, still the latest one, and all that its record holds."""
+        if (early := self._early.get(name)) is not None and early.done() and isinstance(self._store, RecordsMachine):
             with suppress(OrbitError):
                 if (life := self._store.life(name, early.result())) is not None and not life.version:
-                    self.commit(ChangeSet((Change(actor, life.epoch, 0, 1),)))
+                    return life
+        return None
+
+    def _take_claim(self, actor: AddressableReference) -> Life | None:
+        """Return what `claim` would for a new actor, if there is nothing to wait for."""
+        if (life := self._new_life(name := actor_to_text(actor))) is not None:
+            del self._early[name]
+            self._claimed += 1
+        return life
+
+    def _drop_claim(self, actor: AddressableReference) -> None:
+        """Give up the actor's early claim, if it has one. Delete a record that holds only that claim."""
+        if (life := self._new_life(name := actor_to_text(actor))) is not None:
+            self.commit(ChangeSet((Change(actor, life.epoch, 0, 1),)))
+        self._early.pop(name, None)
 
     def _place(self, actor: AddressableReference, node_id: NodeId) -> asyncio.Future[Any] | None:
         """Have the next entry ask the directory for a home. Return its end; None: entries are not packed yet."""
@@ -347,9 +364,9 @@ class Journal:
         if (since := moment()) is not None:
             commit.moments = (since,)
         if commit.is_single:
-            actor = commit.actors[0]
-            earlier = self._last.get(actor)
-            if earlier is not None and earlier.take(commit, self._room):
+            (actor,) = commit.actors
+            if actor in self._last and self._last[actor].take(commit, self._room):
+                self._wake()
                 return done
             self._last[actor] = commit
         else:
@@ -366,16 +383,18 @@ class Journal:
             self._give_up()
         elif self._sending is None:
             self._sending = create_task(self._send_all(), name="records", context=Context())
+        elif self._gathered and self._arrived >= self._callers:
+            settle(self._gathered, None)
 
     async def _send_all(self) -> None:
         now = asyncio.get_running_loop().time
         try:
             while self._commits or self._questions:
                 if self._gathering is not None:
-                    await self._gather(now() + min(self._gathering, _LONGEST_GATHERING))
+                    await self._gather(self._gathering)
                 if (entry := self._take()) is None:
                     break
-                began, is_shared, self._arrived = now(), self._arrived > 1, 0
+                began, taken, self._arrived = now(), self._arrived, 0
                 try:
                     with joint("entry", [*chain(*map(_MOMENTS, entry.commits))]):
                         reply = await self._decide(self._write(entry))
@@ -391,7 +410,8 @@ class Journal:
                     raise
                 for name in entry.draft.homes[::2]:
                     self._homes.pop(name, None)
-                self._gathering = now() - began if is_shared or self._commits or self._questions else None
+                self._callers = taken + self._arrived
+                self._gathering = now() - began if taken > 1 or self._commits or self._questions else None
                 if (backlog := self._store._backlog()) is not None:
                     await backlog
         except Exception:  # only now, since the callback would cost each lone call a step of the loop
@@ -401,14 +421,23 @@ class Journal:
         finally:
             self._sending = None
 
-    async def _gather(self, deadline: float) -> None:
-        """Let other tasks run, at least once, until they bring no more changes or the deadline has passed."""
-        now, quiet = asyncio.get_running_loop().time, 0
+    async def _gather(self, took: float) -> None:
+        """Wait until a crowd of callers is back, or a few bring no more changes. took: the last entry."""
+        loop, quiet = asyncio.get_running_loop(), 0
+        awaits_crowd = self._callers >= _CROWD and self._arrived < self._callers
+        deadline = loop.time() + min(took + awaits_crowd * _ROUND_TRIP, _LONGEST_GATHERING)
+        if awaits_crowd:
+            self._gathered = [loop.create_future()]
+            timer = loop.call_at(deadline, settle, self._gathered, None)
+            await self._gathered[0]
+            timer.cancel()
+            self._gathered = []
+            return
         while quiet < _QUIET_TURNS:
             arrived = self._arrived
             await asyncio.sleep(0)
             quiet = quiet + 1 if self._arrived == arrived else 0
-            if now() >= deadline:
+            if loop.time() >= deadline:
                 return
 
     def _take(self) -> _Entry | None:
@@ -419,7 +448,7 @@ class Journal:
         while self._commits:
             commit = self._commits[0]
             try:
-                piece = self._piece(commit, entry) if blocked.isdisjoint(commit.actors) else None
+                piece = self._piece(commit, entry) if not blocked or blocked.isdisjoint(commit.actors) else None
             except OrbitError as error:
                 self._refuse(commit, _refusal(error.message, retryable=False))
                 continue

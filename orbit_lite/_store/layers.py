@@ -91,7 +91,7 @@ class Recent:
         rows: by the id of their space, and by key.
         dropped: by the id of a space, the key below which its rows are garbage; None: all are.
         index_keys: all of a saved actor's, packed. Each change of a record sets them; a claim does not.
-        weight: bytes in memory, roughly.
+        size: bytes of the entries that made these changes, and of what `weight` does not count itself.
     """
 
     since: int = 0
@@ -105,18 +105,23 @@ class Recent:
     rows: dict[bytes, dict[bytes, bytes | None]] = field(default_factory=dict)
     dropped: dict[bytes, bytes | None] = field(default_factory=dict)
     index_keys: dict[str, bytes | None] = field(default_factory=dict)
-    weight: int = 0
+    size: int = 0
     #: For scans: the keys of `rows`, the entries of each index, and the `index_keys` that those entries reflect for the
     #: actors that have changed since the last scan.
     sorted_rows: dict[bytes, SortedKeys[bytes]] = field(default_factory=_sorted_keys)
     sorted_entries: dict[str, SortedKeys[Position]] = field(default_factory=_sorted_keys)
     unsorted: dict[str, bytes | None] = field(default_factory=dict)
 
+    @property
+    def weight(self) -> int:
+        """Bytes in memory, roughly."""
+        return self.size + OVERHEAD * (len(self.records) + len(self.results) + len(self.calls))
+
     def keep(self, actor: str, call: lite.RecordedCall) -> None:
         """Note a scheduled call as it is now."""
         self.calls[call.number] = actor, call
         self.numbers.setdefault(actor, {})[call.name] = call.number
-        self.weight += OVERHEAD + len(call.arguments)
+        self.size += len(call.arguments)
         if call.at_ms:
             insort(self.times, (call.at_ms, call.number))
 

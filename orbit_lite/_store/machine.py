@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, closing, nullcontext
+from itertools import chain
 from operator import attrgetter
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NoReturn, TypeVar
@@ -52,7 +53,7 @@ _MOST_SKIPPED: Final = 10_000
 _PIECE: Final = 1 << 20
 #: The first byte of an entry that has only the field `move`.
 _MOVE: Final = bytes(lite.RecordsEntry(move=lite.RecordsMove("-")))[:1]
-_TRANSACTION: Final = attrgetter("transaction")
+_TRANSACTION, _CHANGES, _ACTOR = map(attrgetter, ("transaction", "changes", "_name"))
 #: The clock stops this long after the last entry.
 _IDLE_MS: Final = 5_000
 
@@ -124,14 +125,15 @@ class RecordsMachine:
 
     def apply(self, index: int, data: bytes) -> bytes:
         """Apply an entry. Raises StoreFailed, StoreCorrupt, ParseError: then this node cannot continue."""
-        entry = read_entry(data)
+        entry, state = read_entry(data), self.state
         self.advance_clock()  # else each member would add the same pause to the clock
         try:
             with self._lock:
                 self._is_whole = False
-                reply = self.state.apply(index, entry)
+                reply = state.apply(index, entry)
                 self._is_whole = True
-                if self.state.recent.weight >= _WRITE_BYTES or self.state.skipped >= _MOST_SKIPPED:
+                state.recent.size += len(data)
+                if state.recent.weight >= _WRITE_BYTES or state.skipped >= _MOST_SKIPPED:
                     self._write_soon()
         except (Damaged, sqlite3.Error, OSError) as error:
             self._fail(error)
@@ -139,11 +141,9 @@ class RecordsMachine:
             self._on_homes(index, entry.homes)
         if (transactions := [*filter(_TRANSACTION, entry.commits)]) or entry.aborts:
             self._tell_ends(index, entry, reply)
-            if self._on_transacted is not None and (
-                locked := [change._name for commit in transactions for change in commit.changes]
-            ):
+            if self._on_transacted is not None and (locked := [*map(_ACTOR, chain(*map(_CHANGES, transactions)))]):
                 self._on_transacted(locked)
-        if self.state.first_due < math.inf and self.on_recorded is not None and self._is_soon(self.state.first_due):
+        if state.first_due < math.inf and self.on_recorded is not None and self._is_soon(state.first_due):
             self.on_recorded()
         return reply
 

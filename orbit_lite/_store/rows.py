@@ -15,7 +15,7 @@ from typing import Final
 
 from orbit_lite._store.layers import OVERHEAD, Layers, StoredSpace
 from orbit_lite.model import Change
-from orbit_lite.model._rows import SpaceChange, size_of
+from orbit_lite.model._rows import SpaceChange
 
 #: Stands for a space that does not exist.
 NO_SPACE: Final = StoredSpace(b"", 0, b"", b"")
@@ -101,7 +101,7 @@ class Rows:
             space = self._change(space.id or new_space_id(change, name), space, changed)
             if space.header or space.size != 0:
                 spaces[name] = space
-        recent.weight += OVERHEAD * len(spaces)
+        recent.size += OVERHEAD * len(spaces)
 
     def delete(self, actor: str) -> None:
         """Drop all rows of an actor."""
@@ -132,7 +132,7 @@ class Rows:
             recent.rows.setdefault(space_id, {}).update(rows)
             if space_id in recent.sorted_rows:
                 recent.sorted_rows[space_id].update(rows)
-            recent.weight += OVERHEAD * len(rows) + size_of(rows)
+            recent.size += OVERHEAD * len(rows)
 
     def _count(self, space_id: bytes, keys: Iterable[bytes]) -> int:
         """Return how many of these keys have a row."""

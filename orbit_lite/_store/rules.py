@@ -17,7 +17,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Container, Mapping
+from collections.abc import Container
 from contextlib import closing
 from dataclasses import dataclass, field
 from heapq import merge
@@ -27,7 +27,7 @@ from typing import Final
 from orbit_lite._store.answers import ACTORS_OF, NOTE, failure_in
 from orbit_lite._store.entry import Entry, StoredCommit, read_commit
 from orbit_lite._store.index_entries import IndexEntries
-from orbit_lite._store.layers import OVERHEAD, Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
+from orbit_lite._store.layers import Answer, Layers, Recent, Record, Result, StoredCall, StoredSpace, Tables
 from orbit_lite._store.rows import NO_SPACE, Rows
 from orbit_lite.codec.wire import varint
 from orbit_lite.errors import quote
@@ -54,9 +54,6 @@ _GENERATED: Final = re.compile(r"[^0-9a-f]?[0-9a-f]{24}").fullmatch
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
 _ACTOR: Final = attrgetter("_name")
-_FIELDS: Final = attrgetter(
-    "_name", "epoch", "read", "version", "state", "answers", "repeated", "cancelled", "_keys", "_calls", "spaces"
-)
 #: The tag of `lite.RecordsReply.epoch`. Most replies have nothing else, and every member writes them.
 _EPOCH: Final = b"\x08"
 
@@ -209,8 +206,9 @@ class RecordsState(Layers):
         if self._span not in head.spans:
             self._forget_old()
         head.spans[self._span] = index
-        move = None if entry.number or head.moved_to else entry.move
-        if move is not None and not (move.only_if_empty and (head.records or head.calls)):
+        if (move := entry.move) is not None and not (
+            entry.number or head.moved_to or (move.only_if_empty and (head.records or head.calls))
+        ):
             head.moved_to = move.store
             for author in head.authors if head.moved_to else ():
                 self._take_parts(author)
@@ -221,7 +219,11 @@ class RecordsState(Layers):
             return bytes(lite.RecordsReply(is_moved=True))
         refused = []
         for position, commit in enumerate(entry.commits):
-            if commit.parts and len(parts := self._take_parts(entry.journal)) == commit.parts:
+            if commit.parts:
+                if len(parts := self._take_parts(entry.journal)) != commit.parts:
+                    refused.append(lite.RefusedCommit(position=position, reason="its first parts came too long ago"))
+                    continue
+                self.recent.size += sum(map(len, parts))
                 commit = entry.commits[position] = read_commit(b"".join(parts))  # noqa: PLW2901
             if (refusal := self._commit(commit)) is not None:
                 refusal.position = position
@@ -275,9 +277,7 @@ class RecordsState(Layers):
 
     def _commit(self, commit: StoredCommit) -> lite.RefusedCommit | None:
         """Apply all changes of a commit, or return why none of them may be applied."""
-        changes, transaction, result, begun, nested, parts = commit
-        if parts:
-            return _refused("its first parts came too long ago")
+        changes, transaction, result, begun, nested, _ = commit
         if transaction and (problem := self._problem_with(transaction, begun)):
             return _refused(problem)
         for inner in nested:
@@ -303,7 +303,7 @@ class RecordsState(Layers):
         if transaction:
             self._remember(transaction, result)
             if changes and not _GENERATED(transaction[-25:]):
-                self._keep_answers(NOTE, {ACTORS_OF + transaction: json.dumps([*map(_ACTOR, changes)])})
+                self._remember(ACTORS_OF + transaction, json.dumps([*map(_ACTOR, changes)]), NOTE)
         return None
 
     def _problem_with(self, transaction: str, begun: int) -> str:
@@ -316,61 +316,50 @@ class RecordsState(Layers):
         return "it was aborted"
 
     def _change(self, change: Change) -> None:
-        actor, epoch, read, version, state, answers, repeated, cancelled, keys, later, spaces = _FIELDS(change)
-        recent = self.recent
-        if version == read:
-            if read and keys:
-                self.indexes.fill(actor, keys)
-        elif state is None:
+        actor, recent = change._name, self.recent
+        if change.version == change.read:
+            if change.read and change._keys:
+                self.indexes.fill(actor, change._keys)
+        elif change.state is None:
             recent.records[actor] = None
-            recent.weight += OVERHEAD
-            self.head.records -= read > 0  # version 0: there was none
+            self.head.records -= change.read > 0  # version 0: there was none
             self.indexes.replace(actor, None)
             self.rows.delete(actor)
         else:
-            recent.records[actor] = epoch, version, state
-            recent.weight += OVERHEAD + len(state)
-            if not read:
+            recent.records[actor] = change.epoch, change.version, change.state
+            if not change.read:
                 self.head.records += 1
-            if recent.index_keys.get(actor) != keys:
-                self.indexes.replace(actor, keys)
-            if spaces:
+            if recent.index_keys.get(actor) != change._keys:
+                self.indexes.replace(actor, change._keys)
+            if change.spaces:
                 self.rows.apply(change)
-        if answers:
-            self._keep_answers(actor, answers)
-        if repeated:
-            self._keep_answers(actor, repeated)
-            if new := [(self._span, *answer) for answer in repeated.items() if delivery_of(answer[0]) is None]:
+        answers = change.answers
+        if change.repeated:
+            answers = {**answers, **change.repeated}
+            if new := [(self._span, *one) for one in change.repeated.items() if delivery_of(one[0]) is None]:
                 recent.repeated[actor] = [*self.repeated(actor), *new][-MOST_REPEATED:]
-        for name in cancelled:
+        for id in answers:
+            if "/" not in id or (delivery := delivery_of(id)) is None:
+                recent.results[id, actor] = self._span, self.head.index, answers[id]
+            elif failure_in(answers[id]) is None:  # a scheduled call keeps no answer: it is removed or retried
+                self._answered(*delivery)
+        for name in change.cancelled:
             self._cancel(actor, name)
-        for call in later:
+        for call in change._calls:
             self._cancel(actor, call[0])
             self.head.last_number += 1
             self.head.calls += 1
             self.first_due = min(self.first_due, call[4])
             recent.keep(actor, lite.RecordedCall(*call, self.head.last_number, at_ms=max(1, call[4])))
 
-    def _keep_answers(self, actor: str, answers: Mapping[str, str]) -> None:
-        """The answer to a scheduled call need not be kept: the call is removed or retried."""
-        recent, span, index = self.recent, self._span, self.head.index
-        for call, result in answers.items():
-            if "/" not in call or (delivery := delivery_of(call)) is None:
-                recent.results[call, actor] = span, index, result
-                recent.weight += OVERHEAD + len(result)
-            elif failure_in(result) is None:
-                self._answered(*delivery)
-
-    def _remember(self, transaction: str, result: str | None) -> None:
-        head, recent = self.head, self.recent
-        recent.results[transaction, ""] = self._span, head.index, result
-        recent.weight += OVERHEAD + len(result or "")
+    def _remember(self, transaction: str, result: str | None, actor: str = "") -> None:
+        self.recent.results[transaction, actor] = self._span, self.head.index, result
 
     def _claim(self, actor: str) -> None:
         """Begin a new life of the actor."""
         _, version, state = self.record(actor) or (0, 0, None)
         self.recent.records[actor] = self.head.index, version, state
-        self.recent.weight += OVERHEAD + len(state or b"")
+        self.recent.size += len(state or b"")
 
     def life(self, actor: str, epoch: int) -> Life | None:
         """Return the actor's current life, or None if it no longer has this epoch."""
@@ -403,7 +392,6 @@ class RecordsState(Layers):
             self.head.calls -= 1
             self.head.parked -= not call.at_ms
             self.recent.calls[number] = self.recent.numbers.setdefault(actor, {})[call.name] = None
-            self.recent.weight += OVERHEAD
 
     def _answered(self, number: int, due_ms: int) -> None:
         """Drop a scheduled call that was answered, or move it to its next time."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from binascii import crc32
-from functools import lru_cache
+from collections.abc import Callable
 
 from orbit_lite.codec.wire import varint
 from orbit_lite.converters._derived import Converter, Field
@@ -25,6 +25,7 @@ from orbit_lite.converters.records import (
 from orbit_lite.errors import ParseError, SerializationError
 from orbit_lite.model import Held, InvocationRequest, NodeId, Outcome, Tentative, Trail, TransactionContext, Wait
 from orbit_lite.model._limits import LONGEST_ID, extent_of
+from orbit_lite.model.records import Extent
 from orbit_proto.orbit import lite
 
 __all__ = [
@@ -90,23 +91,26 @@ class TransactedCallConverter:
         return request, forwards
 
 
-#: A client's name is long, and the same in all of its requests.
-_name_of = lru_cache(256)(varint)
+class ClientRequests:
+    """Writes a client's requests to one node. client, reads_fixed: as in its AttendResponse."""
 
+    def __init__(self, client: int, *, reads_fixed: bool) -> None:
+        self._long: Callable[[int], bytes] = struct.Struct("<Q").pack if reads_fixed else varint
+        in_call, in_commit, self._since = (b"\x51", b"\x21", b"\x59") if reads_fixed else (b"\x18", b"\x08", b"\x30")
+        self._in_call, self._in_commit = in_call + self._long(client), in_commit + self._long(client)
 
-def write_attempt_call(call: bytes, client: int, number: int) -> bytes:
-    """Return a client's TransactedCall. call: from `write_call`."""
-    return b"\x12%b%b\x18%b\x20%b" % (varint(len(call)), call, _name_of(client), varint(number))
+    def call(self, call: bytes, number: int) -> bytes:
+        """Return a TransactedCall. call: from `write_call`."""
+        return b"\x12%b%b\x20%b%b" % (varint(len(call)), call, varint(number), self._in_call)
 
+    def first_call(self, call: bytes, number: int, id: str, since: int) -> bytes:
+        """Return the TransactedCall that begins an attempt."""
+        beginning = _field(b"\x2a", id), self._in_call, self._since, self._long(since)
+        return b"\x12%b%b\x20%b%b%b%b%b" % (varint(len(call)), call, varint(number), *beginning)
 
-def write_beginning(id: str, since: int) -> bytes:
-    """Return the further fields of an attempt's first TransactedCall."""
-    return _field(b"\x2a", id) + b"\x30" + varint(since)
-
-
-def write_attempt_end(client: int, number: int, result: str) -> bytes:
-    """Return a CommitRequest."""
-    return b"\x08%b\x10%b%b" % (_name_of(client), varint(number), _field(b"\x1a", result))
+    def commit(self, number: int, result: str) -> bytes:
+        """Return a CommitRequest."""
+        return b"\x10%b%b%b" % (varint(number), _field(b"\x1a", result), self._in_commit)
 
 
 class HeldConverter(Converter[Held, lite.Held]):
@@ -138,7 +142,7 @@ class TransactedResultConverter:
 def _pack_held(held: Held) -> bytes:
     change = held.change
     try:
-        *extent, problem = (0, 0, 0, False, "") if change is None else extent_of(change)
+        *extent, problem = Extent() if change is None else extent_of(change)
         packed = b"" if change is None else pack_change(change, actor_to_text(change.actor))
         data = _HELD.pack(held.lock, held.turn, *extent) + pack_texts((str(held.home), held.flaw, problem)) + packed
     except UNWRITABLE as error:
@@ -152,7 +156,7 @@ def _unpack_held(data: bytes) -> Held:
     try:
         lock, turn, calls, rows, size, has_rows = _HELD.unpack_from(data)
         home, flaw, problem, packed = data[_HELD.size : -4].split(END, 3)
-        change = carry_change(packed, (calls, rows, size, has_rows, problem.decode())) if packed else None
+        change = carry_change(packed, Extent(calls, rows, size, has_rows, problem.decode())) if packed else None
         return Held(NodeId.parse(home.decode()), lock, change, turn, flaw.decode())
     except UNREADABLE as error:
         raise ParseError(f"cannot be read: {error!r}") from error

@@ -10,6 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from io import BytesIO
 from itertools import chain, repeat
 from typing import Any, Final, TypeAlias
@@ -49,6 +50,7 @@ _EXTRAS: Final = struct.Struct("<5i")
 _NO_EXTRAS: Final[tuple[Any, ...]] = {}, (), b"", (), {}
 #: Makes a named tuple of a plain one, in half the time of its constructor.
 named: Final = tuple.__new__
+_blank: Final[Callable[[], Change]] = partial(object.__new__, Change)
 #: When a scheduled call is due, and the size of its texts.
 _CALL: Final = struct.Struct("<Qi")
 #: is_cleared; the sizes of name, floor and header; how many rows.
@@ -103,7 +105,7 @@ def _pack_extras(change: Change) -> bytes:
 
 def unpack_change(read: Read) -> Change:
     """Read a packed change. Raises one of UNREADABLE."""
-    change = object.__new__(Change)
+    change = _blank()
     change.epoch, change.read, change.version, size, state, has_extras = _CHANGE.unpack(read(_CHANGE.size))
     texts = map(bytes.decode, read(size).split(END))
     change._name = next(texts)
@@ -117,7 +119,7 @@ def unpack_change(read: Read) -> Change:
 
 def carry_change(packed: bytes, extent: Extent) -> Change:
     """Return a packed change of which only the actor and the numbers are read. Raises one of UNREADABLE, ParseError."""
-    change = object.__new__(Change)
+    change = _blank()
     change.epoch, change.read, change.version, size, _, _ = _CHANGE.unpack_from(packed)
     change.actor = actor_from_text(packed[_CHANGE.size : _CHANGE.size + size].partition(END)[0].decode())
     change._carried = Carried(packed, extent, lambda: unpack_change(BytesIO(packed).read))
@@ -196,7 +198,7 @@ def change_from_proto(proto: lite.RecordChange) -> Change:
 
 def stored_from_proto(proto: lite.RecordChange) -> Change:
     """Return a change as `unpack_change` does. Raises ValueError for a key without a value."""
-    change, get = object.__new__(Change), vars(proto).get  # reading an absent list creates it
+    change, get = _blank(), vars(proto).get  # reading an absent list creates it
     change._name, change.epoch, change.read, change.version = proto.actor, proto.epoch, proto.read, proto.version
     change.state, change._keys, change.cancelled = proto.state, proto.index_keys, tuple(get("cancelled", ()))
     change.answers, change.repeated = _paired(get("answers", ())), _paired(get("repeated", ()))

@@ -336,7 +336,8 @@ class FrameReader:
             last.ends = ends
         else:
             events.append(DataReceived(stream, data, size, ends))
-            self._requests.pop(stream.id, None)  # later DATA must come after this event
+            if self._requests:
+                self._requests.pop(stream.id, None)  # later DATA must come after this event
 
     def _check_not_open(self, stream_id: int, what: str) -> None:
         """Raise ConnectionFault for a frame on a stream that is not open, unless we reset it shortly before."""

@@ -130,9 +130,9 @@ def extent_of(change: Change) -> Extent:
     if change.later:
         size += _bytes([call.arguments for call in change.later])
     if not (change.spaces or change.index_keys):
-        return len(change.later), 0, size, False, ""
+        return Extent(len(change.later), 0, size)
     rows, in_rows = rows_in([change])
-    return len(change.later), rows, size + in_rows, True, change_problem(change)
+    return Extent(len(change.later), rows, size + in_rows, True, change_problem(change))
 
 
 def transaction_problem(transaction: ChangeSet) -> str:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import lru_cache, total_ordering
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar
 
 from orbit_lite.errors import ParseError, quote
 
@@ -29,6 +29,8 @@ __all__ = [
     "StringKey",
     "TransactionId",
 ]
+
+_Kind = TypeVar("_Kind")
 
 DEFAULT_NAMESPACE = "default"
 NO_KEY_TEXT = "no-key"
@@ -50,8 +52,28 @@ def _check_text(what: str, text: object) -> None:
             raise ParseError(f"{what} {quote(text)!r}: surrogates have no UTF-8 form") from None
 
 
+class _Hashed:
+    """Slots for cached hashes. They are not fields, because string hashes differ between processes.
+
+    Each call looks up its actor and its nodes many times. So `__hash__` is the slot `_hash`, with a built-in method.
+    """
+
+    __slots__ = ("_checksum", "_hash", "_node_fields")
+
+    _checksum: int
+    _node_fields: tuple[str, str]
+
+
+def _hashed(cls: type[_Kind]) -> type[_Kind]:
+    """Complete a dataclass that is `_Hashed`. Its copies and pickles go through `__init__`, which fills the slot."""
+    cls.__hash__ = vars(_Hashed)["_hash"]  # type: ignore[method-assign]
+    cls.__setstate__ = lambda self, state: self.__init__(*state)  # type: ignore[attr-defined]
+    return cls
+
+
+@_hashed
 @dataclass(frozen=True, slots=True, order=True)
-class NodeId:
+class NodeId(_Hashed):  # noqa: PLW1641  # see `_hashed`
     """A cluster member: a key that is unique within a namespace.
 
     Text form (Orbit-RS Display): `(namespace:key)`. The key may contain ':', the namespace may not. Peers may wrap the
@@ -72,6 +94,8 @@ class NodeId:
             raise ParseError(f"node id: namespace {quote(self.namespace)!r} may not contain ':' or begin with '('")
         if self.key.endswith(")"):
             raise ParseError(f"node id: key {quote(self.key)!r} may not end with ')'")
+        object.__setattr__(self, "_hash", self.key.__hash__)
+        object.__setattr__(self, "_node_fields", (self.key, self.namespace))
 
     @classmethod
     def new(cls, key: str, namespace: str = DEFAULT_NAMESPACE) -> NodeId:
@@ -94,14 +118,12 @@ class NodeId:
     def __str__(self) -> str:
         return f"({self.namespace}:{self.key})"
 
-    # For speed: the dataclass's own two methods make tuples, and each forwarded call looks its node up several times.
-    def __hash__(self) -> int:
-        return hash(self.key)
-
+    # For speed: the dataclass's own method makes two tuples each time.
     def __eq__(self, other: object) -> bool:
-        if type(other) is not NodeId:
+        try:
+            return self._node_fields == other._node_fields  # type: ignore[attr-defined,no-any-return]
+        except AttributeError:
             return NotImplemented
-        return self.key == other.key and self.namespace == other.namespace
 
 
 #: Results are cached, because the messages of a cluster name the same few nodes. Longer texts are not, so that a peer
@@ -253,28 +275,13 @@ class NoKey(Key):
         return NO_KEY_TEXT
 
 
-class _Hashed:
-    """Slots for cached hashes. They are not fields, because string hashes differ between processes."""
-
-    __slots__ = ("_checksum", "_hash")
-
-    _hash: int
-    _checksum: int
-
-
+@_hashed
 @dataclass(frozen=True, slots=True, order=True)
 class AddressableReference(_Hashed):
     """An actor: its type and its key. Text form: `type:key`."""
 
     addressable_type: str
     key: Key
-
-    def __hash__(self) -> int:
-        try:
-            return self._hash
-        except AttributeError:  # it was copied or unpickled
-            self.__post_init__()
-            return self._hash
 
     def checksum(self) -> int:
         """Return the CRC-32 of the text form, which is the same in all processes."""
@@ -290,8 +297,7 @@ class AddressableReference(_Hashed):
             raise ParseError("addressable reference: the type is empty")
         if not isinstance(self.key, Key):
             raise ParseError(f"addressable reference: key {self.key!r} is not a Key; write AddressableReference.of(…)")
-        # Each call looks up its actor several times.
-        object.__setattr__(self, "_hash", hash((self.addressable_type, self.key.value)))
+        object.__setattr__(self, "_hash", hash((self.addressable_type, self.key.value)).__index__)
 
     @classmethod
     def of(cls, addressable_type: str, key: Key | str | int | None = None) -> AddressableReference:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model._rows import IndexKey, Page, Question, Space, SpaceChange, unpack_index_keys
@@ -105,9 +105,14 @@ class Life:
     index_keys: Sequence[IndexKey] = ()
 
 
-#: What the limits need to know of a change: its scheduled calls, rows and bytes; whether it has spaces or index keys,
-#: and why the store cannot take these.
-Extent: TypeAlias = tuple[int, int, int, bool, str]
+class Extent(NamedTuple):
+    """What the limits need to know of a change. has_rows: or index keys. problem: why the store cannot take these."""
+
+    calls: int = 0
+    rows: int = 0
+    size: int = 0
+    has_rows: bool = False
+    problem: str = ""
 
 
 class Carried(NamedTuple):

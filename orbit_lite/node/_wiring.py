@@ -76,6 +76,7 @@ class Wiring(Generic[_Hosting]):
                 directory._carry = records._place
                 if self.hosting.count == 1:  # only shard 0 applies the log
                     ownership.claim_early, ownership.drop_claim = records._claim_early, records._drop_claim
+                    ownership.take_claim = records._take_claim
         #: The parts that start before the node's actors, and stop after them.
         self.foundation = [*([] if raft is None else [raft.part]), *membership.foundation, storage.part]
         if raft is not None and fallback is not None:

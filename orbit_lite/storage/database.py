@@ -37,6 +37,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import chain
+from operator import itemgetter
 from pathlib import Path
 from threading import RLock
 from typing import Any, Final, NoReturn
@@ -127,7 +128,7 @@ class Transaction:
                 self.connection.execute("INSERT INTO entries VALUES (?, ?, ?, ?, ?)", some[0])
             else:
                 self.connection.execute(_INSERT_MANY, [*chain(*some), *[0] * 5 * (_ROWS_AT_ONCE - len(some))])
-        self.data_bytes += sum(len(row[3]) for row in rows)
+        self.data_bytes += sum(map(len, map(itemgetter(3), rows)))
 
 
 def exists(folder: Path) -> bool:
@@ -296,10 +297,13 @@ class Database:
     def _append(self, rows: Sequence[EntryRow], hard_state: HardState) -> None:
         """Write entries that follow the last one, to the tail if they fit. Otherwise like `transaction`."""
         with self.lock:
-            self.settle()
+            self.check()
+            if not self._is_settled:
+                self.settle()
             state = self.state
             last, digest = (rows[-1][0], rows[-1][4]) if rows else (state.last, state.last_checksum)
-            state = state._replace(number=state.number + 1, hard_state=hard_state, last=last, last_checksum=digest)
+            head = state.number + 1, state.store_id, hard_state, state.base, state.base_checksum, last, digest
+            state = tuple.__new__(State, head + state[len(head) :])  # `_replace` takes several times as long
             try:
                 if self._tail is not None and self._tail.add(self._digest, body := self._text.dump(state), rows):
                     self._note(state, checksum(body))

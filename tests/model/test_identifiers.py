@@ -1,6 +1,8 @@
 from __future__ import annotations
 
+import copy
 import itertools
+import pickle
 import uuid
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
@@ -300,3 +302,9 @@ def test_identifiers_are_immutable_and_take_no_other_attributes(value: object) -
     assert not hasattr(value, "__dict__")
     with pytest.raises((AttributeError, TypeError)):
         value.key = "other"  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize("value", [NodeId("a", "b"), AddressableReference.of("Account", 7)])
+def test_copies_and_pickles_are_found_in_a_dict(value):
+    for same in (copy.copy(value), copy.deepcopy(value), pickle.loads(pickle.dumps(value))):  # noqa: S301
+        assert {value: 1}[same] == 1

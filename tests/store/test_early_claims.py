@@ -62,3 +62,16 @@ async def test_an_unused_claim_deletes_no_state() -> None:
     (await claimed_early(here))._drop_claim(ACTOR)
     await here.drain(10)
     assert (await there.claim(ACTOR)).state == b"after the claim"
+
+
+async def test_a_claim_is_taken_without_waiting_only_once_and_while_it_is_the_latest() -> None:
+    _, here, there = two_nodes()
+    here._claim_early(ACTOR)
+    assert here._take_claim(ACTOR) is None, "it is not decided"
+    await here.drain(10)
+    assert here._take_claim(ACTOR).epoch == 1
+    assert here._take_claim(ACTOR) is None
+    here._claim_early(ACTOR)
+    await here.drain(10)
+    await there.claim(ACTOR)
+    assert here._take_claim(ACTOR) is None

@@ -412,3 +412,18 @@ async def test_a_busy_journal_waits_briefly_for_changes_that_keep_coming(
     assert journal.index - before == entries
     await journal.close()
     machine.close()
+
+
+@virtual_time
+@pytest.mark.parametrize(("returning", "waited"), [(8, 0.0008), (5, 0.003)])
+async def test_a_journal_waits_for_a_crowd_until_it_is_back_and_briefly_if_it_is_not(returning, waited) -> None:
+    machine, now = RecordsMachine(), asyncio.get_running_loop().time
+    journal = Journal(SlowLog(machine), machine, name="n1/1", clock=lambda: 0)
+    life, *_ = await asyncio.gather(*map(journal.claim, [ALICE, *(AddressableReference.of("A", n) for n in range(7))]))
+    before, began, commits = journal.index, now(), []
+    for read in range(returning):
+        commits.append(journal.commit(ChangeSet([change(ALICE, life.epoch, read, b"x")])))
+        await asyncio.sleep(0.0001)
+    await asyncio.gather(*commits)
+    assert journal.index - before == 1
+    assert now() - began == pytest.approx(waited + 0.001, abs=0.0002)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import logging
+from contextvars import Context
 from typing import TYPE_CHECKING
 from weakref import proxy
 
@@ -29,6 +30,7 @@ from orbit_lite.errors import (
     UniqueViolation,
     quote,
 )
+from orbit_lite.model import Life
 
 if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
@@ -77,16 +79,20 @@ class Lifecycle:
     def open(self, opener: ActorCall | None) -> None:
         """Create and activate the instance. opener: the triggering call, to detect cycles through `on_activate`."""
         self._mailbox.begin()
+        claimed = None
         if self._mailbox.is_moving:
             self._close(Moved("the actor has moved"))
         elif self._cell.epoch and not self._cell.may_run():
             self._close(LeaseExpired(f"node {self._around.node_id} may not run the actor any more"))
-        elif self._type.activates or self._type.state is not None:
+        elif self._type.activates or (self._type.state is not None and (claimed := self._claimed()) is None):
             self._activation = self._around.spawn(self._activate(opener), f"activate {self._cell.reference}")
             self._activation.add_done_callback(self._activation_ended)
         else:
             try:
-                self._make()
+                if claimed is None:
+                    self._make(None)
+                else:
+                    Context().run(self._make, claimed)  # outside of the opener's transaction
             except (KeyboardInterrupt, GeneratorExit):
                 self._close(_leaving())
                 raise
@@ -101,12 +107,21 @@ class Lifecycle:
             self._mailbox.begin()
             self._close(_leaving())
 
-    def _make(self) -> None:
+    def _claimed(self) -> Life | None:
+        """Return the life of a new actor whose claim came with its home, unless it has to wait for its indexes."""
+        if self.is_outdated or self._around.queries.keys_of(self._type.name, None) is not None:
+            return None
+        return self._around.ownership.take_claim(self._cell.reference)
+
+    def _make(self, claimed: Life | None) -> None:
         around = self._around
         self._cell.instance = self._type.make()
         self._cell.instance.context = ActorContext(
             self._cell.reference, around.node_id, around.caller, self.reactivate, epoch=self._cell.epoch or None
         )
+        if claimed is not None and self._type.state is not None and around.records is not None:
+            self._cell.instance.context._registry = around.registry
+            self._cell.durable = DurableTurn(self._cell, self._type.state, claimed, around.records)
 
     async def _activate(self, opener: ActorCall | None) -> None:
         actor_type, around, claimed = self._type, self._around, None
@@ -114,16 +129,14 @@ class Lifecycle:
             try:
                 while claimed is None or self.is_outdated:
                     self.is_outdated = False
-                    claimed = actor_type.state, await around.records.claim(self._cell.reference), around.records
+                    claimed = await around.records.claim(self._cell.reference)
             except OrbitError as error:
                 self._close(error)
                 return
         hook = self._enter_hook("on_activate", opener)
         try:
-            self._make()
-            if claimed is not None:
-                self._cell.instance.context._registry = around.registry
-                self._cell.durable = DurableTurn(self._cell, *claimed)
+            self._make(claimed)
+            if self._cell.durable is not None:
                 hook.hold = self._cell.durable.turns.hold
                 if self._cell.durable.turns.activation.keys is not None:
                     await (

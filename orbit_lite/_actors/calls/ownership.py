@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from orbit_lite.errors import LeaseExpired, quote
-from orbit_lite.model import AddressableReference, Homes, NodeId
+from orbit_lite.model import AddressableReference, Homes, Life, NodeId
 from orbit_lite.model.shards import node_of
 
 __all__ = ["Ownership"]
@@ -31,6 +31,7 @@ class Ownership:
         self.next_home: Callable[[AddressableReference], NodeId | None] = lambda _: None
         #: Set if one log has both the homes and the records; see `Journal._claim_early`.
         self.claim_early: Callable[[AddressableReference], None] = lambda _: None
+        self.take_claim: Callable[[AddressableReference], Life | None] = lambda _: None
         self.drop_claim: Callable[[AddressableReference], None] = lambda _: None
         self._used_up: dict[AddressableReference, int] = {}
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_lite._actors.transactions.coordinator import State
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import ANSWERS_KEPT, Change, Records, TransactionContext, TransactionEnd, TransactionView
+from orbit_lite.model._actor_text import actor_to_text
 
 if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
@@ -126,9 +127,9 @@ class Locks:
         if (holding := self._remove(attempt)) is None:
             return
         self._usual *= 1.05 if asyncio.get_running_loop().time() - holding.began > self._usual else 0.95
-        by_actor = {change.actor: change for change in changes}
+        by_actor = {change._name or actor_to_text(change.actor): change for change in changes}
         for cell in holding.cells:
-            cell.unlock(attempt, by_actor.get(cell.reference))
+            cell.unlock(attempt, by_actor.get(actor_to_text(cell.reference)))
 
     def _remove(self, attempt: TransactionContext) -> _Holding | None:
         attempts = self._held.get(attempt.id, {})

@@ -14,7 +14,7 @@ when a method raises.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from orbit_lite._actors.queries.filler import ActorKeys
 from orbit_lite._actors.turns.buffer import NO_CHANGES, WriteBuffer
@@ -33,13 +33,13 @@ class Activation:
     __slots__ = (
         "_kept",
         "_later",
-        "_repeated",
         "_totals",
         "actor",
         "answers",
         "buffer",
         "epoch",
         "keys",
+        "repeated",
         "saved",
         "state",
         "version",
@@ -64,7 +64,7 @@ class Activation:
         #: Answers that the next change saves besides its own; see `DurableTurn.within_turn`.
         self.answers = _NOTHING
         self._kept = 0  # this many are from successful calls
-        self._repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
+        self.repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
 
     @property
     def has_changed(self) -> bool:
@@ -139,7 +139,7 @@ class Activation:
             self.actor, self.epoch, self.version, version, self.state, answers, repeated, later, cancelled, spaces, keys
         )
 
-    def accept(self, change: Change, *, now: float) -> None:
+    def accept(self, change: Change, *, now: Callable[[], float]) -> None:
         """Build on a change that is on its way to the log. If it gets lost, the activation ends."""
         self.version, self.answers = change.version, _NOTHING
         self.saved = self.state = change.state
@@ -150,14 +150,14 @@ class Activation:
         if change.state is not None and self.buffer.kept:
             self.buffer.accept(change.version)
         if change.repeated:
-            self._repeated.update({call: (now, answer) for call, answer in change.repeated.items()})
-            oldest = now - ANSWERS_KEPT
-            while len(self._repeated) > MOST_REPEATED or next(iter(self._repeated.values()))[0] < oldest:
-                del self._repeated[next(iter(self._repeated))]
+            self.repeated.update({call: (now(), answer) for call, answer in change.repeated.items()})
+            oldest = now() - ANSWERS_KEPT
+            while len(self.repeated) > MOST_REPEATED or next(iter(self.repeated.values()))[0] < oldest:
+                del self.repeated[next(iter(self.repeated))]
 
     def answer(self, call: str) -> str | None:
         """Return the answer to a call that came more than once; None: it is new, or came once."""
-        told = self._repeated.get(call)
+        told = self.repeated.get(call)
         return None if told is None else told[1]
 
     def __repr__(self) -> str:

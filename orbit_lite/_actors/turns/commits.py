@@ -91,7 +91,7 @@ class Commits:
         """Build on a change that is committed, or on its way."""
         if self.feed is not None:
             self.feed.note(change, self.last, self._state.last_events)
-        self._activation.accept(change, now=self._host.loop.time())
+        self._activation.accept(change, now=self._host.loop.time)
         if change.state is None or prepared_state(change.state) is not None:
             self._state.clear()
             self._activation.buffer.forget()

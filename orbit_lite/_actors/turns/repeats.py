@@ -70,4 +70,4 @@ class Repeats:
         if (parts := _NUMBERED(call_id)) is None or (caller := parts[1]) not in self._highest:
             return {}
         highest = self._highest[caller] = max(self._highest[caller], int(parts[2]))
-        return {NOTE + caller: str(highest)}
+        return {NOTE + caller: f"{highest}"}

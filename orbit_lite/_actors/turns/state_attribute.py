@@ -68,8 +68,11 @@ class StateAttribute:
 
     def get(self, instance: Any, default: object = _ABSENT) -> Any:
         """Return the instance's state, or else the default. Raises AttributeError if there is neither."""
-        if self._is_in_dict and "state" in (own := instance.__dict__):
-            return own["state"]
+        if self._is_in_dict:
+            try:
+                return instance.__dict__["state"]
+            except KeyError:
+                pass
         try:
             return self._default(instance, type(instance))
         except AttributeError:

@@ -86,7 +86,7 @@ class DurableTurn:
 
     def _is_new(self, call: ActorCall, method: Method) -> bool:
         """Return whether a call with an id may run without a look at the kept answers."""
-        is_first = not call.attempt and self._activation.answer(call.id) is None
+        is_first = not call.attempt and call.id not in self._activation.repeated
         return is_first and (method.is_read_only or self._repeats.is_new(call.id))
 
     async def run(self, call: ActorCall, method: Method | None, work: Awaitable[object]) -> object:

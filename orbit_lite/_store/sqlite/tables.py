@@ -20,6 +20,7 @@ from binascii import crc32
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, nullcontext
 from dataclasses import fields
+from itertools import chain, product
 from operator import add
 from pathlib import Path
 from typing import Any, Final
@@ -137,8 +138,11 @@ class SqliteTables(RowTables):
         return () if row is None else [(span, call, result) for span, call, result in json.loads(row[0])]
 
     def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
-        query = "SELECT span, entry, result FROM results WHERE call = ? AND actor = ? AND span IN"
-        rows = self._reader.execute(f"{query} ({','.join('?' * len(spans))})", (call, actor, *spans)).fetchall()
+        query = "SELECT span, entry, result FROM results WHERE call = ? AND actor = ? AND span = ?"
+        values = [*chain(*product([call], [actor], spans))]
+        rows = self._reader.execute(
+            " UNION ALL ".join([query] * len(spans)), values
+        ).fetchall()  # IN would build a table
         return max(rows, default=None)
 
     def number(self, actor: str, name: str) -> int | None:

@@ -189,8 +189,9 @@ class DirectoryMachine:
     def _place_all(self, index: int, homes: Sequence[str]) -> None:
         """Apply a `Place` for each actor and the node after it, from an entry of the machine "actors"."""
         self.index = index
-        for actor, node in zip(homes[::2], homes[1::2], strict=True):
-            self._place(actor_from_text(actor), NodeId.parse(node))
+        texts = iter(homes)
+        for actor in texts:
+            self._place(actor_from_text(actor), NodeId.parse(next(texts)))
 
     def _begin_anew(self, index: int) -> None:
         """Forget the nodes and homes of the cluster whose log was restored. index: of the entry that says so."""
@@ -265,10 +266,10 @@ class DirectoryMachine:
             return known
         if (record := self._nodes.get(node_id)) is None:
             return Refused(Refusal.INELIGIBLE, f"{node_id} is not registered")
-        status, types = record.info.status, record.info.capabilities.addressable_types
+        status, types = (info := record.info).status, info.capabilities.addressable_types
         if status is not NodeStatus.ACTIVE or reference.addressable_type not in types:
             return Refused(Refusal.INELIGIBLE, f"{node_id} is {status.name} and hosts {types}")
-        limit = record.info.capabilities.max_addressables
+        limit = info.capabilities.max_addressables
         if limit is not None and len(self._on_node.get(node_id, ())) >= limit:
             self._tell(NodeFull(self.index, node_id))
             return Refused(Refusal.INELIGIBLE, f"{node_id} hosts its limit of {limit} actors")

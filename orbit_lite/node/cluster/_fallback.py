@@ -277,6 +277,9 @@ class FallbackJournal(HoldingJournal):
         if not self._fallback.is_on:
             super()._claim_early(actor)
 
+    def _take_claim(self, actor: AddressableReference) -> Life | None:
+        return None if self._fallback.check() else super()._take_claim(actor)
+
     async def answer(self, actor: AddressableReference, call: str) -> str | None:
         return await self._only_here(super().answer, actor, call)
 

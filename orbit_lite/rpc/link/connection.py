@@ -374,10 +374,7 @@ class Connection(asyncio.BufferedProtocol):
             self._expiry.add(exchange, expires)
         if not self.is_hurried and self._keep_alive is not None:
             self._keep_alive.hurry(self)
-        if not outbox.is_answering and len(self.streams) == 1 and outbox.turn is None and not outbox.is_busy:
-            outbox.flush()  # nothing else is in flight, and this call sends nothing more
-        else:
-            outbox.sent()
+        outbox.sent(is_last=True)
         return exchange
 
     def _exchanges(self) -> list[Exchange]:

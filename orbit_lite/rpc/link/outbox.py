@@ -94,14 +94,17 @@ class Outbox:
             self._hush.stop()
             self._hush = None  # breaks the reference cycle
 
-    def sent(self, weight: int = CALL) -> None:
-        """Note that a call has added to the output."""
+    def sent(self, weight: int = CALL, *, is_last: bool = False) -> None:
+        """Note that a call has added to the output. is_last: it sends nothing more."""
         if self.is_answering:
             self._unsent += weight
             if self._unsent >= BATCH:
                 self.flush()
             return
         if self.turn is None:
+            if is_last and not self.is_busy and len(self._streams) == 1:  # nothing else is in flight
+                self.flush()
+                return
             self.turn = self._loop.call_soon(self._end_turn)
             self._has_flushed = False
         self._unsent += weight

@@ -305,7 +305,7 @@ class Stream:
         if not FAST or connection.outbox.is_paused or not connection.h2.reply(self.h2.id, head, data, tail):
             return False
         self._send_ended = True
-        connection.outbox.sent()
+        connection.outbox.sent(is_last=True)
         return True
 
     def send_now(self, data: bytes, is_alone: bool = False) -> bool:

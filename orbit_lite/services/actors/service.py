@@ -94,7 +94,11 @@ class ActorsService(lite.ActorsBase):
             _check_spare(request, timeout)
             pass_on = partial(self._fetch, data)
             value = await self._handler.handle(
-                request, source=self._source(), attempts=forwards, timeout=timeout, pass_on=pass_on
+                request,
+                source=None if is_usual else self._source(),
+                attempts=forwards,
+                timeout=timeout,
+                pass_on=pass_on,
             )
         except OrbitError as error:
             raise for_caller(error)  # noqa: B904  # it is the same error

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AbstractContextManager
 
 from orbit_lite._actors.transactions.driver import LocalRun, Transactions
 from orbit_lite.converters.actors import read_call
@@ -49,7 +49,8 @@ _AFTERWARDS = 30.0
 class _Client:
     """A connected client. runs: its attempts, by number. may_leave: done once the node stops coordinating."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: int) -> None:
+        self.name = name
         self.runs: dict[int, LocalRun] = {}
         self._ends: dict[int, float] = {}  # when each attempt expires unless the client sends a request
         self._undone: dict[int, None] = {}  # the last attempts whose end overtook their beginning
@@ -87,14 +88,12 @@ class _Client:
         return run
 
 
-@contextmanager
-def _telling_aborts() -> Iterator[None]:
-    """Let the caller know that an abort has changed nothing: by its status alone, the request may have taken effect."""
-    try:
-        yield
-    except TransactionAborted as error:
-        for_caller(error)
-        raise
+class _TellingAborts(AbstractContextManager[object, None]):
+    """Lets the caller know that an abort has changed nothing: by its status alone, it may have taken effect."""
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if isinstance(error, TransactionAborted):
+            for_caller(error)
 
 
 class TransactionsService(ClosingService, lite.TransactionsBase):
@@ -141,10 +140,10 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     async def attend(self, attend_request: lite.AttendRequest) -> AsyncGenerator[lite.AttendResponse, None]:
         """Coordinate a client's attempts until it leaves, then roll back those still open."""
         self._refuse_if_draining()
-        name, client = secrets.randbits(63), _Client()
-        self._clients[name] = client
+        name = secrets.randbits(63)
+        client = self._clients[name] = _Client(name)
         try:
-            yield lite.AttendResponse(name, time.time_ns() // 1_000_000, may_roll_back_late=True)
+            yield lite.AttendResponse(name, time.time_ns() // 1_000_000, may_roll_back_late=True, reads_fixed=True)
             while not (await asyncio.wait([client.may_leave], timeout=_LOOK))[0]:
                 for number in client.silent():
                     await self._end(client, number)
@@ -162,12 +161,12 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def begin(self, begin_request: lite.BeginRequest) -> lite.TransactionOutcome:
         """Begin an attempt of a transaction that its caller has named, or return the outcome if it has committed."""
-        state = fields(begin_request)
+        state, number, since = fields(begin_request), begin_request.number, begin_request.since
         if (client := self._clients.get(uint64(state, "client"))) is None:
             raise ClusterError("the node has lost the client meanwhile", retryable=True)
-        with _telling_aborts():
+        with _TellingAborts():
             run = await self._begin(
-                client, text(state, "id", MAX_ID), begin_request, is_named=True, first=begin_request.first
+                client, text(state, "id", MAX_ID), number, since, is_named=True, first=begin_request.first
             )
         if isinstance(run, Outcome):
             return OutcomeConverter.to_proto(run)
@@ -178,13 +177,13 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         self,
         client: _Client,
         name: str,
-        request: lite.BeginRequest | lite.TransactedCall,
+        number: int,
+        since: int,
         *,
         is_named: bool,
         first: int | None = None,
     ) -> LocalRun | Outcome:
         self._refuse_if_draining()
-        number, since = request.number, request.since
         ids = Ids(name, *self._caller())
         id = await ids.committed(self._transactions) or ids.saved[0] if is_named else None
         run = await self._transactions.begin(id, since or None, name=ids.saved[-1], first=first)
@@ -196,7 +195,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                 if await ids.committed(self._transactions) or (await run.nest(ids.own, None)).is_committed:
                     raise ClusterError(f"transaction {quote(name)} has committed meanwhile", retryable=True)
                 run._aliases = [ids.own]
-            self._client(request.client).check(number)  # only now: the client may have left during the record lookup
+            self._client(client.name).check(number)  # only now: the client may have left during the record lookup
         except BaseException:
             await run.abandon()
             raise
@@ -208,7 +207,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         deadline = current_deadline()
         timeout = None if deadline is None else deadline.remaining()
         try:
-            if transacted_call.client:
+            if transacted_call.fixed_client or transacted_call.client:
                 result = await self._call_for_client(transacted_call, timeout)
             else:
                 check_node(current_call())
@@ -226,10 +225,12 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         return reply
 
     async def _call_for_client(self, sent: lite.TransactedCall, timeout: float | None) -> JsonText:
-        client, number, name = self._client(sent.client), sent.number, sent.id and text(fields(sent), "id", MAX_ID)
+        client, number = self._client(sent.fixed_client or sent.client), sent.number
+        name = sent.id and text(fields(sent), "id", MAX_ID)
+        since = sent.fixed_since or sent.since
         call, _ = read_call(sent.call)
         call = check_invocation(call, self._allow)
-        run = await self._begin(client, name, sent, is_named=sent.is_named) if name else client.find(number)
+        run = await self._begin(client, name, number, since, is_named=sent.is_named) if name else client.find(number)
         if isinstance(run, Outcome):
             raise TransactionAborted(f"transaction {quote(name)} has committed before", retryable=True)
         client.keep(number, timeout)
@@ -242,7 +243,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     async def nest(self, nest_request: lite.NestRequest) -> lite.TransactionOutcome:
         """Begin or end a nested transaction within an attempt of a client, or of an actor on another node."""
         state = fields(nest_request)
-        with _telling_aborts():
+        with _TellingAborts():
             if uint64(state, "client"):
                 run = self._client(nest_request.client).find(nest_request.number)
             else:
@@ -265,8 +266,8 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def commit(self, commit_request: lite.CommitRequest) -> lite.TransactionOutcome:
         """Commit what an attempt has done."""
-        with _telling_aborts():
-            client, number = self._client(commit_request.client), commit_request.number
+        with _TellingAborts():
+            client, number = self._client(commit_request.fixed_client or commit_request.client), commit_request.number
             try:
                 outcome = await (run := client.find(number)).commit(commit_request.result)
             finally:
@@ -281,7 +282,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
 
     async def roll_back(self, roll_back_request: lite.RollBackRequest) -> lite.RollBackResponse:
         """Undo what an attempt has done."""
-        with _telling_aborts():
+        with _TellingAborts():
             client, number = self._client(roll_back_request.client), roll_back_request.number
             try:
                 if (run := client.runs.get(number)) is not None:

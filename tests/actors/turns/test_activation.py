@@ -17,7 +17,7 @@ def test_a_change_builds_on_the_version_that_was_read() -> None:
     alice.keep(b"new")
     first = alice.change({"id": "1"})
     assert first == Change(ALICE, 7, 3, 4, b"new", {"id": "1"})
-    alice.accept(first, now=0.0)
+    alice.accept(first, now=float)
     alice.keep(b"newer")
     assert alice.change() == Change(ALICE, 7, 4, 5, b"newer")
 
@@ -41,5 +41,5 @@ def test_the_answers_of_repeated_calls_are_kept_for_their_time() -> None:
     alice = life(repeated={"a": "1"})
     assert alice.answer("a") == "1"
     for now, call in ((1.0, "b"), (ANSWERS_KEPT + 0.5, "c")):
-        alice.accept(alice.change(repeated={call: "2"}), now=now)
+        alice.accept(alice.change(repeated={call: "2"}), now=lambda now=now: now)
     assert [alice.answer(call) for call in "abc"] == [None, "2", "2"]

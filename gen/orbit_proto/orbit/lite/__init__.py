@@ -5070,6 +5070,7 @@ class AttendResponse(_orbit.Message):
     client: int = _orbit.field(1, 'uint64')
     now: int = _orbit.field(2, 'uint64')
     may_roll_back_late: bool = _orbit.field(3, 'bool')
+    reads_fixed: bool = _orbit.field(4, 'bool')
 
 
 @_orbit.message('orbit.lite.BeginRequest')
@@ -5114,6 +5115,8 @@ class TransactedCall(_orbit.Message):
     is_named: bool = _orbit.field(7, 'bool')
     reads_rows: bool = _orbit.field(8, 'bool')
     reads_packed: bool = _orbit.field(9, 'bool')
+    fixed_client: int = _orbit.field(10, 'fixed64')
+    fixed_since: int = _orbit.field(11, 'fixed64')
 
 
 @_orbit.message('orbit.lite.TransactedResult')
@@ -5149,6 +5152,7 @@ class CommitRequest(_orbit.Message):
     client: int = _orbit.field(1, 'uint64')
     number: int = _orbit.field(2, 'uint64')
     result: str = _orbit.field(3, 'string')
+    fixed_client: int = _orbit.field(4, 'fixed64')
 
 
 @_orbit.message('orbit.lite.RollBackRequest')

@@ -78,11 +78,11 @@ class Backend:
 
         A call that later ones have overtaken, such as a long poll, says nothing about the endpoint.
         """
-        if now - latency < self._newest_start or (not is_complete and latency <= self.latency):
+        if (start := now - latency) < self._newest_start or (not is_complete and latency <= self.latency):
             return
-        self._newest_start = now - latency
+        self._newest_start = start
         self._has_succeeded |= is_complete
-        if now - latency < self._latency_until:
+        if start < self._latency_until:
             latency = self.latency + _SMOOTHING * (latency - self.latency)
         self.latency = latency
         self._latency_until = now + min(_LONGEST_MEMORY, _SHORTEST_MEMORY + _MEMORY * latency)

@@ -137,8 +137,9 @@ class Member(Backend):
             return
         if error is not None and was_shed(error):
             self._note_shed(now)
-        config = self.pooled.admission.config
-        if error is not None and (self._group.rules.outliers.counts_all_errors or is_fault(error, config)):
+        if error is not None and (
+            self._group.rules.outliers.counts_all_errors or is_fault(error, self.pooled.admission.config)
+        ):
             self.failures += 1
             if self.ejection.is_open:
                 self.ejection.failed(started, now, random.random())
