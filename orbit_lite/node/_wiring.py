@@ -101,6 +101,7 @@ class Wiring(Generic[_Hosting]):
             node.registry,
             node.actors.invoke,
             self.records,
+            self._deliveries,
             check_clock=node._check_clock,
             members=self.homes.members,
             is_held=lambda: self.raft is not None and self.raft.holds_calls,
@@ -111,7 +112,7 @@ class Wiring(Generic[_Hosting]):
         storage, raft = self.storage, self.raft
         held = raft._last_held_call if raft is not None and storage.store is raft.records else lambda: None
         node.actors._workflows.courier.is_held = lambda: held() is not None
-        deliveries = Deliveries(
+        deliveries = self._deliveries = Deliveries(
             self.records,
             storage.store,
             leads=lambda: storage.leads() and (raft is None or not raft.holds_calls or held() is not None),

@@ -97,7 +97,7 @@ class Ticket(NamedTuple):
 
 
 def mark_time(workflow: Method) -> int:
-    """Return the time of the scheduled calls that mark a workflow's queued runs; see `audit`."""
+    """Return the time of the scheduled calls that mark a workflow's queued runs; see `scheduled.audit`."""
     return QUEUED_RUN_DUES[crc32(workflow.label.encode())]
 
 

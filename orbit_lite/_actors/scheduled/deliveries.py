@@ -23,9 +23,9 @@ from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, StoredCall
 from orbit_lite.background import Tasks
-from orbit_lite.converters.records import actor_from_text
+from orbit_lite.converters.records import actor_from_text, call_from_proto
 from orbit_lite.errors import AddressableNotFound, Executed, InvocationFailed, OrbitError, OverloadedError
-from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest
+from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest, LaterCall
 from orbit_lite.model._retries import SCHEDULED_ATTEMPTS, scheduled_pause
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_id
@@ -287,6 +287,19 @@ class Deliveries:
             stored = await self._store.read(partial(RecordsState.call, number=number))
             if stored is None or not _keeps_failing(stored[1]):
                 self._failing.discard(number)
+
+    async def find(self, due: int, limit: int) -> dict[int, LaterCall]:
+        """Return the oldest calls of a time, by their numbers. Raises OrbitError."""
+        calls = await self._store.read(lambda state: state.calls_at(due, limit))
+        return {call.number: call_from_proto(call) for _, call in calls}
+
+    async def fire(self, number: int, due: int) -> None:
+        """Let a call fall due now. Raises OrbitError."""
+        await self._journal.update(lite.RecordedCallUpdate(number=number, due_ms=due, at_ms=self._now()))
+
+    async def cancel(self, number: int) -> None:
+        """Remove a call. Raises OrbitError."""
+        await self._journal.update(lite.RecordedCallUpdate(number=number, is_cancelled=True))
 
     def samples(self) -> list[Sample]:
         """Return the metric of the repeating calls that keep failing."""

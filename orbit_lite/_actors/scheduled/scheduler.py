@@ -21,22 +21,19 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final
 
-from orbit_lite._actors.queues.audit import audit
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.registry import ActorRegistry
+from orbit_lite._actors.scheduled.audit import audit
 from orbit_lite._actors.scheduled.declared import TAG, Schedule
+from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.scheduled.schedule import moment_of
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.runs import ENDED
-from orbit_lite._actors.workflows.service import Runs
-from orbit_lite._store.journal import Journal
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import AddressableReference, NodeView
+from orbit_lite.model import AddressableReference, LaterCall, NodeView, Records
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import SCHEDULE_DUE
-from orbit_proto.orbit import lite
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -55,14 +52,15 @@ class Scheduler:
     node: str
     registry: ActorRegistry
     invoke: Callable[[AddressableReference, str, list[Any]], Awaitable[Any]]
-    journal: Journal
+    records: Records
+    marks: Deliveries
     check_clock: Callable[[], Awaitable[None]]
     members: Callable[[], Sequence[NodeView]]
     is_held: Callable[[], bool]
 
     def __post_init__(self) -> None:
         self._tasks = Tasks()
-        self.now = self.journal.now
+        self.now = self.records.now
         self._followed = 0  # types
 
     def start(self) -> None:
@@ -76,7 +74,8 @@ class Scheduler:
                 Context().run(self._tasks.spawn, self._follow(schedule), f"schedule of {schedule.method.label}")
         methods = (method for name in types for method in self.registry._types[name].methods.values())
         if workflows := [method for method in methods if is_workflow(method.function)]:
-            Context().run(self._tasks.spawn, audit(self.journal, workflows, self._has_queues), "audit of queued runs")
+            work = audit(self.records, self.marks, workflows, self._has_queues)
+            Context().run(self._tasks.spawn, work, "audit of queued runs")
 
     def _has_queues(self) -> bool:
         others = (one.node.capabilities.addressable_types for one in self.members())
@@ -127,20 +126,20 @@ class Scheduler:
         while not is_done:
             await asyncio.sleep(min(max((self.now() - began) / 4000, _LOOK_AGAIN), _LONGEST_SLEEP))
             with suppress(OrbitError):
-                marks = await self.journal._store.read(lambda state: state.calls_at(SCHEDULE_DUE, _MOST_MARKS))
-                is_done = all([await self._note_removal(mark, began) for _, mark in marks])
+                marks = await self.marks.find(SCHEDULE_DUE, _MOST_MARKS)
+                is_done = all([await self._note_removal(number, mark, began) for number, mark in marks.items()])
 
-    async def _note_removal(self, mark: lite.RecordedCall, began: int) -> bool:
+    async def _note_removal(self, number: int, mark: LaterCall, began: int) -> bool:
         """Return whether this node is done with a mark."""
         _, method, version, due, node = json.loads(mark.arguments)
-        owner = mark.target.partition(":")[0]
+        owner = mark.target.addressable_type
         is_ours = any((one.method.owner, one.method.name) == (owner, method) for one in self.registry._schedules)
         if is_ours or (owner not in self.registry and node != self.node):
             return True
         may_be_registered = self.now() < began + 1000 * _LONGEST_SLEEP and not began < due <= self.now()
         if self._is_declared(version) or (owner not in self.registry and may_be_registered):
             return False
-        await self.journal.update(lite.RecordedCallUpdate(number=mark.number, is_cancelled=True))
+        await self.marks.cancel(number)
         return True
 
     def _is_declared(self, version: str) -> bool:
@@ -150,24 +149,3 @@ class Scheduler:
     async def _propose(self, schedule: Schedule, seen: Any, following: int, *run: Any) -> Any:
         proposal = ["schedule", self.node, schedule.method.name, seen, [schedule.version, following], *run]
         return await self.invoke(schedule.actor, WORKFLOW, proposal)
-
-
-async def take_proposal(runs: Runs, proposal: Any) -> Any:
-    """In a turn: set a schedule's version and next time, unless they differ from those seen. Return those in force."""
-    node, method, seen, proposed, *run = proposal
-    rows, mark = runs.rows, f"schedule of {method}"
-    *saved, last_id = await rows.schedule(method) or [""]
-    if saved and saved != seen:
-        if seen or await runs.turns.records.recorded(runs.cell.reference, mark):
-            return saved
-        proposed = saved if saved[1] > runs.now() else proposed  # it is back in the code
-    if run:
-        due, id, arguments = run
-        last = await rows.run(last_id) if last_id else None
-        if last is not None and (last.status not in ENDED or last.ended > due):
-            _log.warning("the run %s is skipped, since %s was still open", id, last_id)
-        else:
-            last_id = (await runs.start(method, id, arguments)).id
-    rows.save_schedule(method, [*proposed, last_id])
-    runs.schedule(mark, SCHEDULE_DUE, "mark", method, *proposed, node)
-    return proposed

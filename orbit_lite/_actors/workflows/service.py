@@ -4,7 +4,7 @@ Each open run that is not waiting for ever has one scheduled call, and so has ea
 
     running     `recover`, in a few seconds. It finds the execution at work, and schedules itself again; or the
                 execution is lost, and it begins another. So a step needs no scheduled call of its own.
-    queued      `wake`, in a few seconds, to see that its queue knows it. Then a mark: see `queues.audit`
+    queued      `wake`, in a few seconds, to see that its queue knows it. Then a mark: see `scheduled.audit`
     waiting     `wake`, when its time is up
     paused      `resume`, which is parked, so that operators can count such runs without reading any others
     ended       `expire`. A failed run has a second one, by which operators count such runs.

@@ -19,6 +19,7 @@ _PURPOSES = {
     "stop": "stops a run once its step has ended",
     "once": "makes a call with an idempotency key",
     "children": "cancels the children of a run",
+    "mark": "stands for a schedule, and is never made",
     "tick": "looks for free slots",
     "inbox": "delivers signals",
     "signal": "gets the result of a child run",

@@ -6,9 +6,10 @@ import json
 import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.queues import audit, keeper
+from orbit_lite._actors.queues import keeper
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite._actors.scheduled import audit
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.records import QUEUED_RUN_DUES
 from orbit_lite.model.shards import shard_of
@@ -74,7 +75,8 @@ async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind,
         await until(lambda: has(1, 1))
 
 
-async def test_runs_that_wait_on_disk_survive_an_import_and_the_deletion_of_their_queue(orbit, tmp_path, monkeypatch):
+@pytest.mark.parametrize("kind", ["raft", "postgres"])
+async def test_marked_runs_survive_an_import_and_the_loss_of_their_queue(kind, orbit, request, tmp_path, monkeypatch):
     async def ask(words):
         assert (await asyncio.to_thread(orbit, *words.split(), "-e", node.url, "--timeout", 50)).status == 0
 
@@ -89,7 +91,8 @@ async def test_runs_that_wait_on_disk_survive_an_import_and_the_deletion_of_thei
     monkeypatch.setattr(keeper, "_SHORT", 0)
     monkeypatch.setattr(audit, "_FIRST", 0.2)
     monkeypatch.setattr(audit, "_LONGEST", 0.2)
-    async with OrbitNode(port=0, actors=[Mail], data_dir=tmp_path / "n") as node:
+    store = {"state": request.getfixturevalue("database_url")} if kind == "postgres" else {"data_dir": tmp_path / "n"}
+    async with OrbitNode(port=0, actors=[Mail], **store) as node:
         await ask("queues pause mail")
         _, second = [await node.launch(node.actor(Mail, key).send) for key in "ab"]
         await until(is_marked)

@@ -10,12 +10,12 @@ from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.queues.declaring import Ticket
 from orbit_lite._actors.queues.queueing import Queueing
-from orbit_lite._actors.scheduled.scheduler import take_proposal
 from orbit_lite._actors.transactions.stops import STOPPED
 from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._actors.turns.writers import open_runs
 from orbit_lite._actors.workflows.control.children import ChildRun, look_at, stop_children
 from orbit_lite._actors.workflows.control.reading import saved_run
+from orbit_lite._actors.workflows.control.schedules import take_proposal
 from orbit_lite._actors.workflows.control.steering import Steering
 from orbit_lite._actors.workflows.control.stopping import Stop
 from orbit_lite._actors.workflows.declaring import is_workflow
