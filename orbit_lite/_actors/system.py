@@ -125,7 +125,7 @@ class ActorSystem(Dispatcher):
         asks = flows.lend, lambda *question: is_delayed(around, *question)
         self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound, tasks.spawn, *asks)
         host_queues(registry)
-        around = Surroundings(
+        around: Surroundings = Surroundings(
             node_id,
             self,
             registry,

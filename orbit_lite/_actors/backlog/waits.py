@@ -60,8 +60,7 @@ class Detector(NamedTuple):
 
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
     waits_here: Callable[[ActorCall], bool]
-    waits_elsewhere: Callable[[ActorCall], Awaitable[bool]]
-    may_await_run: Callable[[ActorCall, float], bool]
+    waits_elsewhere: Callable[[ActorCall, float], Awaitable[bool]]
 
 
 class Waits:
@@ -100,13 +99,9 @@ class Waits:
                 raise
             raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
 
-    def _watched(self, detector: Detector) -> list[ActorCall]:
-        calls = (call for call in self.calls if not call.is_over)
-        return [call for call in calls if not awaits_run(call) or detector.may_await_run(call, self._given)]
-
     def _look_later(self, detector: Detector, since: float) -> None:
         def look() -> None:
-            self._extend([*filter(detector.waits_here, self._watched(detector))], loop.time() - since)
+            self._extend([*filter(detector.waits_here, self.calls)], loop.time() - since)
             detector.spawn(self._ask(detector, since), "look at waiting calls")
 
         loop = asyncio.get_running_loop()
@@ -114,8 +109,8 @@ class Waits:
 
     async def _ask(self, detector: Detector, since: float) -> None:
         now = asyncio.get_running_loop().time()
-        has_waited = any(map(detector.waits_here, calls := self._watched(detector)))
-        away = [call for call in calls if not call.is_over and await detector.waits_elsewhere(call)]
+        has_waited = any(map(detector.waits_here, calls := [*self.calls]))
+        away = [call for call in calls if not call.is_over and await detector.waits_elsewhere(call, self._given)]
         self._extend(away, now - since, is_counted=has_waited)
         self.calls, self._timer = {call: limit for call, limit in self.calls.items() if not call.is_over}, None
         if self.calls:

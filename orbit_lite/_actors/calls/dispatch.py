@@ -117,7 +117,7 @@ class Dispatcher:
         self._most_accepted = max(1, min(around.places.limit // 4, around.config.call_memory_bytes // (8 * CALL_SIZE)))
         self._scheduled = 0
         search = around.deadlocks
-        self._detector = Detector(search.spawn, search.waits_here, search.waits_elsewhere, search.may_await_run)
+        self._detector = Detector(search.spawn, search.waits_here, search.waits_elsewhere)
         self._transactions = transactions
         self._invoker = invoker
         self._backoff = backoff

@@ -247,9 +247,9 @@ class DeadlockDetector:
     def waits_here(self, call: ActorCall) -> bool:
         """Return whether a call waits on this node, unless perhaps for ever: then its time limit must end it."""
         look = None if (actor := self.cells.get(call.reference)) is None else self._looks.get(actor)
-        return call.is_waiting and not call.awaited and not (look is not None and look.is_stuck)
+        return call.is_waiting and not (call.awaited or call.is_over) and not (look is not None and look.is_stuck)
 
-    def may_await_run(self, call: ActorCall, seconds: float) -> bool:
+    def _may_await_run(self, call: ActorCall, seconds: float) -> bool:
         """Return whether a wait for a run may go on. It, or one before it in a queue, may need a caller's actor."""
         while (caller := call.parent or call.caller) is not None:
             call, actor = caller, self.cells.get(caller.reference)
@@ -262,11 +262,14 @@ class DeadlockDetector:
         """Return a trail whose first wait is the latest, and so the victim of any cycle."""
         return Trail(goal, (Wait(goal, time.time() + 86_400, self.node_id, number, None),))
 
-    async def waits_elsewhere(self, call: ActorCall) -> bool:
-        """Return whether a call waits on another node, or for a run that load delays."""
+    async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:
+        """Return whether a call waits on another node, or for a run that load delays. seconds: waited so far."""
         if not (call.awaited or (call.away and call.id and not call.is_waiting)):
             return False
-        return await self.any_waits([call], self._question(call.reference, _ANY_WAIT))
+        question = self._question(call.reference, _ANY_WAIT)
+        if not self._may_await_run(call, seconds):  # a full trail leads through no run
+            question = replace(question, waits=question.waits * LONGEST_TRAIL)
+        return await self.any_waits([call], question)
 
     async def any_waits(self, calls: Iterable[ActorCall], question: Trail) -> bool:
         """Return whether one of the calls leads to a wait, as far as the nodes answer."""

@@ -66,7 +66,10 @@ class Clerk:
 
     async def ask(self, way: str, key: int, seconds: float) -> None:
         begun[key] += 1
-        await getattr(self.context.actor(Clerk, f"for {key}"), way)(seconds)
+        if way == "by name":
+            await self.context.actor("Clerk", f"for {key}").invoke("behind", seconds)
+        else:
+            await getattr(self.context.actor(Clerk, f"for {key}"), way)(seconds)
         begun["ended"] += 1
 
     async def plan(self, way: str, key: int) -> None:
@@ -83,14 +86,14 @@ def orbit(request):
     return request.param(actors=[Clerk])
 
 
-@pytest.mark.parametrize("way", ["queued", "behind", "parent", "grandparent", "awaiting", "on disk"])
+@pytest.mark.parametrize("way", ["queued", "behind", "parent", "grandparent", "awaiting", "on disk", "by name"])
 @virtual_time
 async def test_a_delayed_run_is_awaited_and_started_once(orbit, way, monkeypatch):
     if is_on_disk := way == "on disk":
         way = "behind"
         monkeypatch.setattr(admission, "_MOST_WAITING", 0)
         monkeypatch.setattr(admission, "_LONG_LINE", 1)
-    await orbit.launch(getattr(orbit.actor(Clerk, "first"), way), 35)
+    await orbit.launch(getattr(orbit.actor(Clerk, "first"), way.replace("by name", "behind")), 35)
     await asyncio.sleep(1)
     for key in range(3):
         await orbit.actor(Clerk, key).plan(way, key)
@@ -101,7 +104,15 @@ async def test_a_delayed_run_is_awaited_and_started_once(orbit, way, monkeypatch
 
 @pytest.mark.parametrize(
     ("key", "way"),
-    [(0, "queued"), (0, "behind"), (0, "own"), (0, "parent"), (0, "grandparent"), ("hot", "behind"), ("hot", "parent")],
+    [
+        (0, "queued"),
+        (0, "behind"),
+        (0, "own"),
+        (0, "parent"),
+        (0, "grandparent"),
+        ("hot", "behind"),
+        ("hot", "by name"),
+    ],
 )
 @virtual_time
 async def test_a_run_that_is_slow_or_needs_its_waiter_meets_the_limit(orbit, key, way):

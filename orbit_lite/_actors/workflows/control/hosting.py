@@ -77,7 +77,6 @@ class Workflows:
         self._pace, self._paced = asyncio.Lock(), 0
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
-        self._by_name: dict[ActorCall, str] = {}  # the runs that `_call` awaits
         self._system = system
 
     def runs_of(self, turns: Turns) -> Runs:
@@ -121,11 +120,9 @@ class Workflows:
 
     async def lend(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
         """Let the run that a call awaits here, if any, share the slots of another one. Raises OrbitError."""
-        if (cell := self._system._cells.get(call.reference)) and (runs := _runs_in(cell)):
-            end, named = self.waits.get(call), self._by_name.get(call)
-            for id in [id for id, ends in runs.waiters.items() if end in ends or id == named]:
-                waiter = await saved_run(runs.turns.records, actor, run)
-                await Queueing(runs).lend(waiter, actor_to_text(call.reference), id)
+        if call.awaited and (cell := self._system._cells.get(call.reference)) and (runs := _runs_in(cell)):
+            waiter = await saved_run(runs.turns.records, actor, run)
+            await Queueing(runs).lend(waiter, actor_to_text(call.reference), call.awaited)
 
     def drain(self) -> None:
         """Let the running steps end, begin no others, and send waiting callers to other nodes."""
@@ -224,7 +221,7 @@ class Workflows:
             if delivery is not None:  # nobody waits for a scheduled call
                 return None
             if view["status"] not in ENDED:
-                self._by_name[call] = view["id"]
+                call.awaited = view["id"]
                 view = await target.end_of(view["id"])
             if view["status"] != "completed":
                 raise failure_of(view, ())
@@ -234,7 +231,6 @@ class Workflows:
             call.refuse_circle()
             return await _while_running(call, run())
         finally:
-            self._by_name.pop(call, None)
             cell.life.close_unused()
 
 
