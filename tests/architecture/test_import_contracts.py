@@ -111,6 +111,7 @@ SHELLS = {
     "orbit_lite._actors.workflows.history",
     "orbit_lite._actors.workflows.identity.arguments",
     "orbit_lite._actors.workflows.identity.fields",
+    "orbit_lite._actors.workflows.identity.functions",
     "orbit_lite._actors.workflows.identity.origins",
     "orbit_lite._actors.workflows.loop",
     "orbit_lite._actors.workflows.proof",

@@ -6,9 +6,19 @@ import asyncio
 import sys
 from collections.abc import Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field
+from datetime import date
+from enum import Enum
+from hashlib import sha256
+from itertools import islice
+from types import CoroutineType
 from typing import Any
+from uuid import UUID
 
 from orbit_lite._runtime.internals import gathered_by
+from orbit_lite._values.fields import is_record
+
+#: How much of a task's arguments its label covers, since each of many tasks may get one large value.
+_DEPTH, _MOST_PARTS, _LONGEST_TEXT = 2, 16, 512
 
 
 @dataclass(eq=False, slots=True)
@@ -20,6 +30,7 @@ class Branch:
         anchor: the position of the last step or signal that it has awaited, or its parent before it began.
         patches: by name, the place that decides `patched`, and its last answer.
         children, futures, requests: how many it has made.
+        label: a digest of what its coroutine and those of its ancestors were given. It follows a task that moves.
     """
 
     name: str = "0"
@@ -28,11 +39,31 @@ class Branch:
     children: int = 0
     futures: int = 0
     requests: int = 0
+    label: str = ""
 
-    def fork(self) -> Branch:
+    def fork(self, coro: object) -> Branch:
         """Return the branch of a new task."""
         self.children += 1
-        return Branch(f"{self.name} {self.children}", self.anchor, dict(self.patches))
+        given = _given(coro, _DEPTH) if type(coro) is CoroutineType else None
+        label = self.label if given is None else sha256(ascii([self.label, given]).encode()).hexdigest()[:8]
+        return Branch(f"{self.name} {self.children}", self.anchor, dict(self.patches), label=label)
+
+
+def _given(value: Any, depth: int) -> object:
+    """Return the first texts and numbers in a value, or a coroutine's name and arguments."""
+    if isinstance(value, str | int | UUID | Enum | date):
+        return value[:_LONGEST_TEXT] if isinstance(value, str) else value
+    parts: Iterable[object] = ()
+    if type(value) is CoroutineType and value.cr_frame is not None:
+        code, depth = value.cr_code, depth + (value.cr_code is asyncio.wait_for.__code__)
+        names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        parts = code.co_name, *map(value.cr_frame.f_locals.get, names)
+    elif isinstance(value, list | tuple | dict):
+        parts = value.values() if isinstance(value, dict) else value
+    elif is_record(type(value)):
+        slots = (getattr(value, name, None) for name in getattr(value, "__slots__", ()))
+        parts = vars(value).values() if hasattr(value, "__dict__") else slots
+    return [_given(part, depth - 1) for part in islice(parts, _MOST_PARTS if depth else 0)]
 
 
 class Future(asyncio.Future[Any]):

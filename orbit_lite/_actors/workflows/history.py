@@ -33,12 +33,14 @@ OTHER_PYTHON = (
     "release 0.2.0 has saved equal steps in an order that Python 3.12 has changed. If the run began on 3.11, finish it "
     "there; otherwise resume it"
 )
+ADVICE = 'put new code under `if self.context.patched("a name"):`'
 _IF_UNCHANGED = ". If the code is the same, they come from a clock, chance, or an object that something else changes"
 
 #: What must be equal for a match, from the exact key to the loosest.
 _KEYS = [
     attrgetter("kind", "name", "digest", "target", *names.split())
     for names in (
+        "values hint anchor after task",
         "values hint anchor after",
         "values anchor after",
         "anchor after",
@@ -51,7 +53,7 @@ _KEYS = [
     )
 ]
 #: Places in that list: the keys without only the hint, without the values too, without `after`, and without any place.
-_IN_PLACE, _OTHER_SETTINGS, _ANY_TIME, _ANYWHERE = 1, 2, 3, 4
+_IN_PLACE, _OTHER_SETTINGS, _ANY_TIME, _ANYWHERE = 2, 3, 4, 5
 _id_of = attrgetter("kind", "name", "count")
 
 
@@ -89,6 +91,8 @@ class Request:
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
     hint: str = ""
+    function: str = ""
+    task: str = ""
     branch: str = ""
     anchor: int = 0
     after: int = 0
@@ -112,6 +116,7 @@ class Request:
         """Put into a row what was asked, and where."""
         row.values, row.target, row.hint = self.values, self.target, self.hint
         row.branch, row.anchor, row.after = self.branch, self.anchor, self.after
+        row.function, row.task = self.function, self.task
         if self.fields or self.uuids:
             row.fields, row.origins, row.marks, row.uuids = self.fields, self.origins, self.marks, self.uuids
 
@@ -182,7 +187,7 @@ class History:
         self._used = set(self.unasked)
         self._free: dict[tuple[str, str], int] = {}
         self._indexes: dict[int, tuple[dict[object, deque[StepRow]], Counter[object]]] = {}
-        self._loosely_taken: dict[object, StepRow] = {}
+        self._loosely_taken: dict[object, tuple[StepRow, Request]] = {}
         self._places: dict[object, deque[StepRow]] = defaultdict(deque)
         self._makers: dict[object, Request] = {}
         self._disturbed: set[object] = set()
@@ -248,7 +253,7 @@ class History:
             return
         is_whole = len(group) == sizes[key, rows[0].after] == sum(row.after == rows[0].after for row in rows)
         for place, request in enumerate(sorted(group, key=_order) if len(group) > 1 else group):
-            own_rows = [] if is_whole and not level else self._first(index[key, request.branch], 1)
+            own_rows = [] if is_whole and level < _IN_PLACE else self._first(index[key, request.branch], 1)
             if is_whole and (not own_rows or len(group) > 1):  # a new task may have shifted the branches' numbers
                 own_rows = [rows[place]]
             elif level == _ANYWHERE and not own_rows and request.work is not None:  # between a loop and `gather`
@@ -266,7 +271,7 @@ class History:
 
     def _may_take(self, level: int, request: Request, row: StepRow) -> bool:
         if request.kind == "sleep":
-            return _claim(request) == _claim(row) or not level or row.hint not in self.findings.durations
+            return _claim(request) == _claim(row) or level < _IN_PLACE or row.hint not in self.findings.durations
         if level <= _IN_PLACE or not (changed := changed_fields(request, row)):
             return True
         if level == _OTHER_SETTINGS and not all(shared_origins(request, row, path) for path in changed):
@@ -281,14 +286,19 @@ class History:
             self.old.append((request, row))
         elif _claim(request) != _claim(row):
             is_other_function = request.work is not None and request.hint != row.hint
-            self._loosely_taken[_KEYS[_ANYWHERE](row) if is_other_function else _claim(row)] = row
+            if row.function and {*row.function.split()}.isdisjoint(request.function.split()) and not may_be_mended(row):
+                self._doubt(row)
+            self._loosely_taken[_KEYS[_ANYWHERE](row) if is_other_function else _claim(row)] = row, request
             if request.kind == "sleep" and request.target != LIMIT:
                 self.retimed.append(request)
 
     def _check_claims(self, requests: list[Request]) -> None:
         """Notice a request whose row has gone to one that fitted less well."""
         for one in requests:
-            if row := self._loosely_taken.get(_claim(one)) or self._loosely_taken.get(_KEYS[_ANYWHERE](one)):
+            if taken := self._loosely_taken.get(_claim(one)) or self._loosely_taken.get(_KEYS[_ANYWHERE](one)):
+                row, taker = taken
+                if _KEYS[0](taker) == _KEYS[0](row) and one.task != row.task:  # a new task has the number of its branch
+                    continue
                 if one.kind == "sleep":
                     self.findings.durations.add(row.hint)
                 else:
@@ -309,7 +319,8 @@ class History:
                 return
 
     def _doubt(self, one: Request | StepRow) -> None:
-        self.misfit = self.misfit or f"it is unclear to which place in the code the saved {named(*_id_of(one))} belongs"
+        problem = f"it is unclear to which place in the code the saved {named(*_id_of(one))} belongs"
+        self.misfit = self.misfit or f"{problem}: give a new step a new name, or {ADVICE}"
 
     # ------------------------------------------------------------ rows of release 0.2.0, which has matched by count
 
@@ -371,9 +382,11 @@ def shared_origins(request: Request, row: StepRow, path: str) -> list[str]:
     return [row.origins[start] for start in starts if row.origins[start] == request.origins.get(start)]
 
 
-def other_arguments(row: StepRow) -> str:
-    """Return the misfit of a step that differs from its row."""
-    return f"the {named(*_id_of(row))} has other arguments than when it ran, or another actor{_IF_UNCHANGED}"
+def other_arguments(row: StepRow, paths: Sequence[str] = ()) -> str:
+    """Return the misfit of a step that differs from its row, in these fields if that is known."""
+    fields = quote(", ".join(filter(None, (path.lstrip("0123456789") for path in paths))))
+    where = f" in {fields}" if fields else " or another actor"
+    return f"the {named(*_id_of(row))} has other arguments than when it ran,{where}: {ADVICE}{_IF_UNCHANGED}"
 
 
 def _is_nested(branch: str, other: str) -> bool:

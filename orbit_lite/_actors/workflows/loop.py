@@ -229,7 +229,7 @@ class WorkflowLoop(CustomLoop):
             if caller is asyncio.as_completed and (request := getattr(coro, "_request", None)) is not None:
                 branch = Branch(f"{branch.name} 0 {request.serial}", branch.anchor)  # it starts them in any order
             elif caller is not asyncio.wait_for:
-                branch = branch.fork()
+                branch = branch.fork(coro)
             number = (self.replay.now << 16) + self._created  # asyncio has one set of the tasks of all runs
             task = Task(coro, number, branch, self.task, loop=self, **options)
             task.origin, code = place_in_code(), getattr(coro, "cr_code", None)

@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from itertools import accumulate
 from typing import Any
 
-from orbit_lite._actors.workflows.history import LIMIT, Findings, Request
-from orbit_lite._actors.workflows.replay import ADVICE, Replay
+from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, Request
+from orbit_lite._actors.workflows.replay import Replay
 
 #: Outcomes that are replayed before other tasks get their turn.
 _IN_A_ROW = 200

@@ -25,7 +25,7 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.branches import Branch
 from orbit_lite._actors.workflows.defaults import call_with
 from orbit_lite._actors.workflows.failures import Onsets, exception_in
-from orbit_lite._actors.workflows.history import LIMIT, Findings, History, Request, named, other_arguments
+from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, History, Request, named, other_arguments
 from orbit_lite._actors.workflows.identity.fields import FieldCheck
 from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
@@ -35,7 +35,6 @@ from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.model._limits import MOST_STEPS
 
-ADVICE = 'put new code under `if self.context.patched("a name"):`'
 _OTHER_UUID = f"a `uuid()` would get another value, since one was added, removed or moved: {ADVICE}"
 
 
@@ -164,6 +163,7 @@ class Replay:
         self.withdraw(request)
         branch = request.waiter = self.loop.note_wait(None if request.work is None else request.future)
         request.branch, request.anchor, request.after = branch.name, branch.anchor, self.history.position
+        request.task = branch.label
         if request.work is not None:
             request.context = copy_context()
         elif request.due:
@@ -345,7 +345,7 @@ class Replay:
             for branch, (count, position) in self._saved_uuids.items():
                 if bisect_right(self._uuids.get(branch, ()), position) != count:
                     return _OTHER_UUID
-            return "" if (row := self._fields.doubtful()) is None else other_arguments(row)
+            return "" if (row := self._fields.doubtful()) is None else other_arguments(row, self._fields.changed(row))
         asked = [*self.pending, *self.held, *self._losers]
         instead = f"asks for the {min(asked, key=lambda one: one.target == LIMIT)}" if asked else "ends"
         if self.main.done() and not self.main.cancelled() and isinstance(error := self.main.exception(), Exception):

@@ -224,6 +224,8 @@ class StepRow(_Row):
         uuids: by branch, how many it had made, and the position of the last. Only what no earlier row says.
         target: a digest of the key of the actor that it calls, or LIMIT.
         hint: what tells it from similar requests, but may change: a digest of its function, or its duration.
+        function: digests of its function's name, its words, and its caller if that uses the step's name for no other.
+        task: the `Branch.label`.
         branch, anchor, after: where the code has asked for it; see `history`. Release 0.2.0 has saved none of them.
         is_added: changed code has asked for it before older rows. The earlier code need not.
         began, at: when the workflow asked for it, and when the row was written.
@@ -238,8 +240,9 @@ class StepRow(_Row):
     """
 
     _texts = ("result",)
-    _identity = ("values", "fields", "origins", "marks", "uuids", "target", "hint", "branch", "anchor", "after")
-    _added = (*_identity, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
+    _identity = ("values", "fields", "origins", "marks", "uuids", "target", "hint", "function")
+    _place = ("branch", "task", "anchor", "after")
+    _added = (*_identity, *_place, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
     kind: str
     name: str
@@ -250,6 +253,7 @@ class StepRow(_Row):
     began: int = 0
     at: int = 0
     hint: str = ""
+    function: str = ""
     branch: str = ""
     anchor: int = 0
     after: int = 0
@@ -265,6 +269,7 @@ class StepRow(_Row):
     marks: Sequence[list[str]] = ()
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
+    task: str = ""
     is_added: bool = False
     calls: list[list[str]] = field(default_factory=list)
     is_applied: bool = False
@@ -288,8 +293,8 @@ class StepRow(_Row):
 
 
 _STEP: Final = (
-    f'[{_VERSION},{{"kind":{{"after":%d%s,"anchor":%d,"branch":"%s","hint":"%s"}},"kind":"%s","count":%d,"number":%d,'
-    '"status":"%s","digest":"%s","attempts":%d,"began":%d,"at":%d,"name":%s%s}]\n%s'
+    f'[{_VERSION},{{"kind":{{"after":%d%s,"anchor":%d,"branch":"%s","hint":"%s","function":"%s"}},"kind":"%s",'
+    '"count":%d,"number":%d,"status":"%s","digest":"%s","attempts":%d,"began":%d,"at":%d,"name":%s%s}]\n%s'
 )
 _usual_values = attrgetter(*re.findall(r'(\w+)":"?%', _STEP)[1:-1])
 _RARE: Final = StepRow.__match_args__[StepRow.__match_args__.index("result") + 1 :]

@@ -3,8 +3,11 @@
 import asyncio
 import itertools
 import sys
+import time
 from contextlib import suppress
 from dataclasses import make_dataclass
+from datetime import UTC, datetime
+from functools import cache
 
 import pytest
 
@@ -692,16 +695,23 @@ async def test_a_method_uses_its_key_only_when_a_crash_would_leave_its_row(clust
 PRIMARY = BACKUP = KEY = None
 
 
-@pytest.mark.parametrize("way", ["global", "attribute", "inside", "closure"])
+@cache
+def settings():
+    return Cart(KEY.title())
+
+
+@pytest.mark.parametrize("way", ["global", "attribute", "inside", "closure", "client", "cached"])
 @virtual_time
 async def test_a_global_setting_may_change_in_the_first_round_of_a_loop(node, new, way, monkeypatch):
     def configure():
         monkeypatch.setitem(globals(), "KEY", f"key {new.is_new}")
         monkeypatch.setitem(globals(), "PRIMARY", Cart(Cart(KEY.upper())))
+        settings.cache_clear()
 
     async def code():
         configure()
-        setting = {"attribute": PRIMARY.item, "inside": Cart(KEY)}.get(way, PRIMARY)
+        ways = {"attribute": PRIMARY.item, "inside": Cart(KEY), "client": Gateway(KEY), "cached": settings()}
+        setting = ways.get(way, PRIMARY)
         for _ in range(2):
             work = [lambda: bool(setting)] if way == "closure" else [bool, setting]
             await new.context.step("page", *work)
@@ -795,3 +805,59 @@ async def test_equal_steps_from_before_and_after_a_deploy_keep_their_order(node,
         return got
 
     assert await new.go(code, then=DAY) == [*range(8 if way == "gather" else 4)]
+
+
+@pytest.mark.parametrize("way", ["seconds", "date", "text"])
+@virtual_time
+async def test_a_field_may_hold_the_present_time(node, new, way):
+    async def code():
+        for item in "abc":
+            now = datetime.fromtimestamp(time.time(), UTC)
+            stamps = {"seconds": int(time.time()), "date": now.date(), "text": now.isoformat(timespec="seconds")}
+            await new.do("send", LargerCart(item, stamps[way]))
+            await new.context.sleep(DAY)
+
+    assert (await new.go(code, then=3 * DAY), new.effects) == (None, [*"abc"])
+
+
+@pytest.mark.parametrize("way", ["inserted", "removed", "listed", "replaced", "edited"])
+@virtual_time
+async def test_a_function_gets_the_outcome_of_another_only_if_it_replaces_that(node, new, way):
+    pause = "\n    await context.sleep(900)\n    "
+    mail, text = (f"await context.step('tell', lambda: send({what!r}))" for what in ("mail", "text"))
+    loop = "for one in {}: await context.step('tell', {}); await context.sleep(900)".format
+    versions = {
+        "inserted": (mail, text + pause + mail),
+        "removed": (mail + pause + text, text),
+        "listed": (loop("mail, text", "one"), loop("[text]", "one")),
+        "replaced": (loop("1, 2", "mail"), loop("1, 2", "text")),
+        "edited": (mail + pause, text + pause),
+    }[way]
+
+    async def code():
+        names = {"send": new.effect, "context": new.context}
+        functions = "def mail(): return send('mail')\ndef text(): return send('text')\n"
+        exec(f"{functions}async def flow():\n    {versions[new.is_new]}", names)  # noqa: S102
+        await names["flow"]()
+
+    assert await new.go(code, then=DAY) == (None if way in ("replaced", "edited") else "paused")
+    assert new.effects == (["mail"] if way in ("inserted", "edited") else ["mail", "text"])
+
+
+@pytest.mark.parametrize("after", ["ba", "cab"])
+@pytest.mark.parametrize("holder", [str, Cart])
+@virtual_time
+async def test_equal_steps_follow_their_tasks_by_what_those_were_given(node, new, after, holder):
+    numbers = itertools.count()
+
+    async def draw():
+        return next(numbers)
+
+    async def branch(who):
+        return getattr(who, "item", who), await new.context.step("draw", draw)
+
+    async def code():
+        branches = map(branch, map(holder, after if new.is_new else "ab"))
+        return dict(await asyncio.gather(*(asyncio.wait_for(one, DAY) for one in branches)))
+
+    assert await new.go(code) == {who: "abc".index(who) for who in after}

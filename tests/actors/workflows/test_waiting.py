@@ -35,12 +35,12 @@ async def test_a_waiting_run_holds_no_task_no_code_and_no_actor(node):
         finally:
             await me.context.step("finally", effects.append, "finally")
 
-    tasks, began = len(asyncio.all_tasks()), now()
+    tasks, began = asyncio.all_tasks(), now()
     run = await node.start(flow)
     await asyncio.sleep(1)
     for _ in range(3):  # PyPy frees what has a finalizer in a later round
         gc.collect()
-    assert (node.system.count(), len(asyncio.all_tasks()), effects) == (0, tasks, [])
+    assert (node.system.count(), asyncio.all_tasks() - tasks, effects) == (0, set(), [])
     assert [variable() for variable in variables] == [None]
     await node.job.tell("go")
     await run.result()

@@ -230,7 +230,7 @@ class Execution:
             report_errors(self.ledger, has_ended=not replay.misfit)
             if replay.misfit:
                 self.run.was_warned |= replay.misfit == OTHER_PYTHON
-                problem = f"the code no longer fits: {replay.misfit}"
+                problem = f"the code no longer fits: {replay.misfit}. Deploy code that fits, and resume the run"
                 await pause(self.ledger, problem, self._leave, was_paused=self._was_paused)
             elif replay.next_arguments is not None:
                 await start_over(self.ledger, replay.next_arguments)

@@ -1,1 +1,1 @@
-"""What tells a step from the others of its name: its `arguments`, and their `origins` if `fields` have changed."""
+"""What tells steps of one name apart: `functions`, `arguments`, and their `origins` if `fields` have changed."""

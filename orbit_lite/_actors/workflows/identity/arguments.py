@@ -18,6 +18,7 @@ from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
 from orbit_lite._actors.workflows.history import Request
+from orbit_lite._actors.workflows.identity.functions import name_of, signs_of
 from orbit_lite._actors.workflows.identity.origins import Caller
 from orbit_lite._actors.workflows.loop import WorkflowLoop
 from orbit_lite._values.fields import fields_of, is_record
@@ -32,6 +33,8 @@ _GROUPS = (list, tuple, dict, set, frozenset, deque)
 _OBJECT_ITEMS, _OBJECT_PARTS = 32, 128
 #: Entries of `StepRow.fields` for values. Those nearest to the top have their own, and the others share one.
 _MOST_FIELDS = 128
+#: Up to here equal numbers are one object, so they show no origin.
+_SHARED_INT = 1024
 #: Packages whose objects hold no data of a step.
 _MACHINERY = (sys.stdlib_module_names - {"types", "argparse", "email", "urllib"}) | {"orbit_lite"}
 
@@ -46,11 +49,12 @@ def describe(
     parts = [*args] if _SCALARS.issuperset(map(type, args)) else _plain(args, _DEPTH)
     plain = repr([parts, _plain(named, _DEPTH) if named else []])
     request.digest, has_objects = _digest(plain), "Ellipsis" in plain
+    frame = sys._getframe(3)  # the caller of `ActorContext.step`
     if not has_objects and type(function) is FunctionType and not (function.__closure__ or function.__defaults__):
-        request.hint = _name_digest(function.__name__)
+        request.hint, request.function = _name_digest(name_of(function)), signs_of(request.name, function, "", frame)
         return
     functions = [function, args[0]] if args and callable(args[0]) else [function]  # `transact` gets a function
-    walk, hint = _Walk(instance, seen), [getattr(one, "__name__", "") for one in functions]
+    walk, hint = _Walk(instance, seen), [*map(name_of, functions)]
     if has_objects:
         for name, one in (*enumerate(args), *named.items()):
             if type(one) not in _SCALARS:
@@ -62,6 +66,7 @@ def describe(
     else:
         for one in functions:
             walk.add_bound(one)
+    request.function = signs_of(request.name, functions[-1], "" if actor is None else actor.addressable_type, frame)
     if walk.leaves:
         texts, request.holders = defaultdict(list), defaultdict(dict)
         paths = {path for path, _, holders in walk.leaves if not holders}
@@ -128,7 +133,8 @@ class _Walk:
 
     def add(self, value: Any, path: str, place: str = "", above: tuple[int, ...] = ()) -> None:
         """Add an argument, or a part of it. place: its indexes and keys."""
-        if not place and type(value) not in (bool, int, type(None)):  # equal ones are one object
+        is_shared = value is None or (isinstance(value, int) and value <= _SHARED_INT)
+        if not place and not is_shared:
             self.given[path] = value
         if (text := _text(value)) is not None:
             self.leaves.append((path, place + text, {}))
@@ -170,7 +176,7 @@ class _Walk:
         if value is self._instance:
             return
         if not place:
-            self.given[path] = value
+            self.given |= {path: value} | {path + name: one for name, _, one in _parts(value, 0) if type(one) is str}
         if id(value) not in self._seen:
             self._seen[id(value)] = value, self._inside(value)
         self.objects[path], leaves = self._seen[id(value)]

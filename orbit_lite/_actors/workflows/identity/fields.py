@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 
 from orbit_lite._actors.workflows.history import Request, changed_fields, may_be_mended, shared_origins
-from orbit_lite._actors.workflows.identity.origins import LOCAL
+from orbit_lite._actors.workflows.identity.origins import CLOCK, LOCAL
 from orbit_lite._actors.workflows.runs import StepRow
 
 _Paths = tuple[str, ...]
@@ -39,7 +39,8 @@ class FieldCheck:
         twin, equal = self._earlier.get(row.number), tuple(sorted(row.fields.keys() - changed))
         replaced = {path for marks in row.marks if {*marks} <= {*changed} for path in marks}
         for path in changed:
-            if twin is not None and twin.fields.get(path) != request.fields[path]:
+            is_random = twin is not None and twin.fields.get(path) != request.fields[path]
+            if is_random or CLOCK in shared_origins(request, row, path):
                 continue
             if twin is None or path in replaced or twin.holders[path].keys().isdisjoint(request.holders[path]):
                 self._data[request.name, path].append(row)
@@ -67,6 +68,10 @@ class FieldCheck:
         if (found := next(filter(None, rows), None)) is not None:
             self._earlier |= self._takers
         return found
+
+    def changed(self, row: StepRow) -> list[str]:
+        """Return the paths of the fields in which a doubtful row differs from the request that has it."""
+        return changed_fields(self._takers[row.number], row)
 
     def _is_setting(self, path: str, row: StepRow) -> bool:
         """The code may change a local object from round to round, so two rounds must show that it does not."""

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import dis
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, date, datetime
 from functools import lru_cache
-from itertools import chain
+from inspect import signature
+from itertools import chain, pairwise
 from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -21,6 +24,8 @@ from orbit_lite.fast import IS_KNOWN_PYTHON
 
 #: Begins the origin of a local variable.
 LOCAL = "local "
+#: The origin of a value that is the present time, to within so many seconds, or today's date.
+CLOCK, _JUST_NOW = "the clock", 2
 
 
 class Caller:
@@ -51,6 +56,8 @@ class Caller:
         first = max((index for index, call in enumerate(calls) if not call), default=0)
         settings = self._settings([code for code, _ in self.place[first:] if self._loop.started.get(code, 0) < 2])
         found = {path: settings[id(one)] for path, one in given.items() if id(one) in settings}
+        now = time.time()
+        found |= {path: CLOCK for path, one in given.items() if _is_now(one, now)}
         return found | {"": " ".join(calls)} if all(calls) else found
 
     def _single_calls(self, name: str, function: Any) -> list[str]:
@@ -87,6 +94,10 @@ class Caller:
                 named[LOCAL + name] = one
             elif name not in stored and code is self.place[-1][0] and name in code.co_freevars:
                 named[name] = one
+        for name, one in list(named.items()):
+            with suppress(AttributeError):  # as in `@cache def settings():`
+                if type(one) is type(_outline) and one.cache_info().currsize and not signature(one).parameters:
+                    named[name] = one()
         attributes = {name for code, _ in self.place for name in code.co_names} - stored
         for name, one in [item for item in named.items() if id(item[1]) not in changing]:
             with suppress(Exception):  # it has no attributes, or is a proxy that refuses
@@ -96,17 +107,47 @@ class Caller:
         return {id(named[name]): name for name in ranked if id(named[name]) not in changing}
 
 
+def _is_now(value: object, now: float) -> bool:
+    with suppress(ValueError, OverflowError, OSError):
+        if type(value) is str and value[4:5] == "-":
+            value = (datetime if ":" in value else date).fromisoformat(value)
+        if type(value) is date:
+            return value in (datetime.fromtimestamp(now, zone).date() for zone in (None, UTC))
+        seconds = value.timestamp() if type(value) is datetime else value
+        return isinstance(seconds, int | float) and abs(seconds - now) < _JUST_NOW
+    return False
+
+
+def is_only_use(step: str, function: str, code: CodeType, offset: int) -> bool:
+    """Return whether code has a step's name once, in the call at this offset, and cannot give that two functions."""
+    if not IS_KNOWN_PYTHON:
+        return False
+    mentions, _, loops, loads = _outline(code)
+    texts = [step] if step in mentions else [text for text in mentions if text and step.startswith(text)]
+    starts, count = [at for text, at in loads if text in texts], sum(mentions[text] for text in texts)
+    if not texts:  # a variable has the name, so each step with a variable for its name may use it
+        count = len(starts := [at for (call, _), (text, at) in pairwise(loads) if call == "step()" and "()" in text])
+    start = max((at for at in starts if at < offset), default=offset)
+    names = [text.removesuffix("()") for text, at in loads if start < at < offset]
+    if function not in names:  # a variable has it
+        given = {*code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]} - {"self"}
+        if not names or names[0] in given or any(offset in loop for loop in loops):
+            return False
+    return count == 1
+
+
 class _Outline(NamedTuple):
     """mentions: at how many places code has each text and each "name()". stores: one in a loop counts twice."""
 
     mentions: Counter[str]
     stores: Counter[str]
     loops: list[range]
+    loads: list[tuple[str, int]]  # each mention, with its offset
 
 
 @lru_cache(1024)
 def _outline(code: CodeType) -> _Outline:
-    loads: dict[tuple[str, object], None] = {}
+    loads: list[tuple[str, int, object]] = []
     stores, loops, lines, line, last, before = [], [], {}, 0, "", 0
     cold = end = len(code.co_code)  # from 3.12 on, handlers come last, and jump back also where there is no loop
     for one in _pypy_instructions(code) if sys.implementation.name == "pypy" else dis.get_instructions(code):
@@ -117,14 +158,17 @@ def _outline(code: CodeType) -> _Outline:
         count = one.opname.count("STORE")  # from 3.13 on, one instruction may store one name, and load another
         stores += [(text, one.offset) for text in texts[:count]]
         if "LOAD" in one.opname:
-            loads |= {(text + "()" * (one.opname != "LOAD_CONST"), one.positions): None for text in texts[count:]}
+            loads += [(text + "()" * (one.opname != "LOAD_CONST"), one.offset, one.positions) for text in texts[count:]]
+            if type(one.argval) is CodeType and one.argval.co_name == "<lambda>":
+                loads.append(("<lambda>()", one.offset, one.positions))
         elif "JUMP" in one.opname and last not in ("RESUME", "CLEANUP_THROW") and one.argval < one.offset:
             loops += [range(one.argval, one.offset)] * (one.offset < cold or lines[one.argval] <= max(line, before))
         last, before = (last, before) if one.opname == "EXTENDED_ARG" else (one.opname, line)
     loops = loops and [*loops, range(cold, end)]
     stores += [store for store in stores if any(store[1] in loop for loop in loops)]
     inner = [_outline(one).mentions for one in code.co_consts if type(one) is CodeType and one.co_name[0] == "<"]
-    return _Outline(sum(inner, Counter(name for name, _ in loads)), Counter(name for name, _ in stores), loops)
+    mentions = Counter({(text, place): text for text, _, place in loads}.values())  # a `finally` block has copies
+    return _Outline(sum(inner, mentions), Counter(name for name, _ in stores), loops, [load[:2] for load in loads])
 
 
 def _pypy_instructions(code: CodeType) -> Iterator[Any]:
