@@ -43,8 +43,8 @@ async def audit(
 async def _wake_lost(records: Records, marks: Deliveries, method: Method) -> int:
     """Wake the runs of the oldest marks for as long as the first is lost. Return how many."""
     due, woken = mark_time(method), 0
-    while (found := await marks.find(due, BATCH)) and await _is_lost(records, method, found[min(found)]):
-        woken += len(await asyncio.gather(*(marks.fire(number, due) for number in found)))
+    while (found := await marks._find(due, BATCH)) and await _is_lost(records, method, found[min(found)]):
+        woken += len(await asyncio.gather(*(marks._fire(number, due) for number in found)))
         if len(found) < BATCH:
             break
         await asyncio.sleep(_PER_BATCH)

@@ -288,16 +288,16 @@ class Deliveries:
             if stored is None or not _keeps_failing(stored[1]):
                 self._failing.discard(number)
 
-    async def find(self, due: int, limit: int) -> dict[int, LaterCall]:
+    async def _find(self, due: int, limit: int) -> dict[int, LaterCall]:
         """Return the oldest calls of a time, by their numbers. Raises OrbitError."""
         calls = await self._store.read(lambda state: state.calls_at(due, limit))
         return {call.number: call_from_proto(call) for _, call in calls}
 
-    async def fire(self, number: int, due: int) -> None:
+    async def _fire(self, number: int, due: int) -> None:
         """Let a call fall due now. Raises OrbitError."""
         await self._journal.update(lite.RecordedCallUpdate(number=number, due_ms=due, at_ms=self._now()))
 
-    async def cancel(self, number: int) -> None:
+    async def _cancel(self, number: int) -> None:
         """Remove a call. Raises OrbitError."""
         await self._journal.update(lite.RecordedCallUpdate(number=number, is_cancelled=True))
 

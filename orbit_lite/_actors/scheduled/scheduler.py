@@ -126,7 +126,7 @@ class Scheduler:
         while not is_done:
             await asyncio.sleep(min(max((self.now() - began) / 4000, _LOOK_AGAIN), _LONGEST_SLEEP))
             with suppress(OrbitError):
-                marks = await self.marks.find(SCHEDULE_DUE, _MOST_MARKS)
+                marks = await self.marks._find(SCHEDULE_DUE, _MOST_MARKS)
                 is_done = all([await self._note_removal(number, mark, began) for number, mark in marks.items()])
 
     async def _note_removal(self, number: int, mark: LaterCall, began: int) -> bool:
@@ -139,7 +139,7 @@ class Scheduler:
         may_be_registered = self.now() < began + 1000 * _LONGEST_SLEEP and not began < due <= self.now()
         if self._is_declared(version) or (owner not in self.registry and may_be_registered):
             return False
-        await self.marks.cancel(number)
+        await self.marks._cancel(number)
         return True
 
     def _is_declared(self, version: str) -> bool:
