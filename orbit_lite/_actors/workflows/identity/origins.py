@@ -126,7 +126,8 @@ def is_only_use(step: str, function: str, code: CodeType, offset: int) -> bool:
     texts = [step] if step in mentions else [text for text in mentions if text and step.startswith(text)]
     starts, count = [at for text, at in loads if text in texts], sum(mentions[text] for text in texts)
     if not texts:  # a variable has the name, so each step with a variable for its name may use it
-        count = len(starts := [at for (call, _), (text, at) in pairwise(loads) if call == "step()" and "()" in text])
+        calls = [(at, name) for (text, at), name in pairwise(loads) if text == "step()" and name[0].endswith("()")]
+        count = len(starts := [name[1] for at, name in calls if "FAST" not in dis.opname[code.co_code[at]]])
     start = max((at for at in starts if at < offset), default=offset)
     names = [text.removesuffix("()") for text, at in loads if start < at < offset]
     if function not in names:  # a variable has it
