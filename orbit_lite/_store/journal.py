@@ -424,7 +424,7 @@ class Journal:
     async def _gather(self, took: float) -> None:
         """Wait until a crowd of callers is back, or a few bring no more changes. took: the last entry."""
         loop, quiet = asyncio.get_running_loop(), 0
-        awaits_crowd = self._callers >= _CROWD and self._arrived < self._callers
+        awaits_crowd = self._callers >= _CROWD and self._arrived < self._callers and self._has_peers()
         deadline = loop.time() + min(took + awaits_crowd * _ROUND_TRIP, _LONGEST_GATHERING)
         if awaits_crowd:
             self._gathered = [loop.create_future()]
@@ -439,6 +439,10 @@ class Journal:
             quiet = quiet + 1 if self._arrived == arrived else 0
             if loop.time() >= deadline:
                 return
+
+    def _has_peers(self) -> bool:
+        """Return whether other members store each entry. Only then does a wait save more than it costs."""
+        return not getattr(self._log, "_is_private", False)
 
     def _take(self) -> _Entry | None:
         """Return the next entry, with as much pending work as fits; None: all of it waits for the members' versions."""

@@ -419,6 +419,7 @@ async def test_a_busy_journal_waits_briefly_for_changes_that_keep_coming(
 async def test_a_journal_waits_for_a_crowd_until_it_is_back_and_briefly_if_it_is_not(returning, waited) -> None:
     machine, now = RecordsMachine(), asyncio.get_running_loop().time
     journal = Journal(SlowLog(machine), machine, name="n1/1", clock=lambda: 0)
+    journal._log._is_private = False
     life, *_ = await asyncio.gather(*map(journal.claim, [ALICE, *(AddressableReference.of("A", n) for n in range(7))]))
     before, began, commits = journal.index, now(), []
     for read in range(returning):

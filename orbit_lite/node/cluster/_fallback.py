@@ -277,6 +277,10 @@ class FallbackJournal(HoldingJournal):
         if not self._fallback.is_on:
             super()._claim_early(actor)
 
+    def _has_peers(self) -> bool:
+        consensus = self._any_log._consensus
+        return consensus.is_running and len(consensus.get_cluster_nodes()) > 1
+
     def _take_claim(self, actor: AddressableReference) -> Life | None:
         return None if self._fallback.check() else super()._take_claim(actor)
 
