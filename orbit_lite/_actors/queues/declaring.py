@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
+from binascii import crc32
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from uuid import UUID
-from zlib import crc32
 
 from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.methods import Method

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from binascii import crc32
 from dataclasses import replace
 from typing import TYPE_CHECKING, cast
-from zlib import crc32
 
 from orbit_lite._actors.transactions.deadlocks import LONGEST_TRAIL, RUN
 from orbit_lite._actors.workflows.control.children import ChildRun
