@@ -31,6 +31,7 @@ from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.idempotency import is_from_key
+from orbit_lite._runtime.futures import Batched
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Attempt, ChangeSet, NodeId, Records
@@ -248,7 +249,7 @@ class Probation:
                     self._guilty = [*self._guilty[-_KEPT:], self._marks[call].id]
                 self._blamed.discard(call)
             is_activating = cell.actor_type.activates and cell.mailbox.state is MailboxState.ACTIVATING
-            awaits_tasks = asyncio.isfuture(awaited) and type(awaited) not in (asyncio.Future, Wakeup)
+            awaits_tasks = asyncio.isfuture(awaited) and type(awaited) not in (asyncio.Future, Wakeup, Batched)
             self._note(call, is_running=bool(call.jobs) or is_activating or awaits_tasks)
             try:
                 resume, value = work.send, (yield awaited)

@@ -8,6 +8,7 @@ import pytest
 from orbit_lite import InvocationFailed, actor
 from orbit_lite._actors.call import Stage, current_call
 from orbit_lite._actors.calls.probation import Probation
+from orbit_lite._runtime.futures import Batched
 from orbit_lite.errors import ConnectionLost
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, NodeId
 from orbit_lite.model._retries import GIVEN_UP
@@ -59,6 +60,8 @@ class Lives:
             self._left = self._file.read_bytes()
         if self._ending == "kill during a commit":
             await current_call.get().wait_for(asyncio.get_running_loop().create_future(), Stage.SAVING)
+        elif self._ending == "kill during a commit without a turn":
+            await Batched()
         elif self._ending:
             await asyncio.sleep(5)
 
@@ -91,7 +94,7 @@ async def test_a_call_whose_code_ran_when_its_node_ended_is_refused_for_good(orb
     assert lives.runs == 1
 
 
-@pytest.mark.parametrize("ending", ["kill", "kill during a commit"])
+@pytest.mark.parametrize("ending", ["kill", "kill during a commit", "kill during a commit without a turn"])
 @virtual_time
 async def test_a_call_that_only_waited_goes_on_once_its_node_can_say_so(orbit_node, tmp_path, ending):
     lives = Lives(orbit_node, tmp_path)
