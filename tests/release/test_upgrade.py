@@ -211,6 +211,10 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
             await cluster.stop("n1")
             serve(cluster, "n1", code, *options["n1"])
 
+        async def has_tail():  # it comes with a write, once a journal has seen that all members are upgraded
+            await client.actor(Diary, 2).write("more")
+            return (cluster.folder / "n1.orbit/raft/tail").exists()
+
         with pytest.raises(OrbitError, match=r"needs a newer release on all members: .*default:n1"):
             await client.transact(add, 700_000)
         diary = client.actor(Diary, 1)
@@ -222,6 +226,7 @@ async def test_a_cluster_with_raft_and_certificates(commit, code_of, cluster):
         assert await diary.write("kept") == ["kept"]
         await restart(NEW)
         await cluster.ready("n1")  # so its file has the row
+        await cluster.until("n1's log has a tail", has_tail)
         await restart(old)
         assert await asyncio.to_thread(cluster.nodes.pop("n1").wait, PATIENCE) != 0
         assert "raft.db: format 3, and this program knows up to 1" in cluster.log("n1")
