@@ -11,9 +11,7 @@ from orbit_lite.converters.actors import write_call
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import AddressableReference, Key
 from orbit_lite.rpc import Channel
-from orbit_lite.services.actors.service import for_caller
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
-from orbit_lite.testing.simulation.actors import network
 
 begun = Counter()
 
@@ -167,9 +165,7 @@ async def test_a_call_waits_for_room_as_long_as_it_takes_and_new_ones_are_refuse
 @pytest.mark.slow
 @pytest.mark.parametrize("orbit", [MemoryCluster], indirect=True)
 @virtual_time
-async def test_a_transaction_waits_for_a_home_in_a_full_cluster(orbit, monkeypatch):
-    status_of = network.status_of  # real nodes also tell a transaction whether its call has run
-    monkeypatch.setattr(network, "status_of", lambda error: status_of(for_caller(error)))
+async def test_a_transaction_waits_for_a_home_in_a_full_cluster(orbit):
     busy = asyncio.gather(*(orbit.actor(Shop, key, timeout=60).hold(20) for key in range(1, 6)))
     await asyncio.sleep(1)
     await asyncio.gather(busy, orbit.actor(Shop, 0).do("chain", [1], True))

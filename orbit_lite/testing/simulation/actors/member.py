@@ -169,22 +169,21 @@ class Calls:
     ) -> JsonText:
         """See OtherCoordinators."""
         sent = replace(request, attempt=Attempt.FIRST)  # the wire has no more
-
-        async def work(member: Member) -> JsonText:
-            return await member.system.handle(sent, source=None, attempts=attempts, timeout=timeout)
-
-        return await self._ask(node_id, work, timeout)
+        return await self.invoke(node_id, sent, attempts=attempts, timeout=timeout)
 
     async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
         """See OtherCoordinators."""
         context = request.transaction
         assert context is not None  # noqa: S101  # for type checkers
         limit = _REQUEST_TIMEOUT if timeout is None else timeout
-        return await self._ask(
-            context.coordinator,
-            lambda member: member.system.transactions.find(context).call(request, timeout=limit),
-            limit,
-        )
+
+        async def work(member: Member) -> JsonText:
+            try:
+                return await member.system.transactions.find(context).call(request, timeout=limit)
+            except OrbitError as error:
+                raise for_caller(error)  # noqa: B904  # it is the same error
+
+        return await self._ask(context.coordinator, work, limit)
 
     async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
         """See OtherCoordinators."""
