@@ -1,6 +1,7 @@
 """A burst of runs against the same runs with 64 in flight: failures, rate, and the latency of other actors meanwhile.
 
-A client launches all runs of the burst, 64 at a time, and only then asks for results. Its time includes both.
+A client launches all runs of the burst, 64 at a time, and only then asks for results. Its time includes both. The
+runs with 64 in flight come before and after it, since a machine's speed drifts.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from benchmarks.run import OURS, Run, Step
 
 BURST = "burst"
 HOT, MIXED = "one hot actor", "calls and transactions"
-RUNS, QUICK_RUNS = {HOT: 10_000, MIXED: 10_000}, 20
+RUNS, STEADY_RUNS, QUICK_RUNS = {HOT: 10_000, MIXED: 10_000}, 750, 20
 
 
 def case(nodes: int, work: str) -> str:
@@ -29,9 +30,10 @@ def burst(run: Run) -> Iterator[Step]:
             for work, count in RUNS.items():
                 ask = partial(side.ask, "run", work=work)
                 ask(count=1 if run.quick else 100, is_burst=False)
-                steady = ask(count=QUICK_RUNS if run.quick else 1_500, is_burst=False)
-                found = ask(count=QUICK_RUNS if run.quick else count, is_burst=True)
-                found |= {"rate": found["runs_per_s"] / steady["runs_per_s"], "p99": found["p99_us"] / steady["p99_us"]}
+                steady = partial(ask, count=QUICK_RUNS // 2 if run.quick else STEADY_RUNS, is_burst=False)
+                before, found, after = steady(), ask(count=QUICK_RUNS if run.quick else count, is_burst=True), steady()
+                for ratio, figure in ("rate", "runs_per_s"), ("p99", "p99_us"):
+                    found[ratio] = 2 * found[figure] / (before[figure] + after[figure])
                 run.results.add(BURST, case(nodes, work), contender.name, found)
         finally:
             side.end()
