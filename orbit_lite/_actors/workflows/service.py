@@ -74,7 +74,9 @@ _MOST_WOKEN = 200
 #: Milliseconds until a running run is looked at, at first and at most: half of the time that it has been running.
 _FIRST_LOOK, _LONGEST_LOOK = 2_000, 15_000
 #: Least milliseconds until then for each step that waits on this node, so that a backlog causes no more looks.
-_PER_WAITING = 5
+_PER_WAITING = 10
+#: A run that waits in a backlog is left alone for a multiple of its age, up to so many milliseconds for each such step.
+_BACKOFF, _MOST_PER_WAITING = 3, 50
 #: Seconds before a turn asks again for a place in a full mailbox.
 _PAUSE = 0.05
 
@@ -208,11 +210,13 @@ class Runs:
         else:
             self.record(f"workflow {id}")
 
-    def guard(self, id: str, since: int) -> None:
+    def guard(self, id: str, since: int, *, is_in_line: bool = False) -> None:
         """Schedule the recovery of a run. since: when it began to run."""
-        now = self.now()
-        backlog = self.workflows.backlog * _PER_WAITING
-        self.schedule_run("recover", id, now + max(min((now - since) // 2, _LONGEST_LOOK), _FIRST_LOOK, backlog))
+        now, waiting = self.now(), self.workflows.backlog
+        pause = max(min((now - since) // 2, _LONGEST_LOOK), _FIRST_LOOK, waiting * _PER_WAITING)
+        if is_in_line:
+            pause = max(pause, min((now - since) * _BACKOFF, waiting * _MOST_PER_WAITING))
+        self.schedule_run("recover", id, now + pause)
 
     def halt(self, run: RunRow) -> None:
         """Save that an open run has paused or ended, as its status says. Nothing else may. `announce` must follow."""
@@ -308,7 +312,8 @@ class Runs:
             self.guard(id, self.now())
             self._begin(id, was_lost=was_lost)
         else:
-            self.guard(id, execution.since)
+            steps = execution.under_way  # one look serves all steps of a fan-out, which so needs no longer pause
+            self.guard(id, execution.since, is_in_line=len(steps) == 1 and next(iter(steps)).is_in_line)
             execution.poke(CANCEL if execution.is_parked else None)
         if signal and (execution := self.executions.get(id)) is not None:
             execution.poke(signal)

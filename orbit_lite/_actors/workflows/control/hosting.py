@@ -45,10 +45,10 @@ _View = dict[str, Any]
 
 #: Most seconds for which a call waits for the end of a run. Unlike a `wait`, a `start` cannot be repeated for ever.
 _PATIENCE, _LONGEST_WAIT = 1.0, 43_200.0
-#: Waiting steps from which launches are answered one at a time, and the most answers that wait for that.
-_LONG_BACKLOG, _MOST_PACED = 100, 256
-#: Seconds for which such an answer waits at most.
-_LONGEST_PACE = 2.0
+#: Waiting steps from which the answers to launchers are spaced out, and about how many launches then run at once.
+_LONG_BACKLOG, _LAUNCHES = 100, 4
+#: Seconds between two such answers, at least and at most. One that would wait for longer than the last goes at once.
+_SHORTEST_GAP, _LONGEST_GAP, _LONGEST_PACE = 0.0005, 0.01, 1.0
 #: Seconds after which a call that asks about a run, or stops it, passes the call that holds the actor.
 _HELD = 0.5
 #: Characters of arguments that such a call has at most.
@@ -74,7 +74,7 @@ class Workflows:
         self.turns, self.locks = Admission(1, 1), Admission(4, 8)
         #: How many steps wait for actors or use them.
         self.steps = 0
-        self._pace, self._paced = asyncio.Lock(), 0
+        self._next_answer = 0.0
         #: By call: the future for which it will wait once its turn has ended.
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
         self._system = system
@@ -101,14 +101,14 @@ class Workflows:
         """How many steps wait in memory for an actor."""
         return self.turns.waiting + self.locks.waiting
 
-    async def _give_way(self) -> None:
-        """Let one launcher go on in each round of the event loop, so that a burst leaves room for other calls."""
-        self._paced += 1
-        try:
-            async with self._pace:
-                await asyncio.sleep(0)
-        finally:
-            self._paced -= 1
+    async def _give_way(self, call: ActorCall, began: float) -> None:
+        """Hold back the answer to a launcher, so that a burst leaves room for its own steps and for other calls."""
+        now = asyncio.get_running_loop().time()
+        pause = max(self._next_answer - now, 0.0)
+        if pause <= min((call.deadline - now) / 4, _LONGEST_PACE):
+            self._next_answer = now + pause + min(max((now - began) / _LAUNCHES, _SHORTEST_GAP), _LONGEST_GAP)
+            with suppress(OrbitError):  # the run is accepted, and its launcher must hear that
+                await _while_running(call, asyncio.sleep(pause))
 
     def is_working(self, cell: Cell) -> bool:
         """Return whether the end of an actor would interrupt a step."""
@@ -149,6 +149,7 @@ class Workflows:
             with suppress(OrbitError, IndexError):  # the call fails in its turn
                 given = call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
                 call.awaited = str(given[0])
+        began = cell.loop.time()
         try:
             may_pass = not cell.mailbox.is_idle and call.transaction is None
             if may_pass and (asked := _urgent_request(call)) and (asked.operation == "status" or self.has_receipts()):
@@ -156,11 +157,8 @@ class Workflows:
             else:
                 result = await serving.run_saved(cell, call, give, None)
             if (end := self.waits.get(call)) is None:
-                is_launch = operation == "start" and call.transaction is None
-                if is_launch and self.backlog >= _LONG_BACKLOG and self._paced < _MOST_PACED:
-                    with suppress(TimeoutError, OrbitError):  # the run is accepted, and its launcher must hear that
-                        async with asyncio.timeout(min((call.deadline - cell.loop.time()) / 4, _LONGEST_PACE)):
-                            await _while_running(call, self._give_way())
+                if operation == "start" and call.transaction is None and self.backlog >= _LONG_BACKLOG:
+                    await self._give_way(call, began)
                 if call.method == WORKFLOW and (runs := _runs_in(cell)) is not None:
                     runs.rest()
                 return result
