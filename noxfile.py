@@ -57,6 +57,8 @@ PYPY = (
 )
 #: Files and tests that take PyPy long, and check logic that is the same everywhere. `pypy_full` runs them, too.
 NOT_PYPY = (
+    "actors/scheduled/test_scheduler.py",
+    "actors/test_cost.py",
     "actors/test_system.py::test_a_flood_of_new_actors",
     "actors/turns/test_random_schedules.py",
     "actors/transactions/test_driver.py::test_the_sum_is_constant",
