@@ -258,3 +258,41 @@ async def test_a_listing_refuses_what_it_cannot_mean(node):
         await anext(node.runs(node.Job.flow, status="faild"))
     with pytest.raises(TypeError, match="with @workflow"):
         await anext(node.runs(node.Job.note))
+
+
+@pytest.mark.parametrize("by", ["terminate", "time limit"])
+@virtual_time
+async def test_an_interrupted_cleanup_may_have_had_its_effect(node, by):
+    async def child(me):
+        try:
+            await me.context.sleep(10)
+        finally:
+            await asyncio.wait([asyncio.ensure_future(me.context.step("refund", asyncio.sleep, 100))], timeout=5)
+
+    node.script(child)
+    run = await node.start(lambda me: me.context.step("child", me.context.actor(node.Job, "2").flow, "child"))
+    await asyncio.sleep(2)
+    [below] = [one async for one in node.runs(node.actor(node.Job, "2").flow)]
+    await below.cancel()
+    await asyncio.sleep(2)
+    if by == "terminate":
+        await below.terminate()
+    await asyncio.sleep(10)
+    with pytest.raises(InvocationFailed, match="may have undone others: 'refund'"):
+        await run.retry()
+
+
+@virtual_time
+async def test_the_step_in_which_a_child_was_terminated_is_no_cleanup(node):
+    async def child(me):
+        await me.context.sleep(1)
+        return await me.context.step("work", asyncio.sleep, 10, "done")
+
+    node.script(child)
+    run = await node.start(lambda me: me.context.step("child", me.context.actor(node.Job, "2").flow, "child"))
+    await asyncio.sleep(2)
+    async for below in node.runs(node.actor(node.Job, "2").flow):
+        await below.terminate()
+    await asyncio.sleep(2)
+    await run.retry()
+    assert await run.result(60) == "done"

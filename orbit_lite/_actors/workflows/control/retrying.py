@@ -63,11 +63,15 @@ async def rows_for_retry(
     reopened = _to_reopen(run, history, point)
     changes: list[tuple[StepRow, StepRow | None]] = []
     cleanup, now, how = [], records.now(), "force" if force else "retry"
+    position, has_unwound = 0, point and (run.failed_at or any(row.kind == "cancel" for row in history))
     for row in history:
+        position = row.number + 1 if row.is_outcome else position
         if row.kind in ("cancel", "patch"):
             changes += [(row, None)] if row.kind == "cancel" and run.status == "cancelled" else []
         elif _asked(row) >= point:
-            cleanup += [repr(row.name)] if row.kind in _WORK and (row.is_outcome or row.attempts) else []
+            was_interrupted = has_unwound and not row.is_spare and (row.status == "started" or row.after < position)
+            if row.kind in _WORK and (row.is_outcome or row.attempts or was_interrupted):
+                cleanup.append(repr(row.name))
             kept = row if row.status == "completed" else _reopened(row, now, how)
             changes.append(
                 (row, replace(kept, is_added=True, is_spare=True) if row.kind in _WORK or row.result else None)
