@@ -103,6 +103,7 @@ class Runs:
         self.now = turns.records.now
         self.is_closed = False  # the activation has ended, or ends now
         self.executions: dict[str, Execution] = {}
+        self.terminated: list[str] = []  # their executions go on until a turn sees that it was saved
         self.waiters: dict[str, dict[asyncio.Future[_View | None], None]] = {}
         self.savers: dict[str, Callable[[], Awaitable[None]]] = {}
         self.workflows = workflows
@@ -138,7 +139,7 @@ class Runs:
             if self.is_closed:  # the cell has another activation by now
                 call.refused = Moved("the actor was deactivated")
                 raise call.refused
-            return work(call)
+            return self._end_terminated(work, call) if self.terminated else work(call)
 
         while True:
             self.turns.commits.check_alive()
@@ -158,6 +159,18 @@ class Runs:
                     raise
             await asyncio.sleep(_PAUSE)
 
+    async def _end_terminated(self, work: Callable[[ActorCall], Awaitable[Json]], call: ActorCall) -> Json:
+        """Stop the executions whose termination was not rolled back. Then do the work, unless it is theirs."""
+        for id in list(self.terminated):
+            execution = None if await self.rows.is_open(id) else self.executions.pop(id, None)
+            self.terminated.remove(id)
+            if execution is not None:
+                execution.stop()
+                if execution.is_current:
+                    call.refused = Moved("the run was terminated")
+                    raise call.refused
+        return await work(call)
+
     async def save(self, write: Callable[[], None], *, is_durable: bool = False) -> None:
         """Like `turn`, for work that reads no rows and never waits. That needs no turn while the actor is idle."""
         turns, activation = self.turns, self.turns.activation
@@ -165,7 +178,7 @@ class Runs:
         async def in_turn(_: object) -> None:
             write()
 
-        is_idle = self.cell.mailbox.is_idle
+        is_idle = self.cell.mailbox.is_idle and not self.terminated
         if not (FAST and is_idle and turns.commits.is_alive and turns.may_commit_alone()) or turns.commits.is_congested:
             await self.turn(in_turn, is_durable=is_durable)
             return

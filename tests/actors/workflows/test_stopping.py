@@ -175,3 +175,124 @@ async def test_a_change_without_a_version_keeps_the_state_of_the_commit_before_i
     assert (await node.records.claim(actor)).state == b"{}"
     assert [one.call for one in await node.records.recorded(actor, "stop")] == [stop]
     assert not await node.records.recorded(actor, "other")
+
+
+async def terminate(me):
+    await me.context.get_run(me.context.actor(type(me), "1").flow, "run").terminate()
+
+
+@pytest.mark.parametrize("place", ["method", "call", "transaction"])
+@virtual_time
+async def test_a_step_can_terminate_its_own_run(node, place):
+    async def stop(me):
+        await terminate(me)
+        await me.note("saved")
+
+    async def flow(me):
+        try:
+            await step_that_cancels(me, place)
+        finally:
+            await me.context.step("clean", me.note, "clean")
+
+    node.scripts["cancel"] = stop
+    run = await node.start(flow, id="run")
+    await asyncio.sleep(60)
+    assert (await run.status(), await node.job.notes()) == ("cancelled", ["saved"])
+
+
+@pytest.mark.parametrize("seconds", [2, 10], ids=["ends meanwhile", "runs on"])
+@pytest.mark.parametrize("is_saved", [False, True])
+@pytest.mark.parametrize("place", ["method", "transaction"])
+@virtual_time
+async def test_a_termination_interrupts_a_step_only_if_it_is_saved(node, place, is_saved, seconds):
+    async def charge():
+        effects.append("begun")
+        await asyncio.sleep(seconds)
+        effects.append("ended")
+
+    async def stop(me):
+        await terminate(me)
+        await asyncio.sleep(2)
+        if not is_saved:
+            raise node.Declined("no")
+
+    effects = []
+    run = await node.start(lambda me: me.context.step("charge", charge), id="run")
+    await asyncio.sleep(1)
+    with suppress(node.Declined):
+        await (node.call(stop) if place == "method" else node.transact(node.call, stop))
+    await asyncio.sleep(60)
+    assert await run.status() == ("cancelled" if is_saved else "completed")
+    assert effects == (["begun"] if is_saved and seconds == 10 else ["begun", "ended"])
+
+
+async def refund(me):
+    await me.context.sleep(100)
+    await me.context.step("refund", me.note, "refund")
+
+
+def misfit(me):
+    return me.context.step("renamed", int)
+
+
+@pytest.mark.parametrize("second", ["before", "after"])
+@virtual_time
+async def test_a_second_cancellation_around_a_bad_deploy_spares_the_child_that_cleans_up(node, second):
+    async def flow(me):
+        await me.context.step("first", int)
+        try:
+            await me.context.sleep("1d")
+        finally:
+            await child_of(me, "refund")
+
+    node.script(refund)
+    run = await node.start(flow)
+    for code in (flow, flow if second == "before" else misfit):
+        await asyncio.sleep(2)
+        node.scripts["flow"] = code
+        await run.cancel()
+    node.scripts["flow"] = misfit
+    await asyncio.sleep(30)
+    assert await run.status() == "paused"
+    node.script(flow)
+    await run.resume()
+    await asyncio.sleep(100)
+    assert (await run.status(), await node.actor(node.Job, "2").notes()) == ("cancelled", ["refund"])
+
+
+@virtual_time
+async def test_a_paused_run_that_fits_again_keeps_its_shield_while_its_actor_is_held(node):
+    async def flow(me):
+        await me.context.step("first", int)
+        await asyncio.shield(child_of(me, "refund"))
+
+    node.script(refund)
+    run = await node.start(flow)
+    await asyncio.sleep(1)
+    node.scripts["flow"] = misfit
+    await asyncio.sleep(30)
+    assert await run.status() == "paused"
+    node.script(flow)
+    busy = asyncio.ensure_future(node.call(hold))
+    await asyncio.sleep(1)
+    await asyncio.gather(run.cancel(), busy, asyncio.sleep(100))
+    assert (await run.status(), await node.actor(node.Job, "2").notes()) == ("cancelled", ["refund"])
+
+
+@virtual_time
+async def test_a_shield_protects_a_cleanup_from_a_cancellation_that_has_waited_for_a_method(node):
+    async def clean_up(me):
+        for name in ("release", "refund"):
+            await me.context.step(name, me.note, name)
+
+    async def flow(me):
+        try:
+            await me.context.step("last", me.call, "hold")
+        finally:
+            await asyncio.shield(clean_up(me))
+
+    node.script(hold)
+    run = await node.start(flow)
+    await asyncio.sleep(1)
+    await asyncio.gather(run.cancel(), asyncio.sleep(30))
+    assert (await run.status(), await node.job.notes()) == ("cancelled", ["release", "refund"])

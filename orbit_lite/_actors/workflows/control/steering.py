@@ -98,6 +98,8 @@ class Steering:
                 self._runs.rows.save_step(run, new, None)
         while run.status == "cancelled" and (cancel := await self._runs.rows.first_signal(run, CANCEL)):
             self._runs.rows.take_signal(cancel[0])
+        if (terminated := self._runs.executions.pop(run.id, None)) is not None:
+            terminated.stop()
         run.status, run.problem, run.raised, run.retried = "running", "", "", self._runs.now()
         run.ended = run.due = run.losses = run.failed_at = 0
         is_queued = await Queueing(self._runs).enter(run)
@@ -107,15 +109,16 @@ class Steering:
             self._runs.wake(run.id)
 
     async def _terminate(self, run: RunRow) -> None:
-        how = "terminated" + await stop_children(self._runs, run, "terminate") if run.status != "completed" else ""
+        how = "terminated" + await stop_children(self._runs, run, "terminate")
         if run.status == "failed":
             self._runs.record(FAILED_RUN + run.id)
             self._runs.rows.add(run)
             how += f" after it had failed: {run.problem}"
         elif run.status in ENDED:
             return
-        if (execution := self._runs.executions.pop(run.id, None)) is not None:
-            execution.stop()  # if this turn is rolled back, the run's recovery begins another
+        if (execution := self._runs.executions.get(run.id)) is not None:
+            self._runs.terminated.append(run.id)
+            execution.poke(CANCEL)  # so it begins nothing before its next turn
         self._runs.note_cancellation(run, how)
         self._runs.halt(run)
         self._runs.announce(run, is_durable=False)

@@ -157,8 +157,8 @@ class Stops:
             return True
         rows = [row async for row in saved_steps(records, actor, run)]
         ended = {row.number for row in rows if not row.is_outcome and (row.child or row.kind == "step")}
-        if ended and operation == "cancel" and run.status not in ("paused", *ENDED):
-            if is_seen and (execution is not None or run.status != "running"):
+        if ended and operation == "cancel" and run.status not in ENDED:
+            if is_seen and run.status != "paused" and (execution is not None or run.status != "running"):
                 ended = {row.number for row in rows if row.status == "cancelled"}
             else:
                 ended -= await self._spared(run, rows)
@@ -178,8 +178,9 @@ class Stops:
 
     async def _spared(self, run: RunRow, rows: list[StepRow]) -> set[int]:
         """Return the numbers of the rows that the code still waits for once it is cancelled, as under a shield."""
-        if all(row.kind != "cancel" for row in rows):
-            rows = [*rows, StepRow("cancel", "cancel", 1, rows[-1].number + 1, at=self._runs.now())]
+        if (cancel := next((row for row in rows if row.kind == "cancel"), None)) is None:
+            rows = [*rows, cancel := StepRow("cancel", "cancel", 1, rows[-1].number + 1, at=self._runs.now())]
         with suppress(OrbitError), closing(await replayed(partial(new_replay, self._runs, run, rows))) as copy:
-            return {one.row.number for one in (*copy.pending, *copy.held) if one.row and not copy.has_stopped}
-        return set()  # the run will pause, and cancel all its children
+            if not copy.has_stopped:
+                return {one.row.number for one in (*copy.pending, *copy.held) if one.row}
+        return {row.number for row in rows if row.after > cancel.number and row.status != "cancelled"}  # its cleanup

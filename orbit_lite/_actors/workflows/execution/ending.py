@@ -32,7 +32,8 @@ async def pause(ledger: Ledger, problem: str, leave: Callable[[], None], *, was_
 
     async def save(_: object) -> None:
         run.status, run.problem = "paused", quote(problem, 1000)
-        if await activation.rows.first_signal(run, CANCEL) is not None:
+        is_asked = await activation.rows.first_signal(run, CANCEL) is not None
+        if is_asked and (was_paused or all(row.kind != "cancel" for row in await activation.rows.steps(run))):
             remark = await stop_children(activation, run, "cancel")
             if was_paused:
                 how = "cancelled while it was paused, so its `finally` blocks have not run"

@@ -145,6 +145,11 @@ class Execution:
         if self._news is not None and not self._news.done():
             self._news.set_result(None)
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the running task is one of its own, which `stop` does not cancel."""
+        return asyncio.current_task() in self._tasks
+
     def stop(self) -> None:
         """End at once. While the node drains, stay listed, so that the activation's end hands the run over."""
         self._is_stopped = True
