@@ -33,6 +33,8 @@ _WAITING, _CHILDREN, _LANES, _READY, _TIMED = "wclrt"
 _PARTS = 50
 #: Times, each with a number of runs that began.
 _Starts = list[list[int]]
+#: What a lender's first child needs: its key, and whether a slot of that. None: not read yet.
+_Need = tuple[str, bool] | None
 
 
 @dataclass
@@ -63,7 +65,9 @@ class Line:
         self._waiting_children = Counter[str]()  # by lender
         self._children: dict[str, set[str]] = {}  # by lender, the ids of those that are holders
         self._lending: set[str] = set()  # the uids of the holders that have such a child
-        self._idle: dict[str, float] = {}  # of those whose children all wait, in turn: from when the first may go
+        self._idle: dict[str, _Need] = {}  # of those whose children all wait
+        self._by_need: dict[_Need, dict[str, None]] = {}  # the same uids, in turn
+        self._not_before: dict[_Need, float] = {}  # by the key's rate
         self._was_child = False  # the last grant
         self._changed: dict[str, None] = {}  # the keys to `_place`
 
@@ -87,7 +91,7 @@ class Line:
             self.summary.limits = limits
             self.summary.edition += 1
             self._changed |= dict.fromkeys(self._keys)
-            self._idle = dict.fromkeys(self._idle, 0)
+            self._not_before.clear()
 
     # ------------------------------------------------------------ news of runs, which may come twice
 
@@ -159,13 +163,17 @@ class Line:
     def _classify(self, *uids: str) -> None:
         for uid in uids:
             self._lending.discard(uid)
-            self._idle.pop(uid, None)
+            if uid in self._idle:
+                del self._by_need[need := self._idle.pop(uid)][uid]
+                if not self._by_need[need]:
+                    del self._by_need[need]
+                    self._not_before.pop(need, None)
             if not self._waiting_children[uid]:
                 del self._waiting_children[uid]
             if uid in self._by_uid and uid in self._children:
                 self._lending.add(uid)
             elif uid in self._by_uid and uid in self._waiting_children:
-                self._idle[uid] = 0
+                self._idle[uid] = self._by_need.setdefault(None, {})[uid] = None
 
     # ------------------------------------------------------------ limits
 
@@ -233,32 +241,33 @@ class Line:
     async def _first(self, group: str) -> Ticket:
         return Ticket(*(await self._table.first(group))[1])
 
-    def _fits_key(self, child: Ticket) -> bool:
-        return child.key == self._by_uid[child.lender].key or self._has_slot(child.key)
-
-    async def _is_in_deadlock(self, lender: str) -> bool:
-        """Return whether a lender waits for itself, through full keys, and for no holder that can go on."""
-        left, seen = [lender], set[str]()
+    def _in_deadlock(self, key: str) -> str:
+        """Return a lender that waits for itself through this full key, and for no holder that can go on, if any."""
+        left, seen = [self._keys[key]], set[str]()
         while left:
-            if (uid := left.pop()) in self._lending:
-                ids = self._children[uid]
-            elif uid in self._idle and not self._fits_key(child := await self._first(_CHILDREN + uid)):
-                ids = self._keys[child.key]
-            else:
-                return False
-            left += (found := {self.holders[id].uid for id in ids} - seen)
-            seen |= found
-        return lender in seen
+            for uid in {self.holders[id].uid for id in left.pop()} - seen:
+                seen.add(uid)
+                if uid in self._lending:
+                    left.append(self._children[uid])
+                elif (need := self._idle.get(uid)) and need[1] and not self._has_slot(need[0]):
+                    left.append(self._keys[need[0]])
+                else:
+                    return ""
+        return min((uid for uid in seen if self._idle.get(uid) == (key, True)), default="")
 
     async def _next_child(self) -> Ticket | None:
-        """Return a child that can share its lender's slot."""
-        for lender in (uid for uid, due in self._idle.items() if due <= self.now):
-            child = await self._first(_CHILDREN + lender)
-            *_, starts = await self._table.get(_LANES, _lane(child.key)) or ("", "", [])
-            if (due := self._free_at(starts, child.key)) > self.now:
-                self._idle[lender] = 0 if child.key in self.starting.values() else due
-            elif self._fits_key(child) or await self._is_in_deadlock(lender):
-                return child
+        """Return a child that can share its lender's slot. One look serves all lenders with the same need."""
+        for uid in self._by_need.pop(None, ()):
+            key = (await self._first(_CHILDREN + uid)).key
+            self._idle[uid] = key, key != self._by_uid[uid].key
+            self._by_need.setdefault(self._idle[uid], {})[uid] = None
+        for need in (one for one in self._by_need if one and self._not_before.get(one, 0) <= self.now):
+            key, is_full = need[0], need[1] and not self._has_slot(need[0])
+            if lender := self._in_deadlock(key) if is_full else next(iter(self._by_need[need])):
+                *_, starts = await self._table.get(_LANES, _lane(key)) or ("", "", [])
+                if (due := self._free_at(starts, key)) <= self.now:
+                    return await self._first(_CHILDREN + lender)
+                self._not_before[need] = 0 if key in self.starting.values() else due
         return None
 
     async def grant(self, most: int) -> tuple[list[Ticket], float]:
@@ -287,6 +296,8 @@ class Line:
             if ticket is None:
                 return granted, due
             self._was_child = ticket == child
+            if need := self._idle.get(ticket.lender):  # it has had its turn
+                self._by_need[need] = self._by_need.pop(need)
             is_counted = bool(summary.limits["rate"] or summary.limits["rate_per_key"])
             self._set_waiting(ticket, waits=False)
             self._hold(ticket, is_starting=is_counted)
