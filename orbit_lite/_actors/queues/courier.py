@@ -54,7 +54,7 @@ class Courier:
         await self._tasks.cancel()
 
     def tell(self, what: str, ticket: Ticket) -> asyncio.Future[bool | None]:
-        """Have `Line` run its method of this name. The result: whether the wait is long; None: there may be none."""
+        """Give news to `Keeper._serve`. The result: whether the wait is long; None: there may be none."""
         if ticket.queue not in self.news:
             self.news[ticket.queue] = []
             self.spawn(self._send(ticket.queue))

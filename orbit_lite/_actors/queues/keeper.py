@@ -67,7 +67,7 @@ class Keeper:
         line.declare(vars(declared) if declared else limits or line.summary.limits)
         if operation in ("pause", "unpause"):
             line.summary.is_paused = operation == "pause"
-        takes = {"enter": line.enter, "begin": line.begin, "end": line.end, "drop": line.drop}
+        takes = {"enter": line.enter, "begin": line.begin, "end": line.end, "drop": line.drop, "put off": self._put_off}
         for what, fields in json.loads(news or "[]"):
             await takes[what](Ticket(*fields))
         ask = self._courier.ask_if_held
@@ -85,6 +85,12 @@ class Keeper:
         self._recent += [line.now] * len(granted)
         short = _SHORT_IF_FAST if line.now - self._recent[0] < 1_000 else _SHORT
         return [line.summary.depth > short, [ticket.id for ticket in granted]]
+
+    async def _put_off(self, ticket: Ticket) -> None:
+        """Let others go before a run whose actor cannot be activated. A scheduled call has it enter again."""
+        await self._line.drop(ticket)
+        wake, due = json.dumps(["wake", ticket.run]), self._line.now + _FIRST_CHECK
+        self.context.recorder.schedule(LaterCall(ticket.id, actor_from_text(ticket.actor), WORKFLOW, wake, due))
 
     def _plan(self, due: float, *, is_tick: bool) -> None:
         """Schedule the next tick, which also brings the queue back after a crash."""
@@ -131,9 +137,9 @@ class Keeper:
     async def _grant(self, ticket: Ticket) -> None:
         try:
             news = await self.context._caller.invoke(actor_from_text(ticket.actor), WORKFLOW, ["grant", [*ticket]])
-        except (AddressableNotFound, InvocationFailed):  # it cannot run, so others go first until it enters again
+        except (AddressableNotFound, InvocationFailed):
             run = await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), ticket.run)
-            news = "drop" if run is None or run.status == "queued" else "begin"
+            news = "drop" if run is None else "put off" if run.status == "queued" else "begin"
         finally:
             self._granting.discard(ticket.id)
         if news != "begin" or ticket.id in self._line.starting:

@@ -24,7 +24,8 @@ async def saved_row(records: Records, queue: str, *keys: str) -> Any:
 
 async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[dict[str, Any]]:
     """Return the fields of `RunQueue` for each queue that is saved or declared. Raises OrbitError."""
-    found = {name: (Summary(vars(queue)), 0) for name, queue in declared.items()}
+    limits = {name: vars(queue) for name, queue in declared.items()}  # a queue saves new ones only in its next turn
+    found = dict.fromkeys(declared, (Summary(), 0))
     last, has_more = None, True
     while has_more:
         [page] = cast("list[ActorPage]", await records.read([ScanActors(QUEUE_TYPE, after=last)]))
@@ -41,7 +42,9 @@ async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[d
             "depth": one.depth,
             "running": one.running,
             "oldest_wait_ms": wait,
-            "limits": " ".join(f"{key}={value}" for key, value in one.limits.items() if value and key != "name"),
+            "limits": " ".join(
+                f"{key}={to}" for key, to in limits.get(name, one.limits).items() if to and key != "name"
+            ),
         }
         for name, (one, wait) in sorted(found.items())
     ]

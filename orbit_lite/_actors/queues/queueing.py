@@ -51,10 +51,11 @@ class Queueing:
         place = place_of(place.get("queue_key"), place.get("priority")) if place else {}
         lender = await self._lender(run, queue.name)
         model = earlier or lender
+        kept = earlier.id if earlier and earlier.queue != queue.name and run.status == "queued" else ""  # its place
         self._courier.serial += 1
         ticket = Ticket(
             queue.name,
-            f"{runs.now():012x}{self._courier.serial % 2**32:08x}{run.uid}",
+            kept or f"{runs.now():012x}{self._courier.serial % 2**32:08x}{run.uid}",
             actor_to_text(runs.cell.reference),
             run.id,
             place.get("queue_key", model.key if model else ""),

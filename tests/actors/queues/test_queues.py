@@ -11,6 +11,7 @@ from orbit_lite import Queue, actor, workflow
 from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.scheduled import audit
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode, clock
@@ -323,3 +324,48 @@ async def test_a_backlog_does_not_poll_even_if_its_queue_is_slow(monkeypatch, de
         looks.clear()
         await asyncio.sleep(2 * 3600)
     assert not looks
+
+
+async def test_a_run_whose_activation_has_failed_does_not_wait_for_another_key():
+    @actor("Job")
+    class Fragile(jobs(Queue("q", rate_per_key="1/1m"), Seen())):
+        async def on_activate(self):
+            if self.context.key.value in broken:
+                raise OSError(broken.pop())
+
+    broken = []
+    async with MemoryNode(actors=[Fragile]) as node:
+        *_, last = await launch(node, Fragile, "aaaaabb")
+        await asyncio.sleep(20)
+        await node.restart()
+        broken.append(last.actor.key.value)
+        await asyncio.sleep(60)
+        assert (broken, await last.status()) == ([], "completed")
+
+
+async def test_runs_follow_a_deploy_from_behind_those_that_have_and_keep_their_age(monkeypatch):
+    old, new = (jobs(Queue(name, rate="1/1d"), Seen()) for name in ("old", "new"))
+    async with MemoryNode(actors=[new]) as node:
+        await launch(node, new, "aa")
+        await asyncio.sleep(20)
+        with monkeypatch.context() as patch:  # leave the marks as a rolling deploy does
+            patch.setattr(audit, "_FIRST", 100)
+            await node.restart(actors=[old])
+            await launch(node, old, "bbb")
+            await asyncio.sleep(20)
+        await node.restart(actors=[new])
+        await asyncio.sleep(60)
+        records = node.system._population.around.records
+        assert [one["depth"] for one in await list_queues(records, {})] == [3, 0]
+        await node.restart(actors=[old])
+        await asyncio.sleep(10)
+        _, queue = await list_queues(node.system._population.around.records, {})
+        assert (queue["depth"], queue["oldest_wait_ms"] >= 110_000) == (3, True)
+
+
+async def test_the_list_has_the_new_limits_of_an_idle_queue():
+    cls = jobs(Queue("q", concurrency=9), Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        await finish(await launch(node, cls, "a"))
+        [queue] = await list_queues(node.system._population.around.records, {"q": Queue("q", concurrency=2)})
+    assert queue["limits"] == "concurrency=2"
