@@ -68,7 +68,7 @@ class Trace:
             elif " " not in name:  # the others are the library's
                 yield f"a change of {name}"
         yield from (f"later({call.method!r})" for call in change.later if not call.method.startswith("$"))
-        if change.state != self._states.get(change.actor, b"{}"):
+        if change.version != change.read and change.state != self._states.get(change.actor, b"{}"):
             self._states[change.actor] = change.state
             yield "its deletion" if change.state is None else f"state {change.state.decode(errors='replace')}"
 
