@@ -45,7 +45,7 @@ _SLOW, _LAGS = 0.05, 10
 _PER_GATHER: Final = 500
 #: Overdue calls that are taken for those which a lost node had begun.
 _DOUBTS: Final = 1_000
-#: Milliseconds until a call that has found no room is made again, at least and at most: half of its delay.
+#: Milliseconds within which a call that has found no room is made again, at least and at most: half of its delay.
 _SOONEST_MS, _LATEST_MS = 1_000, 60_000
 #: Seconds between polls of the tables without a notification: the clock may have been changed.
 _LONGEST_PAUSE: Final = 60.0
@@ -246,6 +246,7 @@ class Deliveries:
             is_refused = isinstance(error, OverloadedError) and error.executed is Executed.NO
             if is_dormant or is_refused:  # that was no attempt
                 pause = min(max((self._now() - call.due_ms) // 2, _SOONEST_MS), _LATEST_MS)
+                pause -= int(random.random() * pause / 2)  # if all came back at once, the room would lie idle between
                 update.at_ms, update.attempts, update.problem = self._now() + pause, call.attempts, call.problem
             else:
                 self._put_off(actor, call, update, error)

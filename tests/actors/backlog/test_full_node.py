@@ -187,3 +187,23 @@ async def test_a_client_cannot_pose_as_a_step():
         await channel.unary_unary("/orbit.lite.Actors/Invoke", call, bytes, timeout=60)
         with pytest.raises(OrbitError, match="only nodes"):
             await channel.unary_unary("/orbit.lite.Actors/Invoke", call, bytes, timeout=90_000)
+
+
+@virtual_time
+async def test_scheduled_calls_that_found_no_room_do_not_all_come_back_at_once(monkeypatch):
+    @actor("Chore")
+    class Chore(Shop):
+        async def plan(self) -> None:
+            self.context.later("sweep", after=1)
+
+        async def sweep(self) -> None:
+            await asyncio.sleep(1)
+            done.append(self.context.key)
+
+    done = []
+    limit_nodes(monkeypatch, max_addressables=4)
+    async with MemoryNode(actors=[Chore]) as node:
+        for key in range(20):
+            await node.actor(Chore, key).plan()
+        await asyncio.sleep(300)
+    assert len(done) == 20
