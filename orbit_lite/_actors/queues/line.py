@@ -201,7 +201,9 @@ class Line:
     def _free_at(self, starts: _Starts, key: str | None = None) -> float:
         """Return from when the rate of a key, or else of the queue, allows another start."""
         left, period = self._rate("rate" if key is None else "rate_per_key")
-        if (left := left - sum(key in (None, its) for its in self.starting.values())) <= 0:
+        starting = sum(key in (None, its) for its in self.starting.values())
+        # A grant to a busy actor holds a share of the queue's rate, so each key leaves half of that to the others.
+        if (left := left - starting) <= 0 or (key is not None and 2 * starting >= self._rate("rate")[0]):
             return math.inf
         for time, count in reversed(starts):
             if (left := left - count) <= 0:

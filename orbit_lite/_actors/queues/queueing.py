@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 _UNANSWERED, _PER_REPORT = 10_000, 10
 #: Least milliseconds until a mark falls due while release 0.2.0, which has no audit, may come back.
 _FOR_ROLLBACK = 60_000
+#: Milliseconds after which a wait in nested queues may be a deadlock.
+_SUSPECT = 60_000
 #: Seconds between two offers of a slot to a run that a step awaits: at first, at first through a call, and at most.
 _FIRST_OFFER, _FIRST_PROBE, _LAST_OFFER = 0.05, 1.0, 60.0
 
@@ -144,10 +146,21 @@ class Queueing:
         return run.status == "queued"
 
     async def problem(self, run: RunRow) -> str:
-        """Return why a queued run will not begin by itself, if so."""
-        summary = run.ticket and await saved_row(self._runs.turns.records, run.ticket[0], SUMMARY)
-        is_paused = summary and summary["is_paused"]
-        return f"the queue {run.ticket[0]!r} is paused: see `orbit-lite queues resume`" if is_paused else ""
+        """Return why a queued run may not begin by itself, if so."""
+        if not run.ticket:
+            return ""
+        ticket = Ticket(*run.ticket)
+        if (summary := await saved_row(self._runs.turns.records, ticket.queue, SUMMARY)) and summary["is_paused"]:
+            return f"the queue {ticket.queue!r} is paused: see `orbit-lite queues resume`"
+        holder = run if self._runs.now() - ticket.since >= _SUSPECT else None
+        while holder and holder.ticket[:1] in ([], [ticket.queue]):
+            holder = await self._saved(*holder.parent[:2]) if holder.parent else None
+        if holder is None:
+            return ""
+        return (
+            f"it waits for the queue {ticket.queue!r} while an ancestor holds a slot of {holder.ticket[0]!r}. If other "
+            "runs nest these queues the other way round, all wait until you cancel one"
+        )
 
     async def take_slot(self, ticket: Ticket) -> str:
         """Begin the run of a ticket. Return the news for its queue; empty if the run has no such ticket."""

@@ -154,3 +154,30 @@ async def test_a_grant_does_not_look_at_each_parent_that_waits_for_a_key(monkeyp
     async with MemoryNode(actors=[cls]) as node:
         await finish([await node.launch(node.actor(cls, key).chain, "a", queue_key=key) for key in range(15)])
     assert len(reads) <= 5 * 15
+
+
+async def test_queues_that_are_full_of_each_others_parents_say_so():
+    @actor("Cross")
+    class Cross:
+        @workflow(queue=Queue("left", concurrency=1))
+        async def left(self, has_child: bool) -> None:
+            await self._nest(has_child and self.right)
+
+        @workflow(queue=Queue("right", concurrency=1))
+        async def right(self, has_child: bool) -> None:
+            await self._nest(has_child and self.left)
+
+        async def _nest(self, child):
+            await self.context.sleep(1)
+            if child:
+                await self.context.step("child", child, False)
+
+    async with MemoryNode(actors=[Cross]) as node:
+        cross = node.actor(Cross, 1)
+        left, right = [await node.launch(method, True) for method in (cross.left, cross.right)]
+        await asyncio.sleep(10)
+        assert not (await left.status()).problem
+        await asyncio.sleep(60)
+        assert "queue 'right' while an ancestor holds a slot of 'left'" in (await left.status()).problem
+        await right.cancel()
+        await left.result(10)

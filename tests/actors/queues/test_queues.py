@@ -369,3 +369,17 @@ async def test_the_list_has_the_new_limits_of_an_idle_queue():
         await finish(await launch(node, cls, "a"))
         [queue] = await list_queues(node.system._population.around.records, {"q": Queue("q", concurrency=2)})
     assert queue["limits"] == "concurrency=2"
+
+
+async def test_a_key_whose_actor_is_busy_leaves_the_rate_to_others():
+    @actor("Job")
+    class Busy(jobs(Queue("q", rate="4/1s"), Seen())):
+        async def hold(self) -> None:
+            await asyncio.sleep(100)
+
+    async with MemoryNode(actors=[Busy]) as node:
+        busy = node.actor(Busy, "busy", timeout=200)
+        held = [await node.launch(busy.work, "a", 0, queue_key="a") for _ in range(10)]
+        holding = asyncio.ensure_future(busy.hold())
+        await finish(await launch(node, Busy, "b" * 10, 0), timeout=10)
+        await asyncio.gather(holding, finish(held))

@@ -12,6 +12,7 @@ import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.runs import CHILD, ENDED, RunRow, Signal
 from orbit_lite.errors import quote
@@ -115,6 +116,9 @@ async def look_at(runs: Runs, children: Sequence[ChildRun]) -> list[Finding]:
             found = Finding(f"{child} was deleted, has expired, or was lost in a restore: {advice}", is_gone=True)
         elif run.status in ENDED:
             found = Finding(end=run)
+        elif run.status == "queued":
+            problem = await Queueing(runs).problem(run)
+            found = Finding(problem and f"{child} is queued: {problem}")
         else:
             found = Finding(run.problem and quote(f"{child} is {run.status}: {run.problem}", 2000))
         findings.append(found)
