@@ -29,6 +29,8 @@ OWN = "crash or released or upgrade"
 QUICK, SLOW = (f"({kind}) and not ({OWN})" for kind in ("smoke or not slow", "slow and not smoke"))
 RELEASED = ("tests/release/test_surface.py", "tests/compat")
 NOT_RELEASED = [f"--ignore={name}" for name in RELEASED]
+#: These tests run whole scenarios of scripts/bench, and belong to the session `bench`.
+BENCH_RUNS = "test_a_quick_run_of"
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: The path of a call to an actor.
 CALLS = [f"actors/{path.name}" for path in sorted(ROOT.glob("tests/actors/test_*.py"))]
@@ -69,6 +71,7 @@ NOT_PYPY = (
     "codec/test_message.py::test_both_bases",
     "codec/test_message.py::test_it_does_what_betterprotos_does",
     "http2/test_abuse.py",
+    "store/postgres/test_rows.py",
     "store/postgres/test_store.py",
     "store/sqlite/test_rows.py",
     "store/test_keys.py",
@@ -154,7 +157,7 @@ def slow(session: nox.Session) -> None:
     """Run the tests that `tests` leaves out: all pages, other implementations, etcd, PostgreSQL, and the long ones."""
     session.install(".[testing,generate]", *groups("test", "peers", "types"))
     install_grpc_js(session)
-    run_in_workers(session, ["-m", SLOW, *NOT_RELEASED, *session.posargs])
+    run_in_workers(session, ["-m", SLOW, *NOT_RELEASED, "-k", f"not {BENCH_RUNS}", *session.posargs])
 
 
 @nox.session(python=PYTHONS[-1])
@@ -196,7 +199,7 @@ def pypy(session: nox.Session) -> None:
     """Run the tests that may differ on PyPy 3.11, from PATH or from scripts/pypy.py; `-- tests` runs all."""
     left_out = [f"--{'deselect' if '::' in name else 'ignore'}=tests/{name}" for name in NOT_PYPY]
     # PyPy takes long to rewrite assertions, so a failure shows the local variables instead.
-    chosen = [*(f"tests/{name}" for name in PYPY), *left_out, "--assert=plain", "--showlocals"]
+    chosen = [*(f"tests/{name}" for name in PYPY if name not in NOT_PYPY), *left_out, "--assert=plain", "--showlocals"]
     run_on_pypy(session, PYPY_JIT, session.posargs or chosen)
 
 
@@ -240,10 +243,10 @@ def runs(python: str) -> bool:
 
 @nox.session
 def plain(session: nox.Session) -> None:
-    """Run the tests of calls and actors with all fast paths off; `-- tests/node` runs others."""
+    """Run the quick tests of calls and actors with all fast paths off; `-- tests/node` runs others."""
     session.install(".[testing]", *groups("test", "peers"))
     # One process: the workers of pytest-xdist would not inherit -X.
-    session.run("python", "-X", "orbit-plain", "-m", "pytest", *(session.posargs or PLAIN))
+    session.run("python", "-X", "orbit-plain", "-m", "pytest", *(session.posargs or [*PLAIN, "-m", QUICK]))
 
 
 @nox.session
@@ -399,8 +402,9 @@ def coverage(session: nox.Session) -> None:
 
 @nox.session
 def bench(session: nox.Session) -> None:
-    """Run scripts/bench with all its peers: `nox -s bench -- --quick`."""
-    session.install(".", *groups("test", "peers", "bench"))
+    """Test the scenarios of scripts/bench, and run it with all its peers: `nox -s bench -- --quick`."""
+    session.install(".[testing]", *groups("test", "peers", "bench"))
+    session.run("pytest", "tests/scripts/test_bench.py", "-k", BENCH_RUNS)
     session.run("python", "scripts/bench", *session.posargs)
 
 
