@@ -532,6 +532,7 @@ class ActorContext(ActorAccess):
         """
         return workflows.requests.step(
             self,
+            workflows.requests.call_site(name),
             name,
             function,
             args,

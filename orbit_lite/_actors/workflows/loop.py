@@ -35,6 +35,11 @@ from orbit_lite._runtime.internals import (
     set_running_loop,
 )
 
+try:  # PyPy takes the hooks of generators for constants, and compiles no code that it sees change them
+    from pypyjit import residual_call as _uncompiled  # type: ignore[import-not-found]
+except ImportError:
+    from operator import call as _uncompiled
+
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.replay import Replay
 
@@ -119,12 +124,13 @@ class WorkflowLoop(CustomLoop):
         if (task := asyncio.current_task(outer)) is not None:
             leave_task(outer, task)
         set_running_loop(self)
-        hooks = sys.get_asyncgen_hooks()
-        sys.set_asyncgen_hooks(self._generators.append, lambda _: None)  # kept, so the garbage collector ends none
+        hooks = _uncompiled(sys.get_asyncgen_hooks)
+        # Generators are kept, so that the garbage collector ends none.
+        _uncompiled(sys.set_asyncgen_hooks, self._generators.append, lambda _: None)
         try:
             return work()
         finally:
-            sys.set_asyncgen_hooks(*hooks)
+            _uncompiled(sys.set_asyncgen_hooks, *hooks)
             set_running_loop(outer)
             if task is not None:
                 enter_task(outer, task)

@@ -6,6 +6,7 @@ import asyncio
 import enum
 import inspect
 import math
+import sys
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -26,6 +27,7 @@ from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._actors.workflows.history import Request
 from orbit_lite._actors.workflows.identity.arguments import describe
+from orbit_lite._actors.workflows.identity.functions import CallSite
 from orbit_lite._actors.workflows.loop import running_workflow
 from orbit_lite._actors.workflows.replay import Replay, StartOver
 from orbit_lite._actors.workflows.runs import Signal
@@ -171,8 +173,18 @@ def start_over(args: Sequence[object]) -> NoReturn:
     raise StartOver(check_size(arguments_for(replay.method, args), "the arguments of a run"))
 
 
+def call_site(name: str) -> CallSite:
+    """Return who calls `ActorContext.step`. PyPy compiles a look at frames only in a short function that keeps none."""
+    caller, own = sys._getframe(2), getattr(running_replay("step").method.function, "__wrapped__", None)
+    is_helper = caller.f_code is not getattr(own, "__code__", None) and name not in caller.f_code.co_consts
+    if is_helper and name in (outer := sys._getframe(3)).f_code.co_consts:  # it passes the name on
+        caller = outer
+    return caller.f_code, caller.f_lasti
+
+
 def step(
     context: Any,
+    site: CallSite,
     name: str,
     function: Any,
     args: Sequence[Any],
@@ -236,7 +248,7 @@ def step(
     if replay.is_behind:  # only a trial asks
         with suppress(AttributeError, KeyError, NameError):
             request.returns = given.__annotations__["return"]
-    describe(request, given, args, named, instance=context.recorder.host.instance, seen=replay.objects)
+    describe(request, given, args, named, instance=context.recorder.host.instance, seen=replay.objects, site=site)
     return _Requested(replay, request, "step")
 
 

@@ -18,7 +18,7 @@ from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
 from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.identity.functions import name_of, signs_of
+from orbit_lite._actors.workflows.identity.functions import CallSite, name_of, signs_of
 from orbit_lite._actors.workflows.identity.origins import Caller
 from orbit_lite._actors.workflows.loop import WorkflowLoop
 from orbit_lite._values.fields import fields_of, is_record
@@ -43,15 +43,21 @@ _Leaf = tuple[str, str, dict[int, object]]
 
 
 def describe(
-    request: Request, function: Any, args: Sequence[Any], named: Mapping[str, Any], *, instance: object, seen: Any
+    request: Request,
+    function: Any,
+    args: Sequence[Any],
+    named: Mapping[str, Any],
+    *,
+    instance: object,
+    seen: Any,
+    site: CallSite,
 ) -> None:
     """Set what `StepRow` says of a step. instance: the actor, whose attributes are no values. seen: see `_Walk`."""
     parts = [*args] if _SCALARS.issuperset(map(type, args)) else _plain(args, _DEPTH)
     plain = repr([parts, _plain(named, _DEPTH) if named else []])
     request.digest, has_objects = _digest(plain), "Ellipsis" in plain
-    frame = sys._getframe(3)  # the caller of `ActorContext.step`
     if not has_objects and type(function) is FunctionType and not (function.__closure__ or function.__defaults__):
-        request.hint, request.function = _name_digest(name_of(function)), signs_of(request.name, function, "", frame)
+        request.hint, request.function = _name_digest(name_of(function)), signs_of(request.name, function, "", site)
         return
     functions = [function, args[0]] if args and callable(args[0]) else [function]  # `transact` gets a function
     walk, hint = _Walk(instance, seen), [*map(name_of, functions)]
@@ -66,7 +72,7 @@ def describe(
     else:
         for one in functions:
             walk.add_bound(one)
-    request.function = signs_of(request.name, functions[-1], "" if actor is None else actor.addressable_type, frame)
+    request.function = signs_of(request.name, functions[-1], "" if actor is None else actor.addressable_type, site)
     if walk.leaves:
         texts, request.holders = defaultdict(list), defaultdict(dict)
         paths = {path for path, _, holders in walk.leaves if not holders}

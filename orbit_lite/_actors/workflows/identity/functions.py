@@ -7,10 +7,13 @@ import inspect
 from collections.abc import Iterator
 from functools import lru_cache
 from hashlib import sha256
-from types import CodeType, FrameType
+from types import CodeType
 from typing import Any
 
 from orbit_lite._actors.workflows.identity.origins import is_only_use
+
+#: The code and the instruction that ask for a step.
+CallSite = tuple[CodeType, int]
 
 
 def name_of(function: Any) -> str:
@@ -19,18 +22,16 @@ def name_of(function: Any) -> str:
     return _body(inspect.unwrap(function).__code__) if name == "<lambda>" else name
 
 
-def signs_of(step: str, function: Any, actor_type: str, caller: FrameType) -> str:
+def signs_of(step: str, function: Any, actor_type: str, site: CallSite) -> str:
     """Return `StepRow.function`. actor_type: that of a called actor, whose code is elsewhere."""
     if hasattr(function, "__wrapped__"):
         function = inspect.unwrap(function)
-    if step not in caller.f_code.co_consts and (outer := caller.f_back) and step in outer.f_code.co_consts:
-        caller = outer  # a helper passes the name on
     code = None if actor_type else getattr(function, "__code__", None)
-    return _signs(step, getattr(function, "__name__", ""), actor_type, code, (caller.f_code, caller.f_lasti))
+    return _signs(step, getattr(function, "__name__", ""), actor_type, code, site)
 
 
 @lru_cache(1024)
-def _signs(step: str, name: str, actor_type: str, code: object, call: tuple[CodeType, int]) -> str:
+def _signs(step: str, name: str, actor_type: str, code: object, call: CallSite) -> str:
     signs = [f"name {actor_type}.{name}"] * (name != "<lambda>") + ([_body(code)] if type(code) is CodeType else [])
     signs += [f"in {call[0].co_name}"] * is_only_use(step, name, *call)
     return " ".join(sha256(sign.encode()).hexdigest()[:6] for sign in signs)
