@@ -16,8 +16,9 @@ from orbit_lite.security.permissions import METHODS
 
 WORK, VOTE = "/test.Busy/Work", "/orbit.consensus.RaftConsensus/RequestVote"
 IMPATIENT = ServerConfig(max_queue_time=0.005)
-WAVES, WAVE = 8, 32
-CALLS = WAVES * WAVE
+WAVE = 32
+#: How many calls it takes until a queue stands depends on how the server's reads group them.
+FLOODS = [WAVE << n for n in range(3, 8)]
 
 
 class Busy:
@@ -36,10 +37,10 @@ class Busy:
         return dict.fromkeys((WORK, VOTE), Handler(self.work, Cardinality.UNARY_UNARY, bytes, bytes))
 
 
-async def flood(channels: list[Any], path: str = WORK, **options: Any) -> list[BaseException]:
+async def flood(channels: list[Any], count: int, path: str = WORK, **options: Any) -> list[BaseException]:
     """Send a wave in each turn of the loop, so that it waits for the one before, however fast the machine is."""
     calls = []
-    for n in range(CALLS):
+    for n in range(count):
         calls.append(asyncio.ensure_future(channels[n % len(channels)].unary_unary(path, b"", bytes, **options)))
         if len(calls) % WAVE == 0:
             await asyncio.sleep(0)
@@ -51,11 +52,12 @@ async def test_late_calls_are_shed_without_running(connections: int) -> None:
     async with Server([busy := Busy()], config=IMPATIENT) as server, ConnectionPool() as pool:
         await server.start("127.0.0.1", 0)
         channels = [pool.reserve(server.addresses[0]) for _ in range(connections)]
-        async with asyncio.timeout(40):
-            while not (errors := await flood(channels)):
-                busy.ran = 0
-        assert busy.ran + len(errors) == CALLS
-        assert server.queue.shed == len(errors)
+        for count in FLOODS:
+            busy.ran = 0
+            if errors := await flood(channels, count):
+                break
+        assert busy.ran + len(errors) == count
+        assert server.queue.shed == len(errors) > 0
         for error in errors:
             assert isinstance(error, LoadShed)
             assert isinstance(error, Unavailable)
@@ -66,17 +68,19 @@ async def test_a_pool_slows_a_burst_down_and_loses_no_call() -> None:
     patient = TransportConfig(retry_attempts=100, retry_backoff_initial=0.001, retry_backoff_multiplier=1.0)
     async with Server([busy := Busy()], config=IMPATIENT) as server, ConnectionPool(patient) as pool:
         await server.start("127.0.0.1", 0)
-        async with asyncio.timeout(40):
-            while not server.queue.shed:
-                busy.ran = 0
-                assert not await flood([pool.channel(server.addresses[0])])
-        assert busy.ran == CALLS
+        for count in FLOODS:
+            busy.ran = 0
+            assert not await flood([pool.channel(server.addresses[0])], count)
+            assert busy.ran == count
+            if server.queue.shed:
+                break
+        assert server.queue.shed
         samples: dict[str, Any] = {sample.name: sample.value for sample in pool.samples()}
         assert "orbit_pool_concurrency_limit" in samples
         assert samples["orbit_breaker_state"] == 0
         once = [pool.channel(server.addresses[0], retry=False)]
-        assert not await flood(once, VOTE)
-        assert not await flood(once, metadata={"orbit-critical": "1"})
+        assert not await flood(once, count, VOTE)
+        assert not await flood(once, count, metadata={"orbit-critical": "1"})
 
 
 def test_of_all_methods_of_a_node_only_calls_of_actors_are_shed() -> None:
