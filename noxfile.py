@@ -51,6 +51,8 @@ PYPY = (
     "backup/test_archive.py",
     "backup/test_file.py",
     "services/actors/test_service.py",
+    "actors/workflows/test_bytecode.py",
+    "actors/workflows/test_late_cancels.py",
     "actors/workflows/test_pythons.py",
     "actors/workflows/test_replay.py",
     "actors/workflows/test_waiting.py",

@@ -163,6 +163,11 @@ def gathered_by(future: object) -> list[asyncio.Future[Any]]:
     return getattr(future, "_children", [])
 
 
+def awaited_by(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
+    """Return the future to which a task passes its cancellation."""
+    return getattr(task, "_fut_waiter", None)
+
+
 def has_unseen_exception(task: asyncio.Task[Any]) -> bool:
     """Return whether a task has failed, and nobody has asked for its exception."""
     return task._log_traceback

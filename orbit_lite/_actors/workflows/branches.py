@@ -1,4 +1,9 @@
-"""The tasks of a workflow: their names, which are the same on every Python, and their end."""
+"""The tasks of a workflow: their names, which are the same on every Python, their cancellation, and their end.
+
+A step that holds the actor cannot be interrupted. So a cancellation, or the outcome that causes one, can reach the
+code after outcomes that came later. A task may have entered a `finally` block by then, which a cancellation in time
+would have let finish. Such a task defers the cancellation until it waits outside that block.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +13,15 @@ from collections.abc import Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import date
 from enum import Enum
+from functools import partial
 from hashlib import sha256
 from itertools import islice
 from types import CoroutineType
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
-from orbit_lite._runtime.internals import gathered_by
+from orbit_lite._actors.workflows.cleanup import cleanup_blocks
+from orbit_lite._runtime.internals import awaited_by, gathered_by
 from orbit_lite._values.fields import is_record
 
 #: How much of a task's arguments its label covers, since each of many tasks may get one large value.
@@ -72,6 +79,22 @@ class Future(asyncio.Future[Any]):
     place: str
 
 
+class Cause(NamedTuple):
+    """The outcome that the code reacts to. came: its time. before: the position of the first cleanup that knew it."""
+
+    came: int
+    position: int
+    before: float
+
+
+class Deferred(NamedTuple):
+    """A cancellation that a task has yet to get. level: its `cancelling()` without that."""
+
+    cause: Cause
+    message: object
+    level: int
+
+
 class Task(asyncio.Task[Any]):
     """number: its hash, so that a set of tasks has one order in all replays.
 
@@ -79,11 +102,13 @@ class Task(asyncio.Task[Any]):
         step: the future of its last step. origin: the `place_in_code` that has created it.
         survived: how many of its cancellations it has caught, to wait on.
         is_helper: its parent has started it while cleaning up.
+        born: the run's time when it was created. deferred: they stay if it ends first.
     """
 
     step: asyncio.Future[Any] | None = None
     origin: tuple[Any, ...] = ()
-    survived = depth = 0
+    deferred: tuple[Deferred, ...] = ()
+    survived = depth = born = 0
     is_shielded = was_ended = False
 
     def __init__(
@@ -91,6 +116,8 @@ class Task(asyncio.Task[Any]):
     ) -> None:
         self._number, self.branch, self.place, self.parent = number, branch, branch.name, parent
         self.is_helper: bool = parent is not None and parent.is_cleaning_up
+        self._woken = 0, 0
+        self._cleanup: dict[object, tuple[int, int]] = {}  # the time and the position at which it has entered each
         super().__init__(coro, **options)
 
     def __hash__(self) -> int:
@@ -101,17 +128,74 @@ class Task(asyncio.Task[Any]):
         self.is_shielded |= sys._getframe(1).f_code is asyncio.shield.__code__
         super().add_done_callback(*args, **named)
 
+    def note_waking(self, now: int, position: int) -> None:
+        """Note that it is about to run."""
+        if not self.born:
+            self.born = now
+        elif (blocks := cleanup_blocks(self.get_coro())) or self._cleanup:
+            self._cleanup = {block: self._cleanup.get(block, self._woken) for block in blocks}
+        self._woken = now, position
+
+    def defers(self, cause: Cause) -> bool:
+        """Return whether it waits in cleanup that it has entered after something came, without knowing of that."""
+        entries = (self._cleanup.get(block, self._woken) for block in cleanup_blocks(self.get_coro()))
+        return any(time > cause.came and position < cause.before for time, position in entries)
+
+    def cancel(self, msg: Any = None) -> bool:
+        """Defer a cancellation that is late for this task."""
+        loop: Any = self.get_loop()
+        if loop.cause is not None and not self.done():
+            deferred = Deferred(loop.cause._replace(before=float("inf")), msg, self.cancelling())
+            if self.defers(loop.cause):
+                self._defer(deferred)
+                return True
+            if (awaited := awaited_by(self)) is not None:
+                awaited.add_done_callback(partial(self._take_back, deferred))
+        return super().cancel(msg)
+
+    def _defer(self, deferred: Deferred) -> None:
+        loop: Any = self.get_loop()
+        self.deferred += (deferred,)
+        loop.deferring[self] = None
+
+    def _take_back(self, deferred: Deferred, awaited: asyncio.Future[Any]) -> None:
+        """Keep a cancellation that it has passed on, if nobody has raised that."""
+        if self.cancelling() > deferred.level and _has_deferred(awaited):
+            super().uncancel()
+            self._defer(deferred)
+
+    def uncancel(self) -> int:
+        """A time limit or a TaskGroup that ends also withdraws a deferred cancellation."""
+        if self.deferred and self.cancelling() <= self.deferred[-1].level:
+            self.deferred = self.deferred[:-1]
+            return self.cancelling()
+        return super().uncancel()
+
     @property
     def is_cleaning_up(self) -> bool:
         """Whether it handles a cancellation, or works for a task that does."""
         is_helping = self.is_helper and self.parent is not None and not self.parent.done()
+        if self.deferred or any(one.is_helped_by(self) for one in self.ancestors()):
+            return True
         return is_helping or self.was_ended or self.cancelling() > self.survived
+
+    def is_helped_by(self, task: Task) -> bool:
+        """Return whether a descendant was started for the cleanup that defers its cancellation."""
+        return bool(self.deferred) and not self.done() and task.born > self.deferred[0].cause.came
 
     def ancestors(self) -> Iterator[Task]:
         """Yield the task that has started it, and so on."""
         task = self
         while task.parent is not None:
             yield (task := task.parent)
+
+
+def _has_deferred(future: asyncio.Future[Any]) -> bool:
+    """Return whether a task or a `gather` has deferred a cancellation, instead of raising it."""
+    if isinstance(future, Task):
+        return bool(future.deferred) and not future.cancelled()
+    is_raised = future.done() and (future.cancelled() or isinstance(future.exception(), asyncio.CancelledError))
+    return not is_raised and any(map(_has_deferred, gathered_by(future)))
 
 
 class Ending:

@@ -159,6 +159,10 @@ class Onsets:
         if self._cancelled is None and isinstance(error, asyncio.CancelledError):
             self._cancelled = position
 
+    def note_cancel(self, position: int) -> None:
+        """Note that a task gets a cancellation which it has deferred since a position."""
+        self._cancelled = min(position, self._cancelled or position)
+
     def mark(self, run: RunRow, error: BaseException, position: int) -> None:
         """Put into a run's row where the failure began that has ended it at a position."""
         chain, left = dict[int, BaseException](), [error]

@@ -70,7 +70,7 @@ class Request:
         row: its saved row, while that is no outcome. outcome: the row that the execution has yet to put in its place.
         signal: the name of the one that ends a wait or a child.
         cause: the exception of its last attempt, if that ran in this execution.
-        on_end: the callback of its future, until it has an outcome.
+        on_end: the callback of its future, until it has an outcome. cancelled_at: when the cause of that came.
     """
 
     kind: str
@@ -98,6 +98,7 @@ class Request:
     after: int = 0
     due: int = 0
     depth: int = 0
+    cancelled_at: int = 0
     has_outcome: bool = False
     context: Context | None = None
     form: Form | None = None

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import Turns, current_workflow
-from orbit_lite._actors.workflows.branches import Branch, Ending, Future, InOrder, Task
+from orbit_lite._actors.workflows.branches import Branch, Cause, Ending, Future, InOrder, Task
 from orbit_lite._actors.workflows.declaring import is_workflow_code
 from orbit_lite._runtime.internals import (
     CustomLoop,
@@ -62,6 +62,7 @@ class WorkflowLoop(CustomLoop):
     """Runs only inside `run_ready`. replay: has its time and its timers.
 
     tasks: those that have not ended. started: how many each function has had, by its code.
+    cause: that of the running code, if it can be late. deferring: the tasks whose deferred cancellation may be due.
     """
 
     def __init__(self, replay: Replay) -> None:
@@ -69,6 +70,8 @@ class WorkflowLoop(CustomLoop):
         self.replay = replay
         self.tasks: dict[Task, None] = {}
         self.started: dict[object, int] = {}
+        self.cause: Cause | None = None
+        self.deferring: dict[Task, None] = {}
         self._root = Branch()
         self._ready: deque[asyncio.Handle] = deque()
         self._timers: dict[int, asyncio.Future[Any]] = {}  # by the id of their handle
@@ -142,14 +145,28 @@ class WorkflowLoop(CustomLoop):
     def _run_ready(self) -> bool:
         for _ in range(_MOST_CALLBACKS):
             if not self._ready:
-                if self.replay.main.done() and self._end_some():
+                if (self.deferring and self._cancel_deferred()) or (self.replay.main.done() and self._end_some()):
                     continue
+                self.cause = None
                 return True
             try:
                 if not (handle := self._ready.popleft()).cancelled():
                     run_handle(handle)
             except SystemExit:  # its task has it as its exception
                 pass
+        return False
+
+    def _cancel_deferred(self) -> bool:
+        """Cancel a task that has left its cleanup. Return False if there is none."""
+        while self.deferring:
+            del self.deferring[task := next(iter(self.deferring))]
+            if task.deferred and not task.done() and not task.defers(task.deferred[0].cause):
+                deferred, task.deferred = task.deferred, ()
+                self.cause = deferred[0].cause
+                self.replay.onsets.note_cancel(self.cause.position)
+                for one in deferred:
+                    task.cancel(one.message)
+                return True
         return False
 
     def _end_some(self) -> bool:
@@ -166,6 +183,7 @@ class WorkflowLoop(CustomLoop):
         if self.tasks:
             self._running(self._unwind_tasks)
         self.tasks.clear()
+        self.deferring.clear()
         self._generators.clear()
         self._failures.clear()
         self._ready.clear()
@@ -189,6 +207,10 @@ class WorkflowLoop(CustomLoop):
     # ------------------------------------------------------------ what asyncio asks of a loop
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
+        if type(task := getattr(callback, "__self__", None)) is Task:
+            task.note_waking(self.replay.now, self.replay.history.position)
+            if task.deferred:
+                self.deferring[task] = None
         self._ready.append(handle := asyncio.Handle(callback, args, self, context))
         return handle
 

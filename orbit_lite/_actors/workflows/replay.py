@@ -22,7 +22,7 @@ from typing import Any
 from uuid import UUID
 
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.branches import Branch
+from orbit_lite._actors.workflows.branches import Branch, Cause
 from orbit_lite._actors.workflows.defaults import call_with
 from orbit_lite._actors.workflows.failures import Onsets, exception_in
 from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, History, Request, named, other_arguments
@@ -229,7 +229,7 @@ class Replay:
         request.future.add_done_callback(request.on_end)
 
     def _note_end(self, request: Request, _: object) -> None:
-        request.on_end = None
+        request.on_end, request.cancelled_at = None, self.now if self.loop.cause is None else self.loop.cause.came
         for waiting in (self.pending, self.held, self._losers):
             waiting.pop(request, None)
         self.dropped.append(request)
@@ -292,6 +292,8 @@ class Replay:
         history.has_added |= row.is_added
         if not row.is_added and not (request and request.future.done()):
             self.now = max(self.now, row.at)
+        if row.came:
+            self.loop.cause = Cause(row.came, history.position, history.position)
         if request is None:
             self.is_cancelled = True
             self.main.cancel()

@@ -229,6 +229,7 @@ class StepRow(_Row):
         branch, anchor, after: where the code has asked for it; see `history`. Release 0.2.0 has saved none of them.
         is_added: changed code has asked for it before older rows. The earlier code need not.
         began, at: when the workflow asked for it, and when the row was written.
+        came: when its outcome came, if that may have waited for the actor or for another outcome; see `branches`.
         due: when its time is up, or its next attempt begins; 0: never.
         calls: the actor and method, the digest and the result of each call that failed attempts have made.
         is_applied: it has failed after an effect that another attempt would repeat.
@@ -241,7 +242,7 @@ class StepRow(_Row):
 
     _texts = ("result",)
     _identity = ("values", "fields", "origins", "marks", "uuids", "target", "hint", "function")
-    _place = ("branch", "task", "anchor", "after")
+    _place = ("branch", "task", "anchor", "after", "came")
     _added = (*_identity, *_place, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
     kind: str
@@ -278,6 +279,7 @@ class StepRow(_Row):
     child: list[str] = field(default_factory=list)
     retry: str = ""
     is_spare: bool = False
+    came: int = 0
 
     def to_bytes(self) -> bytes:
         """Write the usual fields in one go: each step has two rows."""
@@ -303,10 +305,13 @@ _rare_values = attrgetter(*_RARE)
 
 @dataclass(slots=True)
 class Signal(_Row):
-    """run: the only one that it is for. reached: the last run that has its copy, while it is in the inbox."""
+    """run: the only one that it is for. reached: the last run that has its copy, while it is in the inbox.
+
+    came: when the call that has sent it reached the actor.
+    """
 
     _texts = ("value",)
-    _added = ("stamp",)
+    _added = ("stamp", "came")
 
     name: str
     value: str
@@ -314,6 +319,7 @@ class Signal(_Row):
     run: str = ""
     reached: str = ""
     stamp: str = ""
+    came: int = 0
 
     def stamp_for(self, form: Form | None) -> str:
         """Return the stamp of its value for a wait. With INPUT, the sender is to blame if the value does not fit."""
@@ -509,11 +515,11 @@ class RunRows:
             else:
                 self._write(INBOX, {key: None}, list_header(inbox.start + 1, inbox.stop))
 
-    def cancel(self, run: RunRow, now: int) -> None:
-        """Give a run its cancellation, past the inbox."""
-        self._write(
-            SIGNALS, {_signals_prefix(run.uid, CANCEL) + key_of_position(0): Signal(CANCEL, "null", now).to_bytes()}
-        )
+    async def cancel(self, run: RunRow, came: int) -> None:
+        """Give a run its cancellation, past the inbox. Of several, the first counts."""
+        earlier = await self.first_signal(run, CANCEL)
+        signal = Signal(CANCEL, "null", came if earlier is None else min(came, earlier[1].at))
+        self._write(SIGNALS, {_signals_prefix(run.uid, CANCEL) + key_of_position(0): signal.to_bytes()})
 
     async def is_cancelled(self, run: RunRow) -> bool:
         """Return whether a run has got a cancellation."""

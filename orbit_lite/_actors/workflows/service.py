@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
@@ -21,7 +22,7 @@ from hashlib import sha256
 from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
-from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
@@ -340,9 +341,14 @@ class Runs:
 
     # ------------------------------------------------------------ signals
 
+    def arrival(self, call: ActorCall | None) -> int:
+        """Return when a call has reached the actor: before the end of each step that it has waited for or is in."""
+        waited = time.time() - call.waits_since if call is not None and call.waits_since else None
+        return self.now() - (bool(self.step_in_turn) if waited is None else 1 + max(0, int(1000 * waited)))
+
     def send(self, signal: Signal) -> None:
         """Send a signal if the running method succeeds, from any thread. Raises OrbitError."""
-        signal.at = self.now()
+        signal.at, signal.came = self.now(), self.arrival(current_call.get())
         if not open_runs(self.turns):
             self.turns.admit()
             return

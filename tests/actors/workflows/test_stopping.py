@@ -280,14 +280,15 @@ async def test_a_paused_run_that_fits_again_keeps_its_shield_while_its_actor_is_
 
 
 @virtual_time
-async def test_a_shield_protects_a_cleanup_from_a_cancellation_that_has_waited_for_a_method(node):
+async def test_a_shield_protects_a_cleanup_that_has_begun(node):
     async def clean_up(me):
+        await me.context.step("slow", me.call, "hold")
         for name in ("release", "refund"):
             await me.context.step(name, me.note, name)
 
     async def flow(me):
         try:
-            await me.context.step("last", me.call, "hold")
+            await me.context.step("last", int)
         finally:
             await asyncio.shield(clean_up(me))
 

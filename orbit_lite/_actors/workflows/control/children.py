@@ -53,16 +53,19 @@ class ChildRun(NamedTuple):
     def call_name(self) -> str:
         return f"child {self.id[-32:]}"
 
-    def call(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]") -> list[Json]:
-        """Return the arguments of WORKFLOW for "start", "cancel", "terminate", "retry" or "force"."""
+    def call(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]", came: int = 0) -> list[Json]:
+        """Return the arguments of WORKFLOW for "start", "cancel", "terminate", "retry" or "force". came: see `Stop`."""
         origin: Json = [actor_to_text(runs.cell.reference), parent.id, self.signal]
         how = {"start": False, "cancel": True}.get(operation, operation)  # as release 0.2.0 reads them
         more = [self.key, self.place] if self.place else [self.key] if self.key else []
-        return ["child", self.method, self.id, arguments, origin, how, *(() if how in (True, "terminate") else more)]
+        if how in (True, "terminate"):
+            more = [came] if came and runs.workflows.has_receipts() else []
+        return ["child", self.method, self.id, arguments, origin, how, *more]
 
-    def send(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]") -> None:
+    def send(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]", came: int = 0) -> None:
         """Schedule that call, in a turn."""
-        runs.schedule(self.call_name, runs.now(), *self.call(runs, parent, operation, arguments), to=self.reference)
+        call = self.call(runs, parent, operation, arguments, came)
+        runs.schedule(self.call_name, runs.now(), *call, to=self.reference)
 
 
 def tell_parents(runs: Runs, run: RunRow, parents: Sequence[list[str]]) -> None:

@@ -242,8 +242,9 @@ def _urgent_request(call: ActorCall) -> Stop | None:
         match [*arguments] if call.method == WORKFLOW else [operation, *arguments]:
             case ["status" | "cancel" | "terminate" as asked, id, *flag]:
                 return Stop(cast(str, id), str(asked), any(flag))
-            case ["child", method, str(id), _, parent, True | "terminate" as how]:
-                return Stop(id, "cancel" if how is True else "terminate", child=[method, parent])
+            case ["child", method, str(id), _, parent, True | "terminate" as how, *times]:
+                came = cast(int, times[0]) if times else 0
+                return Stop(id, "cancel" if how is True else "terminate", child=[method, parent], came=came)
     return None
 
 

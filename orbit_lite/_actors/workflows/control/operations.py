@@ -56,8 +56,8 @@ class Operations:
         if asked.operation == "status":
             return await self._status(self._expect(found, id, method))
         view = {} if asked.child else self._expect(found, id, method).view()
-        await runs.stops.save(asked._replace(id=id))
-        return runs.stops.spread(call, asked.operation, id, view)
+        await runs.stops.save(stop := asked._replace(id=id, came=asked.came or runs.arrival(call)))
+        return runs.stops.spread(call, stop, view)
 
     async def serve_caller(
         self, operation: str, method: str, id: Any, arguments: Any = None, waits: Any = False
@@ -80,13 +80,14 @@ class Operations:
                 await Steering(runs).steer(
                     "force" if operation == "retry" and arguments is True else operation,
                     run,
+                    came=runs.arrival(call),
                     is_repeat=arguments is True,
                 )
             if operation in ("cancel", "terminate"):
                 if call.transaction is not None or scope_of(runs.system) is not None:
                     runs.record(f"{STOPPED}{operation} {run.id}")
                 elif call.method == f"{method}${operation}":
-                    return runs.stops.spread(call, operation, run.id, run.view())
+                    return runs.stops.spread(call, Stop(run.id, operation, came=runs.arrival(call)), run.view())
                 else:  # in a method of the run's own actor
                     return run.view() | {"is_spreading": True}
         if waits and run.status not in ENDED and not runs.workflows.is_draining:
@@ -115,8 +116,9 @@ class Operations:
         match operation, *arguments:
             case "cancel" | "resume" | "retry" | "force" | "terminate", str(id), *again:
                 with _for_caller(operation, runs.cell.actor_type.name):
-                    await Steering(runs).steer(operation, run := await self._find(id, None), is_repeat=bool(again))
-                return runs.stops.spread(call, operation, id, run.view())
+                    run, came = await self._find(id, None), runs.arrival(call)
+                    await Steering(runs).steer(operation, run, came=came, is_repeat=bool(again))
+                return runs.stops.spread(call, Stop(id, operation, came=came), run.view())
             case "wake" | "recover" | "expire", str(id):
                 await runs.when_due(id, was_lost=operation == "recover")
             case "grant", list(ticket):
@@ -126,9 +128,10 @@ class Operations:
                 await runs.distribute()
             case "signal", str(id), str(name), view:
                 await Steering(runs).hear_of_child(id, name, view)
-            case "child", str(method), str(id), _, list(parent), True | "terminate" as how:
-                await Steering(runs).stop_child(id, stop := "cancel" if how is True else how, method, parent)
-                return runs.stops.spread(call, stop, id, {})
+            case "child", str(method), str(id), _, list(parent), True | "terminate" as how, *times:
+                stop = Stop(id, "cancel" if how is True else how, came=min([runs.arrival(call), *times]))
+                await Steering(runs).stop_child(id, stop.operation, method, parent, came=stop.came)
+                return runs.stops.spread(call, stop, {})
             case "child", str(method), str(id), str(text), list(parent), False | "retry" | "force" as how, *more:
                 await Steering(runs).start_child(method, id, text, parent, *more, retry=how or "")
             case "children", str(id), str(how), int(first):

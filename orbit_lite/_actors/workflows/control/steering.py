@@ -44,7 +44,7 @@ class Steering:
     def __init__(self, runs: Runs) -> None:
         self._runs = runs
 
-    async def steer(self, operation: str, run: RunRow, *, is_repeat: bool = False) -> None:
+    async def steer(self, operation: str, run: RunRow, *, came: int, is_repeat: bool = False) -> None:
         """is_repeat: it is the same request. Only a second one ends a paused run without its `finally` blocks."""
         if operation in ("retry", "force"):
             if run.status != "failed":
@@ -77,7 +77,7 @@ class Steering:
         elif not (is_repeat and run.status == "paused" and await self._runs.rows.first_signal(run, CANCEL)):
             if run.ticket and run.status in ("queued", "paused"):
                 Queueing(self._runs).leave(run)
-            self._runs.rows.cancel(run, self._runs.now())
+            await self._runs.rows.cancel(run, came)
             self._runs.wake(run.id, signal=CANCEL)
 
     async def _retry(self, run: RunRow, *, force: bool) -> None:
@@ -148,7 +148,7 @@ class Steering:
                     row.followers = [*row.followers, parent][:_MOST_FOLLOWERS]
             self._runs.rows.save(run)
 
-    async def stop_child(self, id: str, operation: str, method: str, parent: list[str]) -> None:
+    async def stop_child(self, id: str, operation: str, method: str, parent: list[str], *, came: int) -> None:
         """Cancel or terminate a child."""
         if (run := await self._runs.rows.run(id)) is None:  # its start may still be on its way
             now = self._runs.now()
@@ -157,7 +157,7 @@ class Steering:
             self._runs.rows.add(run)
             self._runs.note_cancellation(run, "cancelled before it began")
             self._runs.halt(run)
-        await self.steer(operation, run, is_repeat=True)
+        await self.steer(operation, run, came=came, is_repeat=True)
 
     async def hear_of_child(self, id: str, name: str, view: Any) -> None:
         """Give a parent what `tell_parents` has sent."""

@@ -41,13 +41,17 @@ _AT_ONCE = 32
 
 
 class Stop(NamedTuple):
-    """child: its workflow and its parent, if that stops it. passed: the key of the step that held the actor."""
+    """child: its workflow and its parent, if that stops it. passed: the key of the step that held the actor.
+
+    came: when it has reached the actor, or its cause has reached the parent.
+    """
 
     id: str
     operation: str
     is_repeat: bool = False
     child: Any = None
     passed: str = ""
+    came: int = 0
 
 
 class Stops:
@@ -96,9 +100,9 @@ class Stops:
 
         async def apply(latest: Stop, _: object) -> None:
             if latest.child:
-                await Steering(runs).stop_child(id, latest.operation, *latest.child)
+                await Steering(runs).stop_child(id, latest.operation, *latest.child, came=latest.came)
             elif (run := await runs.rows.run(id)) is not None:
-                await Steering(runs).steer(latest.operation, run, is_repeat=latest.is_repeat)
+                await Steering(runs).steer(latest.operation, run, came=latest.came, is_repeat=latest.is_repeat)
             if self.pending[id] is latest:
                 runs.record(_NAME + id)
 
@@ -122,16 +126,16 @@ class Stops:
         if is_first and not runs.is_closed:
             Context().run(runs.tasks.spawn, work(), f"stop a run of {runs.cell.reference}")
 
-    def spread(self, call: ActorCall, operation: str, id: str, view: dict[str, Any]) -> dict[str, Any]:
+    def spread(self, call: ActorCall, stop: Stop, view: dict[str, Any]) -> dict[str, Any]:
         """Let a call wait, after its turn, until a stop has reached all descendants."""
-        runs = self._runs
+        runs, id, operation, came = self._runs, stop.id, stop.operation, self.pending.get(stop.id, stop).came
         if operation not in ("cancel", "terminate") or call.transaction is not None or delivery_of(call.id):
             return view
 
         async def work() -> None:
             try:
                 with suppress(OrbitError):  # its callers ask again
-                    for tell in waiting if await self._reach_all(id, operation) else ():
+                    for tell in waiting if await self._reach_all(id, operation, came) else ():
                         tell()
             finally:
                 del self.spreading[id, operation]
@@ -143,7 +147,7 @@ class Stops:
         waiting.append(lambda: None if end.done() else end.set_result(view))
         return view | {"is_spreading": True}
 
-    async def _reach_all(self, id: str, operation: str) -> bool:
+    async def _reach_all(self, id: str, operation: str, came: int) -> bool:
         """End the steps and children that a saved stop ends. Return False to be asked again."""
         runs, records, actor = self._runs, self._runs.turns.records, self._runs.cell.reference
         for pause in _LOOKS:
@@ -156,19 +160,20 @@ class Stops:
         if (run := await saved_run(records, actor, id)) is None:
             return True
         rows = [row async for row in saved_steps(records, actor, run)]
+        came = next((row.came for row in rows if row.kind == "cancel"), came * runs.workflows.has_receipts())
         ended = {row.number for row in rows if not row.is_outcome and (row.child or row.kind == "step")}
         if ended and operation == "cancel" and run.status not in ENDED:
             if is_seen and run.status != "paused" and (execution is not None or run.status != "running"):
                 ended = {row.number for row in rows if row.status == "cancelled"}
             else:
-                ended -= await self._spared(run, rows)
+                ended -= await self._spared(run, rows, came)
         if execution is not None:
             execution.withdraw(ended)
 
         async def work() -> None:
             while children:
                 child = children.pop()
-                call = child.call(runs, run, operation)
+                call = child.call(runs, run, operation, came=came)
                 with suppress(AddressableNotFound, InvocationFailed):  # it cannot run, and its scheduled call stays
                     while (await runs.system.invoke(child.reference, WORKFLOW, call) or {}).get("is_spreading"):
                         pass
@@ -176,10 +181,11 @@ class Stops:
         children = [ChildRun(*row.child) for row in rows if row.child and row.number in ended]
         return not any(await asyncio.gather(*(work() for _ in children[:_AT_ONCE]), return_exceptions=True))
 
-    async def _spared(self, run: RunRow, rows: list[StepRow]) -> set[int]:
+    async def _spared(self, run: RunRow, rows: list[StepRow], came: int) -> set[int]:
         """Return the numbers of the rows that the code still waits for once it is cancelled, as under a shield."""
         if (cancel := next((row for row in rows if row.kind == "cancel"), None)) is None:
-            rows = [*rows, cancel := StepRow("cancel", "cancel", 1, rows[-1].number + 1, at=self._runs.now())]
+            cancel = StepRow("cancel", "cancel", 1, rows[-1].number + 1, at=self._runs.now(), came=came)
+            rows = [*rows, cancel]
         with suppress(OrbitError), closing(await replayed(partial(new_replay, self._runs, run, rows))) as copy:
             if not copy.has_stopped:
                 return {one.row.number for one in (*copy.pending, *copy.held) if one.row}

@@ -120,6 +120,9 @@ class StepAttempt:
 
     waits: Waits
     _slots: Slots
+    _failed_at = 0
+    #: Its request, once a function has begun whose effect cannot be undone.
+    outside: Request | None = None
 
     def __init__(self, owner: Execution, request: Request) -> None:
         self._owner = owner
@@ -170,6 +173,7 @@ class StepAttempt:
             if self._receipt is not None and isinstance(error, TransactionInDoubt):
                 raise
             failure = self._late() if limit.expired() and isinstance(error, builtins.TimeoutError) else error
+            self._failed_at = activation.now()
             await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired()))
         else:
             if self._receipt is not None:
@@ -231,6 +235,8 @@ class StepAttempt:
         if error is not None:
             row.problem, row.error = error
             row.calls, row.is_applied = self._calls, is_applied
+            if self._failed_at:
+                self._owner.ledger.date(self._request, row, self._failed_at)
         if self._receipt is None:
             self._activation.rows.save_step(self._owner.run, row, self._row or self._request.row)
         self._row = row
@@ -238,6 +244,10 @@ class StepAttempt:
     # ------------------------------------------------------------ the four places
 
     async def _outside(self, call: ActorCall, limit: asyncio.Timeout) -> str:
+        if self._request in self._owner.withdrawn:  # the code has chosen to wait for it only since then
+            self._owner.withdrawn.remove(self._request)
+            raise InvocationFailed(f"the run's cancellation has interrupted the {self._request}")
+        self.outside = self._request
         work = self._step.call if self._step.is_async else partial(self._on_thread, call)
         if self._step.timeout is None:
             return self._text_of(await work())

@@ -53,6 +53,8 @@ async def start_over(ledger: Ledger, arguments: str) -> None:
 
     async def save(_: object) -> bool:
         ledger.save_requests()
+        if ledger.replay.is_cancelled and ledger.replay.main.deferred:  # the code has not seen it
+            await rows.cancel(run, ledger.activation.now())
         ledger.next += 1  # the keys of steps must differ, also after a round without any
         run.arguments, run.first, run.began = arguments, ledger.next, ledger.activation.now()
         run.stamps = ledger.replay.method.stamps(parse_arguments(arguments))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from hashlib import sha256
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from orbit_lite._actors.workflows.control.children import ChildRun, view_in
 from orbit_lite._actors.workflows.failures import texts_of
@@ -41,6 +41,7 @@ class Ledger:
         self.unsaved: list[Request] = []  # those to save as started or cancelled, or with their `outcome`
         self.lone: Request | None = None  # it needs no row as long as it is the only one
         self._newest: StepRow | None = None  # a request's first row: to overwrite it costs less than to replace it
+        self._in_slot = range(0)  # the times at which the last outcome was written, and the code did not have it yet
 
     @property
     def actor(self) -> str:
@@ -83,6 +84,15 @@ class Ledger:
         row.is_added = self.replay.is_behind and (row.is_outcome or request.row is None or request.row.is_added)
         return row
 
+    def date(self, request: Request | None, row: StepRow, came: int) -> None:
+        """Put into a row when its outcome came. That counts as before all outcomes that the code had yet to get."""
+        if came in self._in_slot:
+            came = self._in_slot.start - 1
+        if len(self.slots) > (request in self.slots):
+            came = min(came, self.replay.now)
+        if self.activation.workflows.has_receipts():  # release 0.2.0 would replay the run differently
+            row.came = max(came, row.began)
+
     def reserve(self, request: Request) -> None:
         """Give a request the last slot, because its outcome gets the next number."""
         self.slots.pop(request, None)
@@ -110,6 +120,7 @@ class Ledger:
                 outcome.stamp = "" if step.form is None else step.form.stamp()
                 self.unsaved.append(step)
                 if self.slots:
+                    self.date(step, outcome, outcome.at)
                     self.slots[step] = outcome
                 else:
                     self.replay.offer(step, outcome)
@@ -119,6 +130,7 @@ class Ledger:
             if row is None:
                 return
             del self.slots[request]
+            self._in_slot = range(row.at, self.activation.now())
             self.replay.offer(request, row)
 
     def save_outcome(self, request: Request | None, value: str, signal: Signal | None = None) -> None:
@@ -137,6 +149,7 @@ class Ledger:
                 if view["status"] != "completed":
                     row.status, row.child = "failed", [*self.child_of(request)]
                     row.problem, row.error = texts_of(failure_of(view, request.work.target.errors))
+        self.date(request, row, cast(Request, request).due if signal is None else signal.came or signal.at)
         self.activation.rows.save_step(self.run, row, None if request is None else request.row)
         self.slots[request] = row
 
@@ -173,7 +186,8 @@ class Ledger:
                 status = "completed" if request.kind == "patch" else "cancelled" if is_cancelled else "started"
                 rows.append(self._progress(request, status))
                 if request.kind == "child" and not (is_new and is_cancelled):
-                    self.child_of(request).send(self.activation, self.run, how, request.work.arguments)
+                    child = self.child_of(request)
+                    child.send(self.activation, self.run, how, request.work.arguments, request.cancelled_at)
         if rows:
             self.activation.rows.save_steps(self.run, rows)
 

@@ -85,6 +85,8 @@ class Execution:
         self._is_new, self._was_lost = is_new, was_lost
         #: The steps that an earlier execution may have begun.
         self.doubtful: set[Request] = set()
+        #: Those whose attempt a stop has cut short before the code got it.
+        self.withdrawn: set[Request] = set()
         self.under_way: dict[StepAttempt, None] = {}
         self._was_paused = self._is_stopped = False
         self._history: Sequence[StepRow] | None = None
@@ -133,8 +135,10 @@ class Execution:
 
     def withdraw(self, numbers: set[int]) -> None:
         """Cancel the attempts at the steps of these rows, for a stop that the code cannot get yet."""
+        begun = {attempt.outside for attempt in self.under_way}
         for one in [one for one in self._attempts if one.row and one.row.number in numbers]:
             if self.has_unread_cancel and one not in self.ledger.slots:
+                self.withdrawn |= {one} & begun
                 self._cancel_attempt(one)
                 self._waiting.agenda.add(one)
 

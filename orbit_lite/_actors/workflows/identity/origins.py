@@ -10,15 +10,15 @@ import dis
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime
 from functools import lru_cache
 from inspect import signature
 from itertools import chain, pairwise
-from types import CodeType, FunctionType, SimpleNamespace
+from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
+from orbit_lite._actors.workflows.bytecode import instructions
 from orbit_lite._actors.workflows.loop import WorkflowLoop, frames_in_code, place_in_code
 from orbit_lite.fast import IS_KNOWN_PYTHON
 
@@ -151,7 +151,7 @@ def _outline(code: CodeType) -> _Outline:
     loads: list[tuple[str, int, object]] = []
     stores, loops, lines, line, last, before = [], [], {}, 0, "", 0
     cold = end = len(code.co_code)  # from 3.12 on, handlers come last, and jump back also where there is no loop
-    for one in _pypy_instructions(code) if sys.implementation.name == "pypy" else dis.get_instructions(code):
+    for one in instructions(code):
         line = lines[one.offset] = (one.positions and one.positions[0]) or line
         if sys.version_info >= (3, 12) and one.opname in ("CLEANUP_THROW", "PUSH_EXC_INFO"):
             cold = min(cold, one.offset)
@@ -170,17 +170,3 @@ def _outline(code: CodeType) -> _Outline:
     inner = [_outline(one).mentions for one in code.co_consts if type(one) is CodeType and one.co_name[0] == "<"]
     mentions = Counter({(text, place): text for text, _, place in loads}.values())  # a `finally` block has copies
     return _Outline(sum(inner, mentions), Counter(name for name, _ in stores), loops, [load[:2] for load in loads])
-
-
-def _pypy_instructions(code: CodeType) -> Iterator[Any]:
-    """Yield the loads, the stores and the absolute jumps. PyPy's `dis` misreads names, and raises for closures."""
-    tables: dict[str, Any] = dict.fromkeys(("GLOBAL", "ATTR", "METHOD"), code.co_names)
-    tables.update(CONST=code.co_consts, FAST=code.co_varnames, DEREF=code.co_cellvars + code.co_freevars)
-    high = 0
-    for offset, positions in zip(range(0, len(code.co_code), 2), code.co_positions(), strict=False):
-        name, argument = dis.opname[operation := code.co_code[offset]], high | code.co_code[offset + 1]
-        high = argument << 8 if name == "EXTENDED_ARG" else 0
-        table = tables.get(name.removeprefix("LOAD_").removeprefix("STORE_"), ())
-        if argument < len(table) or operation in dis.hasjabs:
-            value = table[argument] if table else 2 * argument
-            yield SimpleNamespace(opname=name, argval=value, offset=offset, positions=positions)
