@@ -313,12 +313,18 @@ class Replay:
         is_missed = missing is not None and missing.after <= history.position
         if self._added and (first is None or is_missed or self._added[0][0] < first.number):
             return self._added
+        is_cancel = self._cancels and (first is None or self._cancels[0].number < first.number)
         # A row that the code has not asked for yet may have won a race against the next outcome.
-        if is_missed and self._has_added_requests and (first is None or first.after <= history.position):
+        may_wait = is_missed and self._has_added_requests and (first is None or first.after <= history.position)
+        if may_wait and not self._has_come(self._cancels[0] if is_cancel else first):
             return None
-        if self._cancels and (first is None or self._cancels[0].number < first.number):
-            return self._cancels
-        return self._outcomes or None
+        return self._cancels if is_cancel else self._outcomes or None
+
+    def _has_come(self, row: StepRow | None) -> bool:
+        """Return whether the next of all outcomes came before the added requests, so that it may cancel them."""
+        if row is None or not row.came or any(one.began <= row.came for one in self.pending if one.row is None):
+            return False
+        return all(one.number > row.number for one in self.history.unasked.values() if one.is_outcome)
 
     @property
     def _has_added_requests(self) -> bool:

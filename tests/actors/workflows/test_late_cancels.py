@@ -266,3 +266,57 @@ async def test_a_step_that_it_has_interrupted_meanwhile_does_not_run_again(node)
 
     begun = []
     assert (await cancelled(node, flow), begun) == (("cancelled", []), ["charge"])
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize("cause", ["time", "signal"])
+@virtual_time
+async def test_a_line_of_steps_lets_a_time_or_a_signal_pass(node, cause, in_transaction):
+    async def work(me):
+        await asyncio.sleep(3)
+        await me.note("work")
+
+    async def branch(me):
+        try:
+            await me.context.step("work", *[me.context.transact] * in_transaction, me.call, "work")
+        finally:
+            await me.context.step("clean", me.note, "clean")
+
+    async def flow(me):
+        me.tasks = [asyncio.create_task(branch(me)) for _ in range(5)]
+        await me.context.wait("stop", timeout=2 if cause == "time" else None)
+
+    node.script(work)
+    started = await node.start(flow)
+    await asyncio.sleep(1)
+    if cause == "signal":
+        await node.job.tell("stop")
+    await started.result(100)
+    assert await node.job.notes() == ["work"] + ["clean"] * 5
+
+
+@pytest.mark.parametrize("limit", [None, 1])
+@virtual_time
+async def test_it_comes_before_a_step_that_a_deploy_adds_after_the_long_one(node, limit):
+    async def flow(me):
+        async with asyncio.timeout(limit):
+            try:
+                await me.context.step("last", me.call, "hold")
+                for name in added:
+                    await me.context.step(name, me.note, name)
+            finally:
+                await me.context.step("refund", me.note, "refund")
+                await me.context.sleep(100)
+                await me.context.step("release", me.note, "release")
+
+    added = []
+    node.script(hold)
+    started = await node.start(flow)
+    await asyncio.sleep(1)
+    if limit is None:
+        await started.cancel()
+    await asyncio.sleep(50)
+    added.append("ship")
+    await asyncio.sleep(300)
+    assert await node.job.notes() == ["refund", "release"]
+    assert await started.status() == ("failed" if limit else "cancelled")

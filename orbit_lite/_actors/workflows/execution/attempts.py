@@ -32,7 +32,7 @@ from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.failures import texts_of
 from orbit_lite._actors.workflows.history import Request
 from orbit_lite._actors.workflows.requests import Place, Step, text_of
-from orbit_lite._actors.workflows.runs import StepRow
+from orbit_lite._actors.workflows.runs import CANCEL, StepRow
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -271,16 +271,20 @@ class StepAttempt:
         timer: asyncio.TimerHandle | None = None
         slots = self._slots = Slots(workflows.turns, workflows.locks, cell.reference, self._request.began, step.callee)
 
-        async def in_turn(call: ActorCall) -> None:
+        async def in_turn(call: ActorCall, *, may_wait: bool = True) -> bool:
             if timer is not None:
                 timer.cancel()
             if self._owner.has_unread_cancel and not self._entries:  # it was ahead in the mailbox
-                return
+                return False
+            if may_wait and not self._entries and self._owner.has_news:
+                self._owner.poke(CANCEL)  # news may cancel this step, and must not starve it: so it waits once
+                return True
             activation.step_in_turn = self._key if step.place is Place.TURN else ""
             try:
                 await self._in_turn(call, limit)
             finally:
                 activation.step_in_turn = ""
+            return False
 
         if workflows.steps >= activation.system._most_accepted:
             self._is_put_off = True
@@ -294,7 +298,8 @@ class StepAttempt:
                 if self._entries:
                     timer = cell.loop.call_later(_OWN_TURN, slots.leave_callees)
                 with suppress(_NoSlot):
-                    await activation.turn(in_turn, is_step=True)
+                    if await activation.turn(in_turn, is_step=True) and await self._leave_gap():
+                        await activation.turn(partial(in_turn, may_wait=False), is_step=True)
                     return
         finally:
             workflows.steps -= 1
@@ -310,8 +315,12 @@ class StepAttempt:
             raise
         finally:
             self._in_line_for = None
+        return await self._leave_gap()
+
+    async def _leave_gap(self) -> bool:
+        """Wait until the run has looked for its cancellation and other news. Return whether the step may begin."""
         while not self._activation.workflows.is_draining:
-            # A run takes its cancellation only between two outcomes, so a line of its steps must leave a gap.
+            # A run takes them only between two outcomes, so a line of its steps must leave a gap.
             if not self._owner.has_unread_cancel:
                 return True
             self._slots.leave_callees()

@@ -133,6 +133,13 @@ class Execution:
         """Whether the run may have a cancellation that it has not looked at."""
         return CANCEL in self._waiting.unread and self._id not in self.activation.stops.inherited
 
+    @property
+    def has_news(self) -> bool:
+        """Whether a time is up, or a signal or a child's end may have come, and the code does not know. In a turn."""
+        agenda, activation = self._waiting.agenda, self.activation
+        has_signal = (agenda.waits or agenda.children) and (self._waiting.unread or activation.rows.inbox)
+        return bool(has_signal or (agenda.timers and agenda.expired(activation.now())))
+
     def withdraw(self, numbers: set[int]) -> None:
         """Cancel the attempts at the steps of these rows, for a stop that the code cannot get yet."""
         begun = {attempt.outside for attempt in self.under_way}
