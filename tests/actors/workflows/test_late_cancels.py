@@ -1,6 +1,7 @@
 """A cancellation that has waited for a step skips no cleanup, and is not lost."""
 
 import asyncio
+import sys
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
@@ -17,7 +18,9 @@ from tests.actors.workflows.test_stopping import cancel, hold
 
 pytestmark = pytest.mark.real_loop
 
-CLEANUPS = ["finally", "class", "generator", "stack", "parallel", "limited"]
+CLEANUPS = ["finally", "class", "generator", "stack", "parallel"]
+# Before that, asyncio itself raises no TimeoutError in a task that was cancelled.
+CLEANUPS += ["limited"] * (sys.version_info >= (3, 11, 3))
 TASKS = ["task", "gather", "lone gather", "group", "group body", "wrapped group", "wait_for"]
 CAUSES = ["cancel", "method", "transaction", "parent", "parent beside", "timeout", "wait_for", "failure", "signal"]
 
