@@ -35,6 +35,9 @@ from orbit_lite.testing.processes.cluster import reserve
 #: starts, so noxfile.py sets it, too. The default here reaches workers and other child processes.
 SEED = os.environ.setdefault("PYTHONHASHSEED", "0")
 
+# Once a test has used grpcio, its fork handlers crash some children of later tests, also on their way to `exec`.
+os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+
 # Hypothesis mixes the constants of all imported modules into its draws, and has no setting against that. The examples
 # of a test would depend on the tests that ran before it.
 pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda path: False)

@@ -11,9 +11,10 @@ import json
 import os
 import select
 import shutil
-import subprocess
 import tempfile
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from subprocess import PIPE, Popen
 from types import TracebackType
 from typing import Any, Self
 
@@ -22,6 +23,10 @@ __all__ = ["CHROMIUM", "Browser"]
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome") or shutil.which("chromium-browser")
 
 _PATIENCE = 20.0  # seconds
+
+#: Chromium reads commands from descriptor 3, and answers to 4. A shell arranges that: `preexec_fn` would need a real
+#: fork, whose child may die in the handlers of libraries with threads, such as grpcio.
+_CONNECT = 'exec "$@" 3<&0 4>&1 </dev/null >&2'
 
 _OPTIONS = (
     "--headless=new",
@@ -44,38 +49,26 @@ class Browser:
         self._session = ""
 
     def __enter__(self) -> Self:
-        self._profile = tempfile.TemporaryDirectory(prefix="chromium-", ignore_cleanup_errors=True)
-        to_read, self._to = os.pipe()
-        self._from, to_write = os.pipe()
-
-        def connect() -> None:  # Chromium reads commands from descriptor 3, and answers to 4
-            copies = os.dup(to_read), os.dup(to_write)
-            os.dup2(copies[0], 3)
-            os.dup2(copies[1], 4)
-
         assert CHROMIUM is not None
-        command = (CHROMIUM, *_OPTIONS, f"--user-data-dir={self._profile.name}", "about:blank")
-        self._process = subprocess.Popen(
-            command,
-            preexec_fn=connect,  # noqa: PLW1509  (it only copies descriptors)
-            pass_fds=(3, 4),
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-        )
-        os.close(to_read)
-        os.close(to_write)
-        self._received = bytearray()
-        self.add_tab()
+        with ExitStack() as stack:
+            profile = stack.enter_context(tempfile.TemporaryDirectory(prefix="chromium-", ignore_cleanup_errors=True))
+            self._log = Path(profile, "output.txt")
+            command = ("sh", "-c", _CONNECT, "sh", CHROMIUM, *_OPTIONS, f"--user-data-dir={profile}", "about:blank")
+            with self._log.open("wb") as log:
+                process = stack.enter_context(Popen(command, stdin=PIPE, stdout=PIPE, stderr=log))
+            stack.callback(process.kill)
+            assert process.stdin is not None
+            assert process.stdout is not None
+            self._to, self._from = process.stdin.fileno(), process.stdout.fileno()
+            self._received = bytearray()
+            self.add_tab()
+            self._stack = stack.pop_all()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._process.kill()
-        self._process.wait()
-        os.close(self._to)
-        os.close(self._from)
-        self._profile.cleanup()
+        self._stack.close()
 
     def command(self, method: str, **parameters: Any) -> Any:
         """Send a command, and return its result."""
@@ -83,7 +76,8 @@ class Browser:
         message = {"id": number, "method": method, "params": parameters}
         if self._session:
             message["sessionId"] = self._session
-        os.write(self._to, json.dumps(message).encode() + b"\0")
+        with suppress(BrokenPipeError):  # `_read` says why
+            os.write(self._to, json.dumps(message).encode() + b"\0")
         while True:
             answer = self._read()
             if answer.get("id") == number:
@@ -94,7 +88,7 @@ class Browser:
         while b"\0" not in self._received:
             assert select.select([self._from], [], [], _PATIENCE)[0], "the browser does not answer"
             piece = os.read(self._from, 1 << 20)
-            assert piece, "the browser has ended"
+            assert piece, f"the browser has ended: {self._log.read_text(errors='replace')[-2000:]}"
             self._received += piece
         text, _, self._received = self._received.partition(b"\0")
         answer: dict[str, Any] = json.loads(text)
