@@ -44,6 +44,8 @@ _REPEAT, _PATIENCE = 0.5, 2.0
 _HELD: Final = 0.75
 #: Frames that a report has of each end of a deep stack.
 _FRAMES: Final = 5
+#: Attempts to read a stack that changes meanwhile.
+_READS: Final = 5
 _LIBRARY: Final = orbit_lite.__path__[0]
 
 #: An endpoint, and what sends it a report with the actors whose code still runs.
@@ -159,7 +161,11 @@ class Watchdog:
         """Return what keeps the loop from its beat; None: nothing, or another node's actor."""
         if time.monotonic() - self._beaten < 1.25 * _TICK or not self._loop.is_running():
             return None
-        culprit = culprit_of(sys._current_frames().get(self._thread), self._base)
+        culprit = None
+        for _ in range(_READS):
+            with suppress(SystemError):  # on PyPy, if compiled code has left a frame meanwhile
+                culprit = culprit_of(sys._current_frames().get(self._thread), self._base)
+                break
         return culprit if culprit is None or culprit.call is None or culprit.call.owner is self.actors else None
 
     def _stuck_actors(self, culprit: Culprit) -> Sequence[AddressableReference]:

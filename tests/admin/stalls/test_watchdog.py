@@ -1,6 +1,7 @@
 """A thread names what blocks a node's event loop, while it still does."""
 
 import asyncio
+import itertools
 import logging
 import re
 import sys
@@ -11,6 +12,7 @@ import pytest
 
 from orbit_lite import OrbitClient, OrbitNode, actor
 from orbit_lite._admin.doctor.checks import Verdict, examine
+from orbit_lite._admin.stalls import watchdog
 from orbit_lite.cli._cluster.doctor import see
 from orbit_lite.services import DiagnosisClient
 
@@ -98,6 +100,19 @@ async def test_doctor_timeline_and_metrics_name_the_method_of_a_task(lines, pyte
     assert (finding.verdict, "@blocking" in finding.fix) == (Verdict.ADVICE, True)
     assert any(lines[0] in event.text for event in events)
     assert {"member": "one", "method": "Slow.in_task"} in stalls
+
+
+async def test_a_stack_that_pypy_cannot_read_is_read_again(lines, monkeypatch):
+    def culprit_of(*arguments):
+        if next(reads) % 2 == 0:
+            raise SystemError("unexpected internal exception: InvalidVirtualRef")
+        return usual(*arguments)
+
+    usual, reads = watchdog.culprit_of, itertools.count()
+    monkeypatch.setattr(watchdog, "culprit_of", culprit_of)
+    async with OrbitNode(port=0, actors=[Slow]) as node:
+        await node.actor(Slow, "a").after_waiting()
+    assert lines[0].startswith("Slow.after_waiting")
 
 
 async def test_many_short_calls_that_block_at_one_line_are_named(lines):
