@@ -192,7 +192,7 @@ def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
         return float.__float__(value)
     if depth <= 0:
         raise SerializationError(f"{name}: nested more than {MAX_DEPTH} levels deep, or within itself")
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):  # PyPy builds a union in Python code
         return [json_copy(item, name, depth - 1) for item in value]
     if isinstance(value, dict):
         copy: dict[str, Json] = {}

@@ -31,6 +31,7 @@ from orbit_lite._actors.workflows.identity.functions import CallSite
 from orbit_lite._actors.workflows.loop import running_workflow
 from orbit_lite._actors.workflows.replay import Replay, StartOver
 from orbit_lite._actors.workflows.runs import Signal
+from orbit_lite._runtime.pauses import compile_apart
 from orbit_lite._values.arguments import json_copy, render_json
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.fields import fields_of, is_record
@@ -250,6 +251,10 @@ def step(
             request.returns = given.__annotations__["return"]
     describe(request, given, args, named, instance=context.recorder.host.instance, seen=replay.objects, site=site)
     return _Requested(replay, request, "step")
+
+
+# Else PyPy finds `ActorContext.step` too long to compile into a workflow, and then gives up at each `call_site`.
+compile_apart(step.__code__)
 
 
 def _is_plain_function(function: object) -> bool:

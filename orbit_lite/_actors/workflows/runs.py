@@ -84,7 +84,6 @@ _IN_USE: Final = b"1"
 _FLOOR: Final = b"\0"
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 _WRITERS: Final[dict[type, Any]] = {str: _quoted, bool: lambda _: "true"}
-_decode_start = json.JSONDecoder().raw_decode
 _getter = cache(lambda names: attrgetter(*names))
 
 
@@ -117,11 +116,13 @@ class _Row:
     def read(cls, data: bytes) -> Self:
         """Return a stored row. Raises ClusterError if a newer release has written it."""
         head, *texts = data.decode().split("\n")
-        version, fields = json.loads(head)
+        has_added = head.startswith("{", head.find(":") + 1)
+        version, fields = json.loads(head.replace('{"', '{"+', 1) if has_added else head)
         if version > _VERSION:
             raise ClusterError("a newer release has written this workflow's rows: upgrade the node", retryable=True)
-        if head.startswith("{", start := head.find(":") + 1):
-            fields |= {name: value for name, value in _decode_start(head, start)[0].items() if name in cls._added}
+        for name, value in fields.pop("+" + cls.__match_args__[0], {}).items():
+            if name in cls._added:
+                fields[name] = value
         return cls(**fields, **dict(zip(cls._texts, texts, strict=True)))
 
 

@@ -92,7 +92,7 @@ def describe(
 
 
 def _digest(text: str) -> str:
-    return sha256(text.encode(errors="backslashreplace")).hexdigest()[:12]
+    return sha256(text.encode(errors="backslashreplace")).digest()[:6].hex()  # PyPy's `hexdigest` is slow
 
 
 _name_digest = lru_cache(1024)(_digest)
