@@ -100,6 +100,7 @@ SHELLS = {
     "orbit_lite._actors.queues.listing",
     "orbit_lite._actors.queues.queueing",
     "orbit_lite._actors.queues.table",
+    "orbit_lite._actors.workflows.execution.ahead",
     "orbit_lite._actors.workflows.execution.attempts",
     "orbit_lite._actors.workflows.execution.ending",
     "orbit_lite._actors.workflows.execution.ledger",

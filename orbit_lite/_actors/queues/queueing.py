@@ -182,7 +182,7 @@ class Queueing:
         runs.rows.save(run)
         if is_new:
             runs.guard(run.id, now)
-            runs._begin(run.id, is_new=True)
+            runs.begin(run.id, is_new=True)
             runs.workflows.observer.run_changed(runs.cell.reference, run)
         else:
             runs.wake(run.id)

@@ -348,7 +348,8 @@ class LocalRun:
         self._enlisted: Enlistment | None = None
         self._callers: list[asyncio.Task[Any]] = []
         self._cut: set[asyncio.Task[Any]] = set()
-        self._outside: list[TransactionOperation] = []
+        #: The operations of participants outside the cluster's log.
+        self.outside: list[TransactionOperation] = []
 
     @property
     def state(self) -> State:
@@ -368,7 +369,7 @@ class LocalRun:
         """Let a participant outside the cluster's log carry out an operation when the attempt commits."""
         if self._transactions.commit_outside is None:
             raise ConfigurationError("only nodes with consensus can include others in a transaction")
-        self._outside.append(TransactionOperation(str(len(self._outside) + 1), target, operation, data))
+        self.outside.append(TransactionOperation(str(len(self.outside) + 1), target, operation, data))
 
     # ------------------------------------------------------------ calls
 
@@ -472,7 +473,7 @@ class LocalRun:
         try:
             return await self._commit(result)
         except TransactionAborted as error:
-            self.has_yielded |= error.retryable and not self._outside
+            self.has_yielded |= error.retryable and not self.outside
             await self.abandon()
             await self._check_nested()
             raise
@@ -487,10 +488,10 @@ class LocalRun:
             self._coordinator.end_nested(alias, result)
         has_ids = self._is_named or bool(self._coordinator.nested)
         if self._enlisted is not None and self._coordinator.is_running:
-            is_commit = has_ids or bool(self._outside) or self._coordinator.has_changed
+            is_commit = has_ids or bool(self.outside) or self._coordinator.has_changed
             self._coordinator.hold(self._enlisted.written(is_commit=is_commit))
         changes = self._coordinator.propose(result)
-        if self._outside:
+        if self.outside:
             proposal = create_task(self._commit_outside(changes))
         elif not (has_ids or self.save) and all(change.version == change.read for change in changes.changes):
             return await self._end_reading(result)
@@ -516,7 +517,7 @@ class LocalRun:
                 raise
 
         try:
-            await commit(self._outside, own)
+            await commit(self.outside, own)
         except TransactionAborted as error:
             if violations:
                 raise violations[0] from None

@@ -90,7 +90,7 @@ def release(end: asyncio.Future[_View | None], view: _View | None = None) -> Non
 
 def short_digest(*parts: object) -> str:
     """Return 32 hex digits for an id."""
-    return sha256(repr(parts).encode()).hexdigest()[:32]
+    return sha256(repr(parts).encode()).digest()[:16].hex()
 
 
 class Runs:
@@ -115,7 +115,7 @@ class Runs:
         self.tasks = Tasks()
         self.reports: dict[Ticket, object] = {}  # a token for each open `Queueing.report`; None: its run has begun
         self._is_called = False  # a turn that empties the inbox will follow
-        self._is_saving = False  # `save` runs its function without a turn
+        self._is_saving = False  # `write` runs its function
 
     @property
     def operations(self) -> Any:
@@ -183,19 +183,23 @@ class Runs:
         if not (FAST and is_idle and turns.commits.is_alive and turns.may_commit_alone()) or turns.commits.is_congested:
             await self.turn(in_turn, is_durable=is_durable)
             return
-        self._is_saving = True
-        try:
-            write()
-        except BaseException:
-            activation.roll_back()
-            raise
-        finally:
-            self._is_saving = False
+        self.write(write)
         if activation.has_written():
             activation.keep(activation.state)
             turns.commits.add(activation.change())
         if is_durable:
             await self.saved()
+
+    def write(self, work: Callable[[], None]) -> None:
+        """Let a function write without a turn. The caller commits that before anything else gets the actor."""
+        self._is_saving = True
+        try:
+            work()
+        except BaseException:
+            self.turns.activation.roll_back()
+            raise
+        finally:
+            self._is_saving = False
 
     async def saved(self) -> None:
         """Wait until all commits up to now are durable, and go on in the last one's callback. Raises OrbitError."""
@@ -296,7 +300,7 @@ class Runs:
             return run
         self.guard(run.id, now)
         self.rows.add(run)
-        self._begin(run.id, is_new=True)
+        self.begin(run.id, is_new=True)
         self.workflows.observer.run_changed(reference, run)
         return run
 
@@ -324,7 +328,7 @@ class Runs:
         """Have a run go on, and look for a signal of this name."""
         if (execution := self.executions.get(id)) is None:
             self.guard(id, self.now())
-            self._begin(id, was_lost=was_lost)
+            self.begin(id, was_lost=was_lost)
         else:
             steps = execution.under_way  # one look serves all steps of a fan-out, which so needs no longer pause
             self.guard(id, execution.since, is_in_line=len(steps) == 1 and next(iter(steps)).is_in_line)
@@ -332,10 +336,10 @@ class Runs:
         if signal and (execution := self.executions.get(id)) is not None:
             execution.poke(signal)
 
-    def _begin(self, id: str, *, is_new: bool = False, was_lost: bool = False) -> None:
+    def begin(self, id: str, *, is_new: bool = False, was_lost: bool = False) -> None:
         """Begin an execution. Its first turn follows this one, and so sees whether this one has taken effect."""
         if get_ident() != self.turns.thread:
-            self.cell.loop.call_soon_threadsafe(self._begin, id, context=Context())
+            self.cell.loop.call_soon_threadsafe(self.begin, id, context=Context())
         elif id not in self.executions and not self.is_closed:
             self.executions[id] = Execution(self, id, is_new=is_new, was_lost=was_lost)
 

@@ -64,11 +64,9 @@ async def test_a_run_takes_one_turn_and_an_entry_for_its_start_and_each_step(nod
 
 
 @pytest.mark.skipif(not FAST, reason="each step takes a turn")
-@pytest.mark.parametrize(("kinds", "entries"), [("mmmmm", 6), ("mfmfm", 6), ("ccccc", 11), ("ttttt", 11)])
+@pytest.mark.parametrize("kinds", ["mmmmm", "mfmfm", "ccccc", "ttttt", "cmtfc", "ftcfm"])
 @virtual_time
-async def test_the_next_step_gets_its_row_with_the_result_of_a_method(node, counts, kinds, entries):
-    """The store may refuse a transaction, so the code cannot go on before it has decided."""
-
+async def test_five_steps_of_any_kind_take_six_entries(node, counts, kinds):
     async def flow(me):
         add = me.context.actor(node.Account, "a").add
         steps = {"m": (me.note, "a"), "f": (add_one, 1), "c": (add, 1), "t": (me.context.transact, add, 1)}
@@ -78,7 +76,7 @@ async def test_the_next_step_gets_its_row_with_the_result_of_a_method(node, coun
     await node.run(flow)
     counts.clear()
     await node.run(flow)
-    assert counts["entries"] == entries
+    assert counts["entries"] == 6
 
 
 @virtual_time

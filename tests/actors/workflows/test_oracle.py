@@ -271,15 +271,15 @@ async def start(node, code):
 def lose(execution):
     """End an execution at once, and begin the next from the rows."""
     execution.stop()
-    execution.activation._begin(execution.run.id)
+    execution.activation.begin(execution.run.id)
 
 
 def replaying(is_wanted):
     """Lose each execution as soon as it has saved an outcome."""
-    deliver, save = Ledger.deliver, Ledger.save_requests
+    deliver, save, confirm = Ledger.deliver, Ledger.save_requests, Ledger.confirm
 
     def lose_or_deliver(ledger):
-        if any(ledger.slots.values()) and not (ledger.results or ledger.unsaved):
+        if any(ledger.slots.values()) and not (ledger.results or ledger.unsaved or ledger.activation._is_saving):
             lose(ledger.activation.executions[ledger.run.id])
             raise ClusterError("lost")
         deliver(ledger)
@@ -290,7 +290,12 @@ def replaying(is_wanted):
         if has_result and not (ledger.unsaved or ledger.results or ledger.replay.has_stopped):
             lose(ledger.activation.executions[ledger.run.id])
 
-    patches = patch.multiple(Ledger, deliver=lose_or_deliver, save_requests=save_and_lose)
+    def confirm_and_lose(ledger, request):
+        confirm(ledger, request)
+        if ledger.run.id in ledger.activation.executions:
+            lose(ledger.activation.executions[ledger.run.id])
+
+    patches = patch.multiple(Ledger, deliver=lose_or_deliver, save_requests=save_and_lose, confirm=confirm_and_lose)
     return patches if is_wanted else nullcontext()
 
 

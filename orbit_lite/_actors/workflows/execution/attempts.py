@@ -12,6 +12,7 @@ import inspect
 import logging
 import math
 import random
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -27,6 +28,7 @@ from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import current_workflow
+from orbit_lite._actors.workflows.execution.ledger import key_for
 from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.failures import texts_of
@@ -46,7 +48,7 @@ from orbit_lite.errors import (
     UniqueViolation,
     quote,
 )
-from orbit_lite.model import AddressableReference, Attempt
+from orbit_lite.model import AddressableReference, Attempt, ChangeSet
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.participation import STEP_CALL
@@ -95,7 +97,14 @@ _INTERRUPTED = texts_of(InvocationFailed("the step was interrupted after a trans
 class _StepCall(ActorCall):
     """The caller of the calls that a step makes beside its actor. It holds no turn, so they may come back to it."""
 
-    __slots__ = ("holds_actors",)
+    __slots__ = ("holds_actors", "source")
+
+    source: tuple[str, int]  # the `Ledger.name_of` its request, and the number of its attempt
+
+    def identify(self) -> str:
+        """Work out the id at its first use: most steps need none."""
+        self.id = self.id or f"{key_for(self.source[0])}/{self.source[1]}"
+        return self.id
 
     def add_job(self, job: Job) -> None:
         """Keep no job: nothing waits for a thread that outlives the step."""
@@ -119,6 +128,7 @@ class StepAttempt:
     """`run` needs a task of its own."""
 
     waits: Waits
+    _call: _StepCall
     _slots: Slots
     _failed_at = 0
     #: Its request, once a function has begun whose effect cannot be undone.
@@ -130,7 +140,6 @@ class StepAttempt:
         self._request = request
         self._step: Step = request.work
         self._number = 1 + (0 if request.row is None else request.row.attempts)
-        self._key = owner.ledger.key_of(request)
         self._row: StepRow | None = None  # the last one that it has written
         self._entries = self._fresh = 0  # how often its transaction has begun; the last time with a new limit
         self._raised: BaseException | None = None  # in its turn
@@ -147,8 +156,10 @@ class StepAttempt:
         owner, activation, step = self._owner, self._activation, self._step
         await activation.saved()
         kind = _ActorStepCall if self._has_receipts else _StepCall
-        call = kind(activation.system, activation.cell.reference, owner.run.method)
-        self._identify(call)
+        call = self._call = kind(activation.system, activation.cell.reference, owner.run.method)
+        row = self._request.row
+        call.source = owner.ledger.name_of(self._request), self._number + (0 if row is None else row.spent)
+        call.attempt = Attempt.AGAIN if self._request in owner.doubtful else Attempt.FIRST
         call.holds_actors = step.place is not Place.OUTSIDE
         current_call.set(call)
         activation.workflows.launchers.enter(owner.run.launcher)
@@ -184,6 +195,7 @@ class StepAttempt:
                 await wait(math.inf)
         finally:
             del owner.under_way[self]
+            self._transaction = None  # its `save` refers to this attempt
             self.waits.close()
             call.end()
         return self._row
@@ -203,9 +215,11 @@ class StepAttempt:
 
     def _identify(self, call: ActorCall) -> None:
         """Give the step's own calls the ids that they had before a crash, as a retried method does."""
-        row = self._request.row
-        call.id = f"{self._key}/{self._number + (0 if row is None else row.spent)}"
-        call.attempt = Attempt.AGAIN if self._request in self._owner.doubtful else Attempt.FIRST
+        call.id, call.attempt = self._call.identify(), self._call.attempt
+
+    @property
+    def _key(self) -> str:
+        return self._call.identify().partition("/")[0]
 
     @property
     def _has_yielded(self) -> bool:
@@ -394,6 +408,7 @@ class StepAttempt:
         async def step() -> None:
             self._start(limit)
             self._transaction = cast(LocalRun, cast(Scope, current_scope.get()).run)
+            self._transaction.save = partial(self._commit, self._transaction.outside)
             if self._step.place is Place.TRANSACTION:
                 self._transaction.may_call = self._slots.may_call
             self._owner.ledger.settle(self._request, None)
@@ -403,6 +418,13 @@ class StepAttempt:
             await save(self._text_of(await self._step.call()))
 
         await self._activation.system.run_transaction(step, (), timeout=_PATIENCE)
+
+    def _commit(self, outside: Sequence[object], changes: ChangeSet) -> Awaitable[None]:
+        may_go_on = not (outside or self._limit.expired())
+        if may_go_on and (commit := self._owner.commit_ahead(self._request, cast(StepRow, self._row), changes)):
+            self._limit.reschedule(None)  # the code has its result, so the step can no longer be late
+            return commit
+        return self._activation.turns.records.commit(changes)
 
     async def _save_in_transaction(self, result: str) -> None:
         if not self._owner.is_pending(self._request):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from orbit_lite._actors.calls.failures import method_failed
 from orbit_lite._actors.workflows.control.children import stop_children
 from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.requests import check_size
-from orbit_lite._actors.workflows.runs import CANCEL
+from orbit_lite._actors.workflows.runs import CANCEL, ENDED
 from orbit_lite._values.arguments import parse_arguments, render_json
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 
@@ -89,15 +90,16 @@ def _note_outcome(ledger: Ledger) -> None:
     run.status, run.problem, run.raised = "failed", quote(failed.message, 2000), failed.raised
 
 
-async def finish(ledger: Ledger, leave: Callable[[], None]) -> None:
-    """Save how the code has ended, and tell those who wait. leave: called in the same turn."""
+def write_end(ledger: Ledger, leave: Callable[[], None]) -> None:
+    """Write how the code has ended, in a turn."""
     _note_outcome(ledger)
-    run, activation = ledger.run, ledger.activation
+    ledger.save_requests()
+    ledger.activation.halt(ledger.run)
+    leave()
 
-    def save() -> None:
-        ledger.save_requests()
-        activation.halt(run)
-        leave()
 
-    await activation.save(save, is_durable=True)
-    activation.announce(run)
+async def finish(ledger: Ledger, leave: Callable[[], None]) -> None:
+    """Save how the code has ended, unless its last step has, and tell those who wait. leave: called in that turn."""
+    if ledger.run.status not in ENDED:
+        await ledger.activation.save(partial(write_end, ledger, leave), is_durable=True)
+    ledger.activation.announce(ledger.run)

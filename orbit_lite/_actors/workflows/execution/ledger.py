@@ -1,8 +1,8 @@
 """Gives the requests of a run their rows, and its code their outcomes.
 
 The workflow must see outcomes in the order of their numbers. So an outcome takes a slot when it gets its number, and
-waits there for the earlier ones, whose transactions may not be decided yet. The code sees the result of a function
-or method before that is durable, so that one commit has the result and what the code asks for next.
+waits there for the earlier ones, whose transactions may not be decided yet. The code mostly sees a step's result
+before that is durable, so that one commit has the result and what the code asks for next.
 """
 
 from __future__ import annotations
@@ -25,6 +25,11 @@ if TYPE_CHECKING:
 
 #: Bytes of new requests that surely fit into one turn, and those of one without its result or a child's arguments.
 _AT_ONCE, _PER_REQUEST = 4_000_000, 2_000
+
+
+def key_for(name: str) -> str:
+    """Return the `step_key` for a `Ledger.name_of`."""
+    return sha256(name.encode()).digest()[:16].hex()
 
 
 class Ledger:
@@ -50,8 +55,11 @@ class Ledger:
 
     def key_of(self, request: Request) -> str:
         """Return the `step_key` of a request."""
-        name = f"{self.run.uid} {self.run.first} {request.kind} {request.count} {request.name}"
-        return sha256(name.encode()).hexdigest()[:32]
+        return key_for(self.name_of(request))
+
+    def name_of(self, request: Request) -> str:
+        """Return what tells a request from all others, in all runs."""
+        return f"{self.run.uid} {self.run.first} {request.kind} {request.count} {request.name}"
 
     def signal_of(self, request: Request) -> str:
         """Return the name of the signal that ends a wait or a child."""
@@ -106,6 +114,11 @@ class Ledger:
             self.slots.pop(request, None)
             if row is not None:
                 request.row, request.due = row, row.due
+
+    def confirm(self, request: Request) -> None:
+        """Free the slot of an outcome that the code has got ahead of its commit. It counts as delivered only now."""
+        del self.slots[request]
+        self._in_slot = range(self._in_slot.start, self.activation.now())
 
     def deliver(self) -> None:
         """Give the results their numbers, and the replay the outcomes whose time has come."""

@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Any, cast
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.execution.ahead import commit_with, may_extend
 from orbit_lite._actors.workflows.execution.attempts import StepAttempt
-from orbit_lite._actors.workflows.execution.ending import finish, pause, report_errors, start_over
+from orbit_lite._actors.workflows.execution.ending import finish, pause, report_errors, start_over, write_end
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.execution.waiting import Waiting
@@ -28,8 +29,10 @@ from orbit_lite._actors.workflows.loop import step_context, workflow_context
 from orbit_lite._actors.workflows.proof import prove, replayed
 from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow, StepRow
+from orbit_lite._runtime.futures import when_done
 from orbit_lite.background import create_task
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
+from orbit_lite.model import ChangeSet
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.service import Runs
@@ -89,6 +92,7 @@ class Execution:
         self.withdrawn: set[Request] = set()
         self.under_way: dict[StepAttempt, None] = {}
         self._was_paused = self._is_stopped = False
+        self._is_ahead = False  # the code has the result of a transaction that is not decided
         self._history: Sequence[StepRow] | None = None
         self.ledger: Ledger = Ledger(activation)
         self._waiting = Waiting(self.ledger, {} if is_new else {CANCEL: None})
@@ -261,6 +265,9 @@ class Execution:
         ledger, waiting, activation = self.ledger, self._waiting, self.activation
         replay, agenda = ledger.replay, waiting.reset()
         while not self._is_stopped:
+            if self._is_ahead:
+                await self._wait(None)
+                continue
             if ledger.results or ledger.slots:
                 ledger.deliver()
             while replay.advance():
@@ -340,12 +347,51 @@ class Execution:
     async def _attempt(self, request: Request) -> None:
         if isinstance(end := await StepAttempt(self, request).run(), str):
             self.ledger.results.append((request, end))
+        elif self._is_ahead:
+            self._is_ahead = False
+            self.ledger.confirm(request)
         else:
             self.ledger.settle(request, end)
             if request not in self.ledger.slots:
                 self._waiting.agenda.add(request)
         self._attempts.pop(request, None)
         self.poke()
+
+    def commit_ahead(self, request: Request, row: StepRow, changes: ChangeSet) -> asyncio.Future[None] | None:
+        """Commit a step's transaction with what the code does next; see `ahead`. Return None if the code must wait."""
+        ledger, replay = self.ledger, self.ledger.replay
+        is_alone = len(self._attempts) == len(ledger.slots) == 1 and not (ledger.results or ledger.unsaved)
+        is_usual = self.is_pending(request) and request not in self.doubtful and not replay.is_behind
+        if not (is_alone and is_usual) or self._waiting.unread or self.has_news:
+            return None
+        if self._id in self.activation.stops.pending or not may_extend(self.activation.turns, changes):
+            return None
+
+        def go_on() -> None:
+            ledger.settle(request, row)
+            ledger.deliver()
+            while replay.advance():
+                pass
+            if not replay.has_stopped:
+                self._note_requests()
+                if all(one.kind != "child" for one in ledger.unsaved):  # a stop may get into the log first
+                    ledger.save_requests()
+            elif not (replay.misfit or replay.pending or replay.fresh or replay.dropped or replay.next_arguments):
+                write_end(ledger, self._leave)
+            ledger.reserve(request)
+
+        def decided(commit: asyncio.Future[None]) -> None:
+            if commit.cancelled():  # the event loop ends
+                self.stop()
+            elif commit.exception() is not None and not self._is_stopped:
+                self.stop()
+                self.activation.release_waiters()
+                self.activation.begin(self._id)
+
+        self._is_ahead = True
+        commit = commit_with(self.activation.turns, changes, partial(self.activation.write, go_on))
+        when_done(commit, decided)
+        return commit
 
     async def _finish_passed_step(self) -> None:
         """Repeat an interrupted step that a cancellation has passed, since it may be half done. Then stop the run."""
