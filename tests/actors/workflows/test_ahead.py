@@ -129,6 +129,24 @@ async def test_nothing_begins_after_a_stop_that_overtakes_the_commit(node, place
     assert (done, await run.status()) == ([], "cancelled")
 
 
+@pytest.mark.parametrize("stop", ["cancel", "terminate"])
+@pytest.mark.parametrize("end", ["saved", "saved unheard", "refused", "lost"])
+@virtual_time
+async def test_a_stop_during_the_last_commit_leaves_a_status_that_fits_the_money(node, place, disturb, stop, end):
+    async def flow(me):
+        await step(me, place, me.context.actor(node.Account, "a").add, 1)
+
+    disturb(1, end)
+    run = await node.start(flow)
+    await asyncio.sleep(1)
+    await getattr(run, stop)()
+    early = await run.status()
+    await asyncio.sleep(60)
+    status = await run.status()
+    assert (status, await node.cents("a")) == (("completed", 101) if end.startswith("saved") else ("cancelled", 100))
+    assert early in ("running", status)
+
+
 @dataclass
 class Profile:
     email: Annotated[str | None, Unique] = None
