@@ -40,8 +40,6 @@ class Commit:
     it have left, if it is larger than an entry. version: the oldest one of entries that can express it.
     """
 
-    data = b""
-    parts = 0
     #: Once changes have joined it: their most bytes without the state, their rows and their answers.
     _size = 0
     _rows: dict[str, dict[bytes, bytes | None]]
@@ -49,7 +47,8 @@ class Commit:
     _repeated: dict[str, str]
 
     def __init__(self, set: ChangeSet, done: Batched) -> None:
-        self.set = set
+        # Only `take` may add attributes later. If commits add them in different orders, PyPy's JIT fails for ever.
+        self.set, self.data, self.parts = set, b"", 0
         self.changes = changes = [*set.changes]
         self.actors = [*map(actor_to_text, map(_ACTOR, changes))]
         self.waiting = [done]
