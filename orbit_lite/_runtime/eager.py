@@ -2,6 +2,8 @@
 
 Most handlers answer without waiting for anything, so their task ends before the loop hears of it. It is an ordinary
 `asyncio.Task` all the same. From Python 3.12 on this is asyncio's own `eager_start`.
+
+The coroutine must report its own errors: on PyPy, nothing logs an exception that is never retrieved.
 """
 
 from __future__ import annotations
@@ -10,8 +12,11 @@ import asyncio
 import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from typing import Any
+from typing import Any, cast
+from weakref import ref
 
+from orbit_lite._runtime.finalizers import AVOIDS_FINALIZERS, without_finalizer
+from orbit_lite._runtime.internals import register_task, task_references
 from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 
 _IS_POSSIBLE = FAST and (sys.version_info >= (3, 12) or IS_KNOWN_PYTHON)
@@ -29,6 +34,36 @@ if sys.version_info >= (3, 12):
     def start_now(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Return a new task that has run until its first wait, or to its end."""
         return asyncio.Task(work, loop=loop, eager_start=True)
+
+elif AVOIDS_FINALIZERS:
+
+    class _Scheduled(Exception):
+        """Carries a task's first step and its context out of the constructor, before that registers the task."""
+
+    class _NoLoop:
+        """Stands in for the loop while a task is made."""
+
+        get_debug = bool
+
+        def call_soon(self, step: Callable[[], object], context: Context) -> None:
+            raise _Scheduled(step, context)
+
+    def start_now(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Return a new task that has run until its first wait, or to its end."""
+        task: asyncio.Task[None] = without_finalizer(asyncio.Task)
+        try:
+            asyncio.Task.__init__(task, work, loop=cast(Any, _NoLoop()))
+        except _Scheduled as scheduled:
+            step, context = scheduled.args
+        asyncio.Future.__init__(task, loop=loop)  # gives it the real loop
+        task_references().add(listed := ref(task))  # `register_task` would add a reference with a callback
+        try:
+            context.run(step)
+        finally:
+            task_references().discard(listed)
+        if not task.done():
+            register_task(task)
+        return task
 
 else:
 

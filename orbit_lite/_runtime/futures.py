@@ -2,7 +2,9 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, Self
+
+from orbit_lite._runtime.finalizers import AVOIDS_FINALIZERS, without_finalizer
 
 
 def settle(waiting: Iterable[asyncio.Future[Any]], outcome: object) -> None:
@@ -23,7 +25,13 @@ class Batched(asyncio.Future[None]):
     listeners: set by whoever makes it; None once they are being told.
     """
 
-    __slots__ = ("listeners",)
+    if AVOIDS_FINALIZERS:  # `settle` leaves a finalizer nothing to report
+
+        def __new__(cls) -> Self:
+            return without_finalizer(cls)
+
+    else:
+        __slots__ = ("listeners",)
 
     listeners: list[Callable[[asyncio.Future[None]], object]] | None
 

@@ -14,6 +14,7 @@ from contextvars import Context
 from functools import cache
 from types import FrameType
 from typing import TYPE_CHECKING, Any, TypeVarTuple
+from weakref import ref
 
 _Ts = TypeVarTuple("_Ts")
 
@@ -33,6 +34,17 @@ def enter_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None
 def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
     """Undo `enter_task`, so that the loop has no current task."""
     asyncio._leave_task(loop, task)
+
+
+def register_task(task: asyncio.Task[Any]) -> None:
+    """Add a task to `asyncio.all_tasks`, as the last statement of its constructor does."""
+    asyncio._register_task(task)
+
+
+def task_references() -> set[ref[asyncio.Task[Any]]]:
+    """Return the set behind `asyncio.all_tasks` on Python 3.11. Whoever adds a reference must remove it."""
+    references: set[ref[asyncio.Task[Any]]] = asyncio.tasks._all_tasks.data  # type: ignore[attr-defined]
+    return references
 
 
 #: The attribute in which a running loop has the id of its thread. To read it is faster than `get_running_loop`, which
