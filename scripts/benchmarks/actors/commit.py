@@ -85,9 +85,11 @@ class Nodes(Side):
             founders = {"ORBIT_RAFT": "true", "ORBIT_EXPECTED_NODES": str(size)}
         self.url, self.folder = urls[0], folder
         self._nodes = []
+        variables = environment(own | founders)
+        del variables["PYPY_GC_INCREMENT_STEP"]  # so that each release sets up its collector itself
         for number, port in enumerate(ports):
             this = [*command, "--node-id", f"n{number}", "--data-dir", f"n{number}", "--grpc-port", str(port)]
-            node = subprocess.Popen(this, cwd=folder, env=environment(own | founders), stdout=subprocess.PIPE)
+            node = subprocess.Popen(this, cwd=folder, env=variables, stdout=subprocess.PIPE)
             self._nodes.append(ending.enter_context(node))
             ending.callback(node.kill)
         for node in self._nodes:
