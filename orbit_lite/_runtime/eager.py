@@ -2,8 +2,6 @@
 
 Most handlers answer without waiting for anything, so their task ends before the loop hears of it. It is an ordinary
 `asyncio.Task` all the same. From Python 3.12 on this is asyncio's own `eager_start`.
-
-The coroutine must report its own errors: on PyPy, nothing logs an exception that is never retrieved.
 """
 
 from __future__ import annotations
@@ -16,7 +14,7 @@ from typing import Any, cast
 from weakref import ref
 
 from orbit_lite._runtime.finalizers import AVOIDS_FINALIZERS, without_finalizer
-from orbit_lite._runtime.internals import register_task, task_references
+from orbit_lite._runtime.internals import task_references
 from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 
 _IS_POSSIBLE = FAST and (sys.version_info >= (3, 12) or IS_KNOWN_PYTHON)
@@ -56,14 +54,20 @@ elif AVOIDS_FINALIZERS:
         except _Scheduled as scheduled:
             step, context = scheduled.args
         asyncio.Future.__init__(task, loop=loop)  # gives it the real loop
-        task_references().add(listed := ref(task))  # `register_task` would add a reference with a callback
+        task_references().add(ref(task))  # the constructor would add a reference with a callback
         try:
             context.run(step)
         finally:
-            task_references().discard(listed)
-        if not task.done():
-            register_task(task)
+            if task.done():
+                _finalize(task)
+            else:
+                task.add_done_callback(_finalize, context=context)
         return task
+
+    def _finalize(task: asyncio.Task[None]) -> None:
+        """Do the collector's work: remove the task from `all_tasks`, and log an error that nobody has seen."""
+        task_references().discard(ref(task))
+        task.__del__()
 
 else:
 

@@ -36,11 +36,6 @@ def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None
     asyncio._leave_task(loop, task)
 
 
-def register_task(task: asyncio.Task[Any]) -> None:
-    """Add a task to `asyncio.all_tasks`, as the last statement of its constructor does."""
-    asyncio._register_task(task)
-
-
 def task_references() -> set[ref[asyncio.Task[Any]]]:
     """Return the set behind `asyncio.all_tasks` on Python 3.11. Whoever adds a reference must remove it."""
     references: set[ref[asyncio.Task[Any]]] = asyncio.tasks._all_tasks.data  # type: ignore[attr-defined]

@@ -57,6 +57,22 @@ def test_it_lives_and_ends_like_a_task_of_the_loop(loop, waits, error):
     assert observe(loop, partial(start_now, loop), waits, error) == observe(loop, loop.create_task, waits, error)
 
 
+@pytest.mark.parametrize("waits", [0, 1])
+def test_an_error_that_escapes_is_reported_once(loop, waits):
+    async def work():
+        for _ in range(waits):
+            await asyncio.sleep(0)
+        raise KeyError
+
+    reported = []
+    loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
+    loop.call_soon(lambda: start_now(loop, work()).add_done_callback(lambda _: loop.stop()))
+    loop.run_forever()
+    for _ in range(3):  # PyPy finalizes one object of a chain at a time
+        gc.collect()
+    assert reported == [KeyError]
+
+
 @pytest.mark.skipif(sys.implementation.name != "pypy" or not FAST, reason="a fast path for PyPy's collector")
 class TestGarbage:
     def survives(self, make):
