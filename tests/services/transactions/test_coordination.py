@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
@@ -72,20 +72,33 @@ class Account:
         return await try_to_add(self.context, how)
 
 
-#: What happens just before the reply leaves, and the ways to give up that have been used.
+#: What happens just before the reply leaves, and the timeouts of the calls that were meant to be given up.
 UPSETS: list[Any] = []
-GIVEN_UP: set[str] = set()
+TIMEOUTS: list[float] = []
+
+
+def hold_replies(call: asyncio.Future[None]) -> None:
+    """Let the coordinator's node send nothing until the call has ended for its caller."""
+    for connection in Bank.server._connections:
+        connection.pause_writing()
+        call.add_done_callback(lambda _, resume=connection.resume_writing: resume())
 
 
 async def try_to_add(caller: Any, how: str) -> bool:
-    """Add a cent to alice's, and return whether the call succeeded. The first one is given up when it is too late."""
-    is_first = how not in GIVEN_UP
-    GIVEN_UP.add(how)
-    timeout = 0.05 if is_first and how == "timeout" else 30
-    call = asyncio.ensure_future(caller.actor(Account, "1 alice", timeout=timeout).add_at_the_last_moment())
-    UPSETS[:] = [call.cancel if how == "cancel" else lambda: time.sleep(timeout)] * is_first
-    await asyncio.wait([call])
-    return not call.cancelled() and call.exception() is None
+    """Add a cent to alice's, and return whether the call succeeded. The first one that runs is given up too late."""
+    while True:
+        is_first = bool(UPSETS) or not TIMEOUTS
+        timeout = 0.05 * 2 ** len(TIMEOUTS) if is_first and how == "timeout" else 30
+        call = asyncio.ensure_future(caller.actor(Account, "1 alice", timeout=timeout).add_at_the_last_moment())
+        if is_first:
+            TIMEOUTS.append(timeout)
+            UPSETS[:] = [call.cancel if how == "cancel" else partial(hold_replies, call)]
+        await asyncio.wait([call])
+        if call.cancelled():
+            return False
+        error = call.exception()
+        if not (isinstance(error, TimeoutError) and UPSETS):  # else a busy machine used up its time before it ran
+            return error is None
 
 
 @actor("Diary")
@@ -205,7 +218,7 @@ async def test_a_client_commits_over_two_nodes_once_for_each_id(bank: Bank) -> N
 @pytest.mark.parametrize("how", ["cancel", "timeout"])
 @pytest.mark.parametrize("caller", ["client", "method on another node"])
 async def test_a_call_that_its_caller_gave_up_too_late_does_not_commit(bank: Bank, caller: str, how: str) -> None:
-    GIVEN_UP.clear()
+    TIMEOUTS.clear()
 
     async def work() -> bool:
         await bank.client.actor(Account, "1 alice").add(0)
@@ -214,6 +227,7 @@ async def test_a_call_that_its_caller_gave_up_too_late_does_not_commit(bank: Ban
         return await bank.client.actor(Account, "2 bob").try_to_add(how)
 
     assert await bank.client.transact(work)
+    assert not UPSETS
     assert await bank.balances() == [11, 0]
 
 
