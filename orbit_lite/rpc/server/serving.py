@@ -17,6 +17,7 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, cast
 
@@ -458,6 +459,8 @@ class Server:
         if call.task is None:
             return
         call.task.cancel()
+        if call.expires is not None:  # a caller often leaves just before the deadline, which must not cut the cleanup
+            call.expires = max(call.expires, monotonic() + self.config.cancel_grace)
         if not call.has_begun:
             call.finish(StatusReply(Status.CANCELLED, "cancelled before the handler began"))
             self._ended(call)

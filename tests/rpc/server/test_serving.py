@@ -524,6 +524,39 @@ async def test_a_handler_that_ignores_its_deadline_keeps_neither_caller_nor_serv
     await asyncio.sleep(0)
 
 
+@pytest.mark.parametrize("grace", [3600, 0.01])
+@pytest.mark.parametrize("how", ["reset", "disconnect"])
+async def test_a_deadline_interrupts_the_cleanup_of_a_cancelled_handler_only_after_its_grace(
+    serve, raw_client, how, grace
+):
+    calls, cleaning, release, cancels = asyncio.Queue(), asyncio.Event(), asyncio.Event(), asyncio.Queue()
+
+    async def handler(stream):
+        calls.put_nowait(stream)
+        try:
+            await asyncio.Future()
+        except asyncio.CancelledError:
+            cleaning.set()
+            await release.wait()
+        finally:
+            cancels.put_nowait(asyncio.current_task().cancelling())
+
+    served = await serve(handler, server_config=ServerConfig(cancel_grace=grace))
+    peer = await raw_client(served.server)
+    peer.headers(1, [*REQUEST, ("grpc-timeout", "1H")])
+    call = await calls.get()
+    call.expires = 0  # the deadline has passed, and the server has not looked yet
+    if how == "reset":
+        peer.reset(1, 8)
+    else:
+        peer.writer.close()
+    await cleaning.wait()
+    served.server._expiry._look()
+    if grace > 1:
+        release.set()
+    assert await cancels.get() == (1 if grace > 1 else 2)
+
+
 async def test_what_a_handler_does_after_its_deadline_reaches_nobody(serve: Serve, raw_client: RawClient) -> None:
     outcome: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
 
