@@ -10,6 +10,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
+from types import FunctionType
 from typing import Any, cast
 from weakref import ref
 
@@ -20,11 +21,18 @@ from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 _IS_POSSIBLE = FAST and (sys.version_info >= (3, 12) or IS_KNOWN_PYTHON)
 #: The task factories that make the same tasks as `start_now`.
 _PLAIN = None, getattr(asyncio, "eager_task_factory", None)
+_ASYNCIO_GLOBALS = vars(asyncio.tasks)
 
 
 def may_start_now(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether `start_now` may be used: it must neither pass over a task factory nor interrupt another task."""
+    """Return whether `start_now` may be used: it must neither pass over a hook for tasks nor interrupt another task."""
+    if AVOIDS_FINALIZERS and _is_patched(asyncio.Task.__init__):
+        return False
     return _IS_POSSIBLE and loop.get_task_factory() in _PLAIN and asyncio.current_task(loop) is None
+
+
+def _is_patched(method: object) -> bool:
+    return type(method) is not FunctionType or method.__globals__ is not _ASYNCIO_GLOBALS
 
 
 if sys.version_info >= (3, 12):

@@ -4,11 +4,11 @@ import asyncio
 import contextvars
 import gc
 import sys
-from functools import partial
+from functools import partial, wraps
 
 import pytest
 
-from orbit_lite._runtime.eager import start_now
+from orbit_lite._runtime.eager import may_start_now, start_now
 from orbit_lite._runtime.futures import Batched, settle
 from orbit_lite.fast import FAST
 
@@ -71,6 +71,14 @@ def test_an_error_that_escapes_is_reported_once(loop, waits):
     for _ in range(3):  # PyPy finalizes one object of a chain at a time
         gc.collect()
     assert reported == [KeyError]
+
+
+@pytest.mark.skipif(sys.implementation.name != "pypy", reason="CPython's tasks cannot be patched")
+def test_a_patched_constructor_is_left_to_the_loop(loop, monkeypatch):
+    original = asyncio.Task.__init__
+    assert may_start_now(loop) == FAST
+    monkeypatch.setattr(asyncio.Task, "__init__", wraps(original)(lambda task, work: original(task, work, name="x")))
+    assert not may_start_now(loop)
 
 
 @pytest.mark.skipif(sys.implementation.name != "pypy" or not FAST, reason="a fast path for PyPy's collector")
