@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from orbit_lite._backup.file import Backup
 from orbit_lite._backup.machine import RESTORES, RestoresMachine
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry
-from orbit_lite.raft import SnapshotMeta, StateMachine
-from orbit_lite.raft.machines import _Bytes, _pieces
+from orbit_lite.raft import SessionForgotten, SnapshotMeta, StateMachine
+from orbit_lite.raft.machines import _SESSIONS, _Bytes, _pieces
+from orbit_lite.raft.sessions import Sessions
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.storage._data_dir import raft_directory
@@ -25,16 +29,24 @@ class Past:
     def __init__(self, snapshot: SnapshotMeta | None, parts: Iterable[bytes], entries: Iterable[LogEntry]) -> None:
         self.certificates, self.restores = SecurityRecord(), RestoresMachine()
         machines: dict[str, StateMachine] = {CERTIFICATES: self.certificates, RESTORES: self.restores}
-        used = set[str]()
+        used, sessions = set[str](), Sessions(sys.maxsize)
         for _, name, state in () if snapshot is None else _pieces(_Bytes(parts, snapshot.size)):
             used.add(name)
             if name in machines:
                 machines[name].restore(state)
+            elif name == _SESSIONS:
+                sessions.load(state)
         for entry in entries:
             if isinstance(command := entry.command, LiteCommand):
                 used.add(command.kind)
-                if command.kind in machines:
-                    machines[command.kind].apply(entry.index, command.data)
+                if command.kind not in machines:
+                    continue
+                apply = partial(machines[command.kind].apply, entry.index, command.data)
+                if command.client:  # the log may have it twice
+                    with suppress(SessionForgotten):
+                        sessions.apply(command.client, command.seq, apply, index=entry.index, since=command.since)
+                else:
+                    apply()
         #: Whether the log is that of an `OrbitNode`. A program with only `RaftConsensus` has none of its machines.
         self.is_of_nodes = LiteKind.DIRECTORY in used
 

@@ -27,6 +27,7 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import ClusterFile, SecurityRecord
 from orbit_lite.security._origin import Origin
+from orbit_lite.security._session import SessionLog
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.credentials import CredentialFiles
@@ -341,7 +342,7 @@ class Certification:
         self._consensus = consensus
         self._node = node
         self.registrar = Registrar(
-            consensus,
+            SessionLog(consensus),
             certificates.record,
             cluster=node.config.cluster_id,
             authority_file=certificates.authority_file,

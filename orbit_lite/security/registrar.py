@@ -21,6 +21,7 @@ from orbit_lite.model import Identity, NodeId, Role
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import FailedPrecondition, Unavailable
 from orbit_lite.security._origin import Origin
+from orbit_lite.security._session import SessionLog
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority, check_hosts, draw_serial
 from orbit_lite.security.cluster_file import ClusterFile
@@ -55,7 +56,7 @@ class Registrar:
 
     def __init__(
         self,
-        log: RaftConsensus,
+        log: RaftConsensus | SessionLog,
         record: SecurityRecord,
         *,
         cluster: str,

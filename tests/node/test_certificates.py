@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import OrbitClient, actor
+from orbit_lite._backup.past import Past
 from orbit_lite.cli.main import main
 from orbit_lite.errors import AuthenticationError, ConfigurationError, ConnectError, OrbitError
 from orbit_lite.model import Identity, NodeId
@@ -19,6 +20,8 @@ from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.node.certificates import Certificates, Standing, is_loopback, standing_of
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.settings.values import Contact
+from orbit_lite.raft import ProposalLost
+from orbit_lite.raft.requests import Requests
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_lite.security import ClusterCredentials
 from orbit_lite.security._signing.tools import can_sign
@@ -26,7 +29,7 @@ from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.enrolment import EnrolmentClient, join
-from orbit_lite.security.registrar import INVITED
+from orbit_lite.security.registrar import INVITED, MACHINE
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponseServingStatus, HealthStub
 from orbit_proto.orbit.lite import GetStatusRequest, NodeAdminStub
@@ -345,3 +348,39 @@ async def test_a_client_that_missed_two_rotations_can_still_connect(founder: Orb
     async with Channel.from_url(founder.url, ssl=operator) as channel:
         await channel.connect()
         assert channel.is_connected
+
+
+@signs
+@pytest.mark.parametrize("is_applied", [False, True])
+async def test_a_change_of_certificates_counts_once_if_the_leader_leaves_it_unanswered(
+    founder, tmp_path, monkeypatch, is_applied
+):
+    submit, result, seen, meanwhile = Requests._submit, Requests._result, set(), []
+
+    def submit_or_hold(self, command):
+        if command.kind != MACHINE or command.data in seen:
+            return submit(self, command)
+        seen.add(command.data)
+        return [command]
+
+    async def lose_first_answer(self, proposal, deadline):
+        if not isinstance(proposal, list):
+            return await result(self, proposal, deadline)
+        if is_applied:
+            await result(self, submit(self, *proposal), deadline)
+        if meanwhile:
+            await meanwhile.pop()
+        raise ProposalLost("the leader did not say whether it took the proposal")
+
+    operator = await credentials(founder, tmp_path / "ann.pem", "operator")
+    monkeypatch.setattr(Requests, "_submit", submit_or_hold)
+    monkeypatch.setattr(Requests, "_result", lose_first_answer)
+    async with ConnectionPool(ssl=operator) as pool:
+        enrolment = EnrolmentClient(pool.channel(founder.url))
+        assert isinstance(await enrolment.renew(), ClusterFile)
+        token = await enrolment.invite(INVITED["client"], 600, once=True)
+        assert isinstance(await enrolment.enrol(token, "web", []), ClusterFile)
+        meanwhile.append(enrolment.issue("web", INVITED["client"]))
+        assert await enrolment.revoke("web") == (1 if is_applied else 2)
+    await founder.stop()
+    assert Past.of_node(tmp_path / "1").certificates.snapshot() == founder.certificates.record.snapshot()
