@@ -31,8 +31,7 @@ A row stays in this table only if its own benchmark costs at least 5 % more with
 The codec's other compiled functions have no plain path. Tests compare them with google.protobuf.
 
 Two shortcuts depend only on `IS_KNOWN_PYTHON`: `_actors.turns.tracking` stops watching a value that nobody holds, and
-`_actors.queries.fingerprint` spares an index the check after a start with the same upgrades. On an unknown
-interpreter, `_actors.workflows.identity.origins` takes no changed field for a setting.
+`_actors.queries.fingerprint` spares an index the check after a start with the same upgrades.
 """  # noqa: E501  # a table
 
 from __future__ import annotations

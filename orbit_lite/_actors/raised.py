@@ -27,7 +27,7 @@ __all__ = ["Cut", "read_exception", "registered_class", "values_of", "write_exce
 _LONGEST = 4_096
 
 #: The names of its class and of that one's bases below the registered one, each with its module.
-_CLASSES = "__classes__"
+CLASSES = "__classes__"
 #: For an attribute, or the position of an argument: one of `_TYPES`, `_CUT`, or "." and the attribute whose annotation
 #: has converted it.
 _FORMS = "__forms__"
@@ -77,9 +77,9 @@ def write_exception(
     values = values_of(error)
     attributes = {name: value for name, value in values.items() if not name.isdigit()}
     written = {key: _written(cls, key, value, attributes) for key, value in values.items()}
-    subclasses = [_saved_name(base) for base in cls.__mro__ if registered in base.__mro__[1:]]
+    subclasses = [saved_name(base) for base in cls.__mro__ if registered in base.__mro__[1:]]
     for largest in [*sorted(written, key=lambda key: -len(json.dumps(written[key]))), None]:
-        extra = {_CLASSES: subclasses, _FORMS: {key: form for key, (_, form) in written.items() if form}}
+        extra = {CLASSES: subclasses, _FORMS: {key: form for key, (_, form) in written.items() if form}}
         named = {name: written[name][0] for name in attributes} | {name: item for name, item in extra.items() if item}
         args = [written[str(position)][0] for position in range(len(error.args))]
         text = json.dumps([registered.__name__, args, named], separators=(",", ":")).replace("\x7f", "\\u007f")
@@ -90,8 +90,8 @@ def write_exception(
     return ""
 
 
-def _saved_name(cls: type) -> tuple[str, str]:
-    """Return the module and name for `_CLASSES`. Runs save these, so they must not change when our files move."""
+def saved_name(cls: type) -> tuple[str, str]:
+    """Return the module and name for `CLASSES`. Runs save these, so they must not change when our files move."""
     if cls.__module__.startswith("orbit_lite.") and "._" in cls.__module__:
         name = cls.__qualname__.lstrip("_")
         return _RELEASED_AS.get(name, ("orbit_lite", name))
@@ -142,8 +142,8 @@ def read_exception(text: str, classes: Sequence[type[BaseException]]) -> BaseExc
     try:
         name, args, attributes = parse_strictly(text)
         registered = next(cls for cls in classes if cls.__name__ == name)
-        known = {_saved_name(cls): cls for cls in _subclasses(registered)}
-        found = [known[key] for key in map(tuple, attributes.get(_CLASSES, ())) if key in known]
+        known = {saved_name(cls): cls for cls in subclasses_of(registered)}
+        found = [known[key] for key in map(tuple, attributes.get(CLASSES, ())) if key in known]
     except (ValueError, TypeError, AttributeError, StopIteration, RecursionError):
         return None
     for cls in [*found, registered]:
@@ -152,10 +152,11 @@ def read_exception(text: str, classes: Sequence[type[BaseException]]) -> BaseExc
     return None
 
 
-def _subclasses(cls: type[BaseException]) -> Iterator[type[BaseException]]:
+def subclasses_of(cls: type[BaseException]) -> Iterator[type[BaseException]]:
+    """Yield all loaded classes that derive from a class."""
     for subclass in cls.__subclasses__():
         yield subclass
-        yield from _subclasses(subclass)
+        yield from subclasses_of(subclass)
 
 
 def _rebuilt(cls: type[BaseException], args: list[Any], attributes: dict[str, Any]) -> BaseException:

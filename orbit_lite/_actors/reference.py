@@ -532,7 +532,6 @@ class ActorContext(ActorAccess):
         """
         return workflows.requests.step(
             self,
-            workflows.requests.call_site(name),
             name,
             function,
             args,

@@ -297,6 +297,8 @@ class ActorRegistry:
         self._indexes: dict[str, Indexes | None] = {}
         self._schedules: list[Schedule] = []
         self._queues: dict[str, Queue] = {}
+        #: By type with workflows, the digest of the program that has registered it; see `note_programs`.
+        self._programs: dict[str, str] = {}
         #: Called after each new type.
         self._watchers: dict[Callable[[], None], None] = {}
 

@@ -37,7 +37,7 @@ from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.workflows.control.delays import is_delayed
-from orbit_lite._actors.workflows.control.hosting import Workflows
+from orbit_lite._actors.workflows.control.hosting import Workflows, note_programs
 from orbit_lite._compat import old_calls
 from orbit_lite.background import Tasks, create_task
 from orbit_lite.backoff import FAILOVER, Backoff
@@ -125,6 +125,7 @@ class ActorSystem(Dispatcher):
         asks = flows.lend, lambda *question: is_delayed(around, *question)
         self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound, tasks.spawn, *asks)
         host_queues(registry)
+        note_programs(registry)
         around: Surroundings = Surroundings(
             node_id,
             self,

@@ -18,10 +18,9 @@ import os
 import sys
 from contextlib import suppress
 from importlib import import_module
-from types import CodeType
 from typing import Final
 
-__all__ = ["compile_apart", "compile_early", "limit_pauses"]
+__all__ = ["compile_early", "limit_pauses"]
 
 _STEP: Final = "PYPY_GC_INCREMENT_STEP"
 _SETTINGS: Final = {_STEP: "1MB", "PYPY_GC_NURSERY": "16MB"}
@@ -42,10 +41,3 @@ def compile_early() -> None:
     if sys.implementation.name == "pypy" and not any(word.startswith("--jit") for word in sys.orig_argv):
         with suppress(ImportError):  # a PyPy without a compiler
             import_module("pypyjit").set_param(_JIT)
-
-
-def compile_apart(code: CodeType) -> None:
-    """Keep PyPy from compiling a function into its callers."""
-    if sys.implementation.name == "pypy":
-        with suppress(ImportError):
-            import_module("pypyjit").dont_trace_here(0, False, code)

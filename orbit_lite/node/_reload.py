@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 import os
 import sys
-import sysconfig
 import threading
 import time
 import traceback
@@ -17,6 +16,7 @@ from contextlib import suppress
 from importlib.util import cache_from_source
 from pathlib import Path
 
+from orbit_lite._runtime.program import file_stamp, is_own_file, loaded_modules
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError
 
@@ -41,13 +41,13 @@ class ProgramFiles:
             files += [frame.filename for frame in traceback.extract_tb(error.__traceback__)]
             files += [error.filename] if isinstance(error, SyntaxError) and error.filename else []
             error = error.__cause__
-        self._folders = {Path.cwd(), *(Path(file).parent for file in files if _is_users(file))}
+        self._folders = {Path.cwd(), *(Path(file).parent for file in files if is_own_file(file))}
 
     def changed(self) -> list[str]:
         """Return the files that have changed since the last look, or at first since this object was made."""
         found = []
         for file in set(self._files()):
-            stamp = _stamp(file)
+            stamp = file_stamp(file)
             is_recent = stamp is not None and self._began < stamp[0] <= time.time_ns()
             if self._seen.get(file, None if is_recent else stamp) != stamp:
                 found.append(file)
@@ -55,26 +55,8 @@ class ProgramFiles:
         return sorted(found)
 
     def _files(self) -> Iterator[str]:
-        for module in sys.modules.copy().values():
-            with suppress(AttributeError, KeyError, TypeError):  # a lazy module would load at `module.__file__`
-                if _is_users(file := object.__getattribute__(module, "__dict__")["__file__"] or ""):
-                    yield file
+        yield from (module.file for module in loaded_modules() if is_own_file(module.file))
         yield from (str(file) for folder in self._folders for file in folder.glob("*.py"))
-
-
-_NOT_USERS = (sysconfig.get_path("stdlib") + os.sep, str(Path(__file__).parents[1]) + os.sep)
-
-
-def _is_users(file: str) -> bool:
-    return file.endswith(".py") and not file.startswith(_NOT_USERS) and f"-packages{os.sep}" not in file
-
-
-def _stamp(file: str) -> tuple[int, int] | None:
-    try:
-        status = Path(file).stat()
-    except OSError:
-        return None
-    return status.st_mtime_ns, status.st_size
 
 
 class Reloader:

@@ -7,12 +7,13 @@ from collections.abc import Iterable
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.registry import ActorRegistry, actor_type_of
+from orbit_lite._runtime.program import next_program
 
 
 def deployed(before: ActorRegistry, actors: Iterable[type]) -> ActorRegistry:
     """Return a registry in which these classes replace those of the same types. Raises ConfigurationError.
 
-    Each gets those constructor arguments of the old class that it takes.
+    Each gets those constructor arguments of the old class that it takes. For open runs, any class makes it a deploy.
     """
     after = ActorRegistry()
     given = {name: hosted._given for name, hosted in before._types.items()}
@@ -21,6 +22,9 @@ def deployed(before: ActorRegistry, actors: Iterable[type]) -> ActorRegistry:
         taken = inspect.signature(cls).parameters
         takes_all = any(one.kind is one.VAR_KEYWORD for one in taken.values())
         after.register(cls, **{name: value for name, value in old.items() if takes_all or name in taken})
+    is_deploy = bool(after.types)
+    for name, program in before._programs.items():
+        after._programs[name] = next_program(program) if is_deploy else program
     for name, hosted in before._types.items():
         if name not in after and name != QUEUE_TYPE:
             after.register(hosted.cls, **given[name])

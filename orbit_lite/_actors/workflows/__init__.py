@@ -9,7 +9,8 @@
     replay      runs the workflow's own code against the saved steps. It does no I/O.
     requests    what that code can wait for
     identity    describes a step; `history` finds the saved row of a request
-    failures    the exceptions of steps; `defaults` has a run's default arguments
+    failures    the exceptions of steps; `exception_classes` notices a class that has moved
+    defaults    a run's default arguments
     loop        the code's event loop; `branches` has its tasks
 
 `orbit_lite._actors.workflows.runs` has the rows.

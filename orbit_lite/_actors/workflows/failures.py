@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 
 from orbit_lite._actors.raised import Cut, read_exception, values_of, write_exception
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.exception_classes import importable_names, locate_classes
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite.errors import quote
 
@@ -77,39 +78,47 @@ def _written(error: Exception, outer: tuple[int, ...]) -> Any:
 
     saved = json.loads(write_exception(error, Exception, _LONGEST // len(outer)) or '["Exception",[],{}]')
     values, forms = values_of(error), saved[2].get("__forms__", {})
-    more = saved[2][_MORE] = {"class": type(error).__name__, "text": _text(error)[: _LONGEST // 8]}
+    more: dict[str, Any] = {"class": type(error).__name__, "text": _text(error)[: _LONGEST // 8]}
     parts = {key: part(value) for key, value in values.items() if forms.get(key) == "cut" or type(value) is Cut}
     link = "__cause__" if error.__suppress_context__ else "__context__"
     if isinstance(cause := part(getattr(error, link)), list):
         parts[link] = cause
     members = [part(one) for one in error.exceptions] if isinstance(error, ExceptionGroup) else []
     notes = [quote(str(note), 1000) for note in getattr(error, "__notes__", ())[:10]]
+    more["importable"] = importable_names(type(error))
     saved[2][_MORE] = {**more, "parts": parts, "members": members, "notes": notes}
     return saved
 
 
-def exception_in(row: StepRow) -> BaseException:
-    """Return the exception of a failed step."""
-    if row.error and _MORE in (saved := json.loads(row.error))[2]:
-        error = _read(saved)
+def exception_in(row: StepRow, program: str) -> BaseException:
+    """Return the exception of a failed step, for the program with this digest. Raises ClassMoved."""
+    saved = json.loads(row.error or '["",[],{}]')
+    is_same_program = row.program == program
+    if _MORE in saved[2]:
+        error = _read(saved, is_same_program)
     else:  # as release 0.2.0 has shown it
-        error = read_exception(row.error, [Exception]) or Exception(row.problem)
+        locate_classes(saved[2], None, is_same_program=False)
+        error = read_exception(json.dumps(saved), [Exception]) or Exception(row.problem)
         if row.problem.partition(":")[0] != type(error).__name__:
             object.__setattr__(error, "args", (row.problem,))
     return RuntimeError(row.problem) if isinstance(error, StopIteration) else error
 
 
-def _read(saved: Any) -> Any:
+def _read(saved: Any, is_same_program: bool) -> Any:
     more = saved[2].pop(_MORE)
     name, text, parts = more["class"], more["text"], more["parts"]
+    renamed = locate_classes(saved[2], more.get("importable"), is_same_program=is_same_program)
+    name = renamed or name
     error: Any = read_exception(json.dumps(saved), [Exception]) or Exception()
     if more["members"] and all(isinstance(one, list) for one in more["members"]):
-        error = ExceptionGroup(saved[2].get("message", text), [*map(_read, more["members"])])
+        error = ExceptionGroup(
+            saved[2].get("message", text), [_read(member, is_same_program) for member in more["members"]]
+        )
     elif name != type(error).__name__:  # to a base class, the args mean nothing
         object.__setattr__(error, "args", (text := f"{name}: {text}".removesuffix(": "),))
     for key, part in parts.items():
         label = f"{name}.args[{key}]" if key.isdigit() else f"{name}.{key}"
-        value = _read(part) if isinstance(part, list) else _Unsaved(label, part)
+        value = _read(part, is_same_program) if isinstance(part, list) else _Unsaved(label, part)
         if not key.isdigit():
             with suppress(AttributeError):  # it is read-only
                 object.__setattr__(error, key, value)

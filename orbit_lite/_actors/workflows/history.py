@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice
 from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 from orbit_lite._actors.workflows.branches import Branch
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
@@ -36,24 +36,36 @@ OTHER_PYTHON = (
 ADVICE = 'put new code under `if self.context.patched("a name"):`'
 _IF_UNCHANGED = ". If the code is the same, they come from a clock, chance, or an object that something else changes"
 
-#: What must be equal for a match, from the exact key to the loosest.
-_KEYS = [
-    attrgetter("kind", "name", "digest", "target", *names.split())
-    for names in (
-        "values hint anchor after task",
-        "values hint anchor after",
-        "values anchor after",
-        "anchor after",
-        "values hint anchor",
-        "values hint",
-        "values anchor",
-        "values",
-        "anchor",
-        "",
-    )
-]
-#: Places in that list: the keys without only the hint, without the values too, without `after`, and without any place.
-_IN_PLACE, _OTHER_SETTINGS, _ANY_TIME, _ANYWHERE = 2, 3, 4, 5
+
+class _Level(NamedTuple):
+    """What a request and a row must have in common.
+
+    Attributes:
+        attributes: returns what must be equal.
+        with_detail: their `History._detail` must be equal, too.
+        is_in_place: they were asked for after the same outcome.
+    """
+
+    attributes: Callable[[Request | StepRow], object]
+    with_detail: bool
+    is_in_place: bool
+
+
+def _level(*place: str, with_detail: bool) -> _Level:
+    return _Level(attrgetter("kind", "name", "digest", "target", *place), with_detail, "after" in place)
+
+
+_EXACT = _level("anchor", "after", "task", with_detail=True)
+_OTHER_TASK = _level("anchor", "after", with_detail=True)
+_OTHER_DATA = _level("anchor", "after", "task", with_detail=False)
+_IN_PLACE = _level("anchor", "after", with_detail=False)
+_ANY_TIME = _level("anchor", with_detail=True)
+_ANYWHERE = _level(with_detail=True)
+_SAME_ANCHOR = _level("anchor", with_detail=False)
+_BY_ORDER = _level(with_detail=False)
+#: From the exact match to the loosest.
+_LEVELS = (_EXACT, _OTHER_TASK, _OTHER_DATA, _IN_PLACE, _ANY_TIME, _ANYWHERE, _SAME_ANCHOR, _BY_ORDER)
+
 _id_of = attrgetter("kind", "name", "count")
 
 
@@ -63,10 +75,10 @@ class Request:
 
     Attributes:
         maker, waiter: the branches that have made it and that await it. context: the variables of the latter.
-        serial: its number among the requests of its maker. place: the calls that have led to it, if it has `fields`.
+        serial: its number among the requests of its maker.
         depth: how many calls of `asyncio.wait_for` surround it, if the run has rows of release 0.2.0.
-        form, returns: the form of its result, and the annotation.
-        work: what a step or a child does. holders: for each of `fields`, the mutable objects around it, by id.
+        form: the form of its result.
+        work: what a step or a child does. function: the function that the code has given for that.
         row: its saved row, while that is no outcome. outcome: the row that the execution has yet to put in its place.
         signal: the name of the one that ends a wait or a child.
         cause: the exception of its last attempt, if that ran in this execution.
@@ -83,15 +95,11 @@ class Request:
     serial: int
     digest: str = ""
     values: str = ""
-    fields: Mapping[str, str] = field(default_factory=dict)
-    holders: dict[str, dict[int, object]] = field(default_factory=dict)
-    origins: dict[str, str] = field(default_factory=dict)
-    marks: Sequence[list[str]] = ()
-    place: tuple[Any, ...] = ()
+    data: str = ""
+    program: str = ""
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
     hint: str = ""
-    function: str = ""
     task: str = ""
     branch: str = ""
     anchor: int = 0
@@ -102,7 +110,7 @@ class Request:
     has_outcome: bool = False
     context: Context | None = None
     form: Form | None = None
-    returns: Any = Any
+    function: Any = None
     work: Any = None
     row: StepRow | None = None
     outcome: StepRow | None = None
@@ -117,9 +125,11 @@ class Request:
         """Put into a row what was asked, and where."""
         row.values, row.target, row.hint = self.values, self.target, self.hint
         row.branch, row.anchor, row.after = self.branch, self.anchor, self.after
-        row.function, row.task = self.function, self.task
-        if self.fields or self.uuids:
-            row.fields, row.origins, row.marks, row.uuids = self.fields, self.origins, self.marks, self.uuids
+        row.data = self.data
+        row.program = self.program
+        row.task = self.task
+        if self.uuids:
+            row.uuids = self.uuids
 
     @property
     def result_name(self) -> str:
@@ -139,16 +149,18 @@ class Findings:
 
     Attributes:
         durations: those of saved timers that the code still asks for. No timer of another duration gets such a row.
-        requests: see `FieldCheck`.
+        unstable: the names of the steps whose data differ from replay to replay. Their data decide nothing.
+        reordered: the names of the steps that come in another order. They take only rows with their own data.
     """
 
     durations: set[str] = field(default_factory=set)
-    requests: dict[int, Request] = field(default_factory=dict)
+    unstable: set[str] = field(default_factory=set)
+    reordered: set[str] = field(default_factory=set)
 
     @property
     def count(self) -> int:
         """How much was found."""
-        return len(self.durations) + len(self.requests)
+        return len(self.durations) + len(self.unstable)
 
 
 class History:
@@ -160,9 +172,13 @@ class History:
         retimed: the sleeps that have taken a row of another duration. old: the matches with rows of release 0.2.0.
         has_added: the code has got the outcome of an added request.
         misfit: how the code differs from the rows.
+        program: the `program_digest` of the code.
+        earlier_names: the names of the steps of which release 0.3.0 has saved a row.
+        passed_spares: the steps that have not taken a spare row only because of their data, each with that row.
     """
 
-    def __init__(self, run: RunRow, rows: Sequence[StepRow], findings: Findings) -> None:
+    def __init__(self, run: RunRow, rows: Sequence[StepRow], findings: Findings, program: str) -> None:
+        self.program = program
         self.position = 0
         self.misfit = ""
         self.retimed: list[Request] = []
@@ -178,6 +194,14 @@ class History:
         self._old_timers = {(row.name, row.due - row.began): row for row in old if row.kind == "sleep" and row.due}
         self.has_old_rows = bool(old)
         self.required = {id: row for id, row in self.unasked.items() if _is_required(row)}
+        self.earlier_names: set[str] = set()
+        self.passed_spares: dict[Request, StepRow] = {}
+        self._unstable = frozenset(findings.unstable)  # the indexes rely on it, so later findings must not change it
+        self._used = set(self.unasked)
+        self._by_place: dict[object, list[StepRow]] = defaultdict(list)
+        self._correctable: list[StepRow] = []
+        if rows:
+            self._index_steps()
         self._expected = deque(sorted((row for row in self.unasked.values() if not row.is_added), key=_order))
         self.frontier = self._expected[-1].after if self._expected else -1
         # Release 0.2.0 has begun steps without a row.
@@ -185,13 +209,70 @@ class History:
         if is_unknown or (outcomes and run.status == "waiting"):
             self.frontier = max(self.frontier, outcomes[-1].number + 1 if outcomes else 0)
         self._steps = [row.number + 1 for row in outcomes if row.kind != "sleep"]
-        self._used = set(self.unasked)
         self._free: dict[tuple[str, str], int] = {}
-        self._indexes: dict[int, tuple[dict[object, deque[StepRow]], Counter[object]]] = {}
+        self._indexes: dict[_Level, tuple[dict[object, deque[StepRow]], Counter[object]]] = {}
         self._loosely_taken: dict[object, tuple[StepRow, Request]] = {}
         self._places: dict[object, deque[StepRow]] = defaultdict(deque)
         self._makers: dict[object, Request] = {}
         self._disturbed: set[object] = set()
+
+    def _index_steps(self) -> None:
+        steps = [row for row in self.unasked.values() if row.is_work]
+        if self._run.retried:
+            steps = self._drop_replaced(steps)
+            completed = {row.name for row in steps if row.status == "completed" and not row.is_spare}
+            reopened = [row for row in steps if may_be_mended(row) and not row.is_spare]
+            self._correctable = [row for row in reopened if row.name not in completed]
+        for row in steps:
+            if not row.branch:
+                continue
+            if not row.data:
+                self.earlier_names.add(row.name)
+            if row.is_added:
+                continue
+            if row.name in self.findings.reordered:
+                self.required[_id_of(row)] = row
+            else:
+                self._by_place[_IN_PLACE.attributes(row)].append(row)
+
+    def _drop_replaced(self, steps: list[StepRow]) -> list[StepRow]:
+        """Forget each failed step in whose place a retry has run a new step. Return the other steps."""
+        place_of = attrgetter("name", "branch", "after", "is_added")
+        newest = {place_of(row): row for row in steps}
+        for row in steps:
+            if row.branch and not row.is_added and may_be_mended(row) and newest[place_of(row)] is not row:
+                del self.unasked[_id_of(row)]
+        return [row for row in steps if _id_of(row) in self.unasked]
+
+    # ------------------------------------------------------------ the data of steps
+
+    def data_of(self, step: Request | StepRow) -> str:
+        """Return the digest of a step's data that all rows of its name have."""
+        return step.values if step.name in self.earlier_names else step.data
+
+    def differs(self, request: Request, row: StepRow) -> bool:
+        """Return whether a step is known to have other data than a row."""
+        if row.data:
+            return request.data != row.data
+        return bool(row.values) and request.values != row.values
+
+    def is_deployed_since(self, row: StepRow) -> bool:
+        """Return whether another program has saved a row, and `resume` has not accepted that."""
+        return row.program not in ("", self.program) and self._run.accepted != self.program
+
+    def _detail(self, item: Request | StepRow) -> str:
+        """Return what tells a request from similar requests, but may change: a timer's duration, or a step's data."""
+        if item.kind in ("sleep", "wait"):
+            return item.hint
+        return "" if item.name in self._unstable else self.data_of(item)
+
+    def settle_spare(self, request: Request) -> StepRow | None:
+        """Give a step the spare row that it has passed, if its data have turned out to say nothing."""
+        row = self.passed_spares.pop(request)
+        if request.name not in self.findings.unstable or _id_of(row) not in self.unasked:
+            return None
+        self._take(request, row, {})
+        return row
 
     # ------------------------------------------------------------ where the code stands
 
@@ -216,18 +297,22 @@ class History:
         found: dict[Request, StepRow] = {}
         if self.has_old_rows:
             self._match_old(requests, found)
-        for level in range(len(_KEYS) if self.unasked or self._loosely_taken else 0):
+        if self._by_place:
+            self._match_unchanged(requests, found)
+        for level in _LEVELS if self.unasked or self._loosely_taken else ():
             if not (rest := [one for one in requests if one not in found]):
                 break
-            if level == _IN_PLACE:
+            if level is _OTHER_DATA:
                 self._check_claims(rest)
-            if level in (_IN_PLACE, _OTHER_SETTINGS):
+            if level.is_in_place and not level.with_detail:
                 rest = [one for one in rest if one.work is not None]  # a duration says more than a place
             groups = defaultdict(list)
             for one in rest:
                 groups[self._key(level, one)].append(one)
             for key, group in groups.items():
                 self._match_group(level, key, group, found)
+        if self._correctable:
+            self._match_corrected(requests, found)
         new = [one for one in requests if one not in found] if found else requests
         if new and self.unasked:
             self._check_arguments(new)
@@ -237,11 +322,55 @@ class History:
             self._used.add(_id_of(one))
         return found
 
-    def _key(self, level: int, one: Request | StepRow) -> object:
-        """A timer never matches across a step, or it could be early."""
-        return _KEYS[level](one), one.kind == "sleep" and bisect_right(self._steps, one.after)
+    def _match_unchanged(self, requests: list[Request], found: dict[Request, StepRow]) -> None:
+        """Match equal steps with as many rows that the same program has saved at this place, whatever their data.
 
-    def _match_group(self, level: int, key: object, group: list[Request], found: dict[Request, StepRow]) -> None:
+        Data and tasks decide the pairs only if they fit all of them. Otherwise the steps count in order.
+        """
+        groups = defaultdict(list)
+        for request in requests:
+            if request.work is not None and request not in found:
+                groups[_IN_PLACE.attributes(request)].append(request)
+        for place, group in groups.items():
+            rows = [row for row in self._by_place.pop(place, ()) if _id_of(row) in self.unasked]
+            if len(rows) != len(group) or any(map(self.is_deployed_since, rows)):
+                continue
+            if len(group) > 1:
+                group.sort(key=_order)
+                rows.sort(key=_order)
+                for mark in (attrgetter("task"), self._detail):  # sorting is stable, so the last mark counts most
+                    if sorted(map(mark, group)) == sorted(map(mark, rows)):
+                        group.sort(key=mark)
+                        rows.sort(key=mark)
+            for request, row in zip(group, rows, strict=True):
+                self._take(request, row, found)
+
+    def _match_corrected(self, requests: list[Request], found: dict[Request, StepRow]) -> None:
+        """Give a retried step its row, and so its key, although its plain arguments have been corrected.
+
+        Once a step of its name has completed, other arguments mean another item of a loop, which needs its own key.
+        """
+        place_of = attrgetter("kind", "name", "target", "branch", "anchor")
+        self._correctable = [row for row in self._correctable if _id_of(row) in self.unasked]
+        by_place = {place_of(row): row for row in self._correctable}
+        by_count = {_id_of(row): row for row in self._correctable if not row.branch}  # of release 0.2.0
+        for request in requests:
+            if request not in found:
+                row = by_place.pop(place_of(request), None) or by_count.get(_id_of(request))
+                if row is not None:
+                    self._take(request, row, found)
+
+    def _key(self, level: _Level, item: Request | StepRow) -> object:
+        """A timer never matches across a step, or it could be early."""
+        detail = self._detail(item) if level.with_detail else ""
+        steps_before = bisect_right(self._steps, item.after) if item.kind == "sleep" else 0
+        return level.attributes(item), detail, steps_before
+
+    def _claim(self, item: Request | StepRow) -> object:
+        """Return what a request has in common with a row that is surely its own."""
+        return _ANY_TIME.attributes(item), self._detail(item), item.branch
+
+    def _match_group(self, level: _Level, key: object, group: list[Request], found: dict[Request, StepRow]) -> None:
         """Pair equal requests with as many rows that were asked for together, or else each with a row of its branch."""
         if level not in self._indexes:
             index, sizes = self._indexes.setdefault(level, (defaultdict(deque), Counter()))
@@ -254,11 +383,12 @@ class History:
             return
         is_whole = len(group) == sizes[key, rows[0].after] == sum(row.after == rows[0].after for row in rows)
         for place, request in enumerate(sorted(group, key=_order) if len(group) > 1 else group):
-            own_rows = [] if is_whole and level < _IN_PLACE else self._first(index[key, request.branch], 1)
+            own_rows = [] if is_whole and level in (_EXACT, _OTHER_TASK) else self._first(index[key, request.branch], 1)
             if is_whole and (not own_rows or len(group) > 1):  # a new task may have shifted the branches' numbers
                 own_rows = [rows[place]]
-            elif level == _ANYWHERE and not own_rows and request.work is not None:  # between a loop and `gather`
-                own_rows = [row for row in self._first(index[key], 1) if _is_nested(row.branch, request.branch)]
+            elif level in (_ANYWHERE, _BY_ORDER) and not own_rows and request.work is not None:
+                # It may have moved between a loop and `gather`.
+                own_rows = [row for row in self._first(index[key], 1) if is_nested(row.branch, request.branch)]
             if own_rows and self._may_take(level, request, own_rows[0]):
                 self._take(request, own_rows[0], found)
 
@@ -270,36 +400,40 @@ class History:
             rows.popleft()
         return [row for row in islice(rows, count) if _id_of(row) in self.unasked]
 
-    def _may_take(self, level: int, request: Request, row: StepRow) -> bool:
+    def _may_take(self, level: _Level, request: Request, row: StepRow) -> bool:
         if request.kind == "sleep":
-            return _claim(request) == _claim(row) or level < _IN_PLACE or row.hint not in self.findings.durations
-        if level <= _IN_PLACE or not (changed := changed_fields(request, row)):
+            is_own = level.is_in_place or self._claim(request) == self._claim(row)
+            return is_own or row.hint not in self.findings.durations
+        if not self.differs(request, row) or request.name in self._unstable:
             return True
-        if level == _OTHER_SETTINGS and not all(shared_origins(request, row, path) for path in changed):
+        if request.name in self.findings.reordered:
             return False
-        return not may_be_mended(row) and (request.anchor == row.anchor or "" in row.origins or not row.is_added)
+        if row.is_spare:
+            if self.position <= self.frontier:  # an earlier execution has taken it, or this step would have a row
+                return True
+            self.passed_spares[request] = row
+            return False
+        return request.anchor == row.anchor or not (row.is_added or may_be_mended(row))
 
     def _take(self, request: Request, row: StepRow, found: dict[Request, StepRow]) -> None:
         del self.unasked[id := _id_of(row)]
         self.required.pop(id, None)
+        self.passed_spares.pop(request, None)
         found[request], request.count, request.uuids = row, row.count, row.uuids
         if not row.branch:
             self.old.append((request, row))
-        elif _claim(request) != _claim(row):
-            is_other_function = request.work is not None and request.hint != row.hint
-            if row.function and {*row.function.split()}.isdisjoint(request.function.split()) and not may_be_mended(row):
-                self._doubt(row)
-            self._loosely_taken[_KEYS[_ANYWHERE](row) if is_other_function else _claim(row)] = row, request
+        elif _has_moved(request, row):
+            self._loosely_taken[self._claim(row)] = row, request
             if request.kind == "sleep" and request.target != LIMIT:
                 self.retimed.append(request)
 
     def _check_claims(self, requests: list[Request]) -> None:
         """Notice a request whose row has gone to one that fitted less well."""
         for one in requests:
-            if taken := self._loosely_taken.get(_claim(one)) or self._loosely_taken.get(_KEYS[_ANYWHERE](one)):
+            if taken := self._loosely_taken.get(self._claim(one)):
                 row, taker = taken
-                if _KEYS[0](taker) == _KEYS[0](row) and one.task != row.task:  # a new task has the number of its branch
-                    continue
+                if _EXACT.attributes(taker) == _EXACT.attributes(row) and one.task != row.task:
+                    continue  # a new task has the number of its branch
                 if one.kind == "sleep":
                     self.findings.durations.add(row.hint)
                 else:
@@ -313,7 +447,7 @@ class History:
                     self._places[row.kind, row.name, row.anchor].append(row)
         for one in (one for one in new if one.work is not None):
             for row in self._first(self._places[one.kind, one.name, one.anchor], 1):
-                if (one.digest, one.target, one.values) == (row.digest, row.target, row.values):
+                if (one.digest, one.target) == (row.digest, row.target) and not self.differs(one, row):
                     self._doubt(row)
                 else:
                     self.misfit = self.misfit or other_arguments(row)
@@ -372,25 +506,20 @@ class History:
             self.misfit = self.misfit or OTHER_PYTHON
 
 
-def changed_fields(request: Request, row: StepRow) -> list[str]:
-    """Return the paths of the fields that both have, with different values."""
-    return [path for path, value in row.fields.items() if request.fields.get(path, value) != value]
+def other_arguments(row: StepRow) -> str:
+    """Return the misfit of a step that differs from its row."""
+    return f"the {named(*_id_of(row))} has other arguments than when it ran, or another actor: {ADVICE}{_IF_UNCHANGED}"
 
 
-def shared_origins(request: Request, row: StepRow, path: str) -> list[str]:
-    """Return the origins of a field that both have."""
-    starts = [start for start in row.origins if not start or f"{path}.".startswith(f"{start}.")]
-    return [row.origins[start] for start in starts if row.origins[start] == request.origins.get(start)]
+def _has_moved(request: Request, row: StepRow) -> bool:
+    """Return whether a request takes the row of another place, or a timer the row of another duration."""
+    if request.work is None and request.hint != row.hint:
+        return True
+    return request.anchor != row.anchor or request.branch != row.branch
 
 
-def other_arguments(row: StepRow, paths: Sequence[str] = ()) -> str:
-    """Return the misfit of a step that differs from its row, in these fields if that is known."""
-    fields = quote(", ".join(filter(None, (path.lstrip("0123456789") for path in paths))))
-    where = f" in {fields}" if fields else " or another actor"
-    return f"the {named(*_id_of(row))} has other arguments than when it ran,{where}: {ADVICE}{_IF_UNCHANGED}"
-
-
-def _is_nested(branch: str, other: str) -> bool:
+def is_nested(branch: str, other: str) -> bool:
+    """Return whether one of two branches descends from the other."""
     return branch.startswith(f"{other} ") or other.startswith(f"{branch} ")
 
 
@@ -412,14 +541,15 @@ def _is_required(row: StepRow) -> bool:
     )
 
 
+def is_reopened(row: StepRow) -> bool:
+    """Return whether a retry has opened a step again, and the step has not ended since."""
+    return bool(row.spent) and not row.is_outcome
+
+
 def may_be_mended(row: StepRow) -> bool:
     """Return whether a retry has opened a step again. Its arguments may be why the run had failed."""
-    return bool(row.spent) and not _is_required(row)
+    return is_reopened(row) and not _is_required(row)
 
 
 def _order(one: Request | StepRow) -> tuple[int, list[int], int]:
     return one.after, [*map(int, one.branch.split())], one.count
-
-
-def _claim(one: Request | StepRow) -> object:
-    return _KEYS[_ANY_TIME](one), one.branch

@@ -61,7 +61,7 @@ class Suspended(BaseException):
 class WorkflowLoop(CustomLoop):
     """Runs only inside `run_ready`. replay: has its time and its timers.
 
-    tasks: those that have not ended. started: how many each function has had, by its code.
+    tasks: those that have not ended.
     cause: that of the running code, if it can be late. deferring: the tasks whose deferred cancellation may be due.
     """
 
@@ -69,7 +69,6 @@ class WorkflowLoop(CustomLoop):
         convert_wait_sets(WorkflowLoop)
         self.replay = replay
         self.tasks: dict[Task, None] = {}
-        self.started: dict[object, int] = {}
         self.cause: Cause | None = None
         self.deferring: dict[Task, None] = {}
         self._root = Branch()
@@ -260,8 +259,6 @@ class WorkflowLoop(CustomLoop):
                 branch = branch.fork(coro)
             number = (self.replay.now << 16) + self._created  # asyncio has one set of the tasks of all runs
             task = Task(coro, number, branch, self.task, loop=self, **options)
-            task.origin, code = place_in_code(), getattr(coro, "cr_code", None)
-            self.started[code] = self.started.get(code, 0) + 1
             task.depth = self.depth if self.replay.history.has_old_rows else 0
         self.tasks[task] = None
         self._note_change(task)
@@ -301,17 +298,6 @@ def _frames() -> Iterator[FrameType]:
 def place_in_code() -> tuple[tuple[CodeType, int], ...]:
     """Return the calls in the user's code by which the running task has come here, the innermost first."""
     return tuple([(frame.f_code, frame.f_lasti) for frame in _of_user(_frames())])
-
-
-def frames_in_code(waiting: list[Task]) -> list[FrameType]:
-    """Return the frames of the user's code in the running task, and in these waiting ones."""
-    frames = _of_user(_frames())
-    for task in waiting:
-        coroutine: Any = task.get_coro()
-        while getattr(coroutine, "cr_frame", None) is not None:
-            frames.append(coroutine.cr_frame)
-            coroutine = coroutine.cr_await
-    return _of_user(frames)
 
 
 def _of_user(frames: Iterable[FrameType]) -> list[FrameType]:

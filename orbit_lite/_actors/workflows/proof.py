@@ -2,34 +2,64 @@
 
 A request that stands before saved rows, and has none itself, was added. It may run if the code reaches those rows
 whatever it returns. Trials show that: further replays, in which added requests get each kind of answer and do not run.
+
+Trials also settle the doubts about steps whose objects hold other data; see `identity.comparison`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import Callable, Sequence
-from itertools import accumulate
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
+from functools import partial
+from itertools import accumulate, islice
+from types import NoneType, UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, Request
+from orbit_lite._actors.workflows.identity.comparison import Reason
 from orbit_lite._actors.workflows.replay import Replay
 
 #: Outcomes that are replayed before other tasks get their turn.
 _IN_A_ROW = 200
 #: Answers in a row that lead a trial to no saved row, and trials for one proof.
 _MOST_ANSWERS, _MOST_TRIALS = 100, 32
+#: Steps that must come out equal in further replays, before the data of their name count as stable. A single replay
+#: of a few steps would often draw the same `random.choice` again.
+_EQUAL_STEPS = 32
 
 
 async def replayed(begin: Callable[[Findings], Replay]) -> Replay:
     """Return a replay that has got all saved outcomes that it can, or has a `misfit`. Raises what `begin` raises."""
     findings = Findings()
+    replay = await _settled(begin, findings)
+    # If steps have only changed their order, each may find its own row by its data.
+    moved = replay.comparison.moved_names() if replay.misfit else set()
+    while moved - findings.reordered:
+        findings.reordered |= moved
+        try:
+            by_data = await _settled(begin, findings)
+        except BaseException:
+            replay.close()
+            raise
+        if not by_data.misfit:
+            replay.close()
+            return by_data
+        moved = by_data.comparison.moved_names()
+        by_data.close()
+    return replay
+
+
+async def _settled(begin: Callable[[Findings], Replay], findings: Findings) -> Replay:
+    """Replay until a replay has found out nothing new."""
     while True:
         known, replay = findings.count, begin(findings)
         try:
             await catch_up(replay)
-            if replay.needs_proof or replay.history.retimed:
-                await prove(replay)
+            await _settle_doubts(replay, partial(_caught_up_trial, replay))
+            if replay.has_unproven_additions or (replay.history.retimed and not replay.is_disputed):
+                await _prove_additions(replay)
         except BaseException:
             replay.close()
             raise
@@ -48,6 +78,91 @@ async def catch_up(replay: Replay) -> None:
 
 
 async def prove(replay: Replay) -> None:
+    """Allow the fresh requests of a replay, or set its `misfit`."""
+    await _settle_doubts(replay, partial(_caught_up_trial, replay))
+    if replay.has_unproven_additions:
+        await _prove_additions(replay)
+
+
+# ---------------------------------------------------------------- steps with other data
+
+
+async def _settle_doubts(replay: Replay, repeat: Callable[[], Awaitable[Replay]]) -> None:
+    """Dismiss the doubts of a replay, or make the gravest its `misfit`. repeat: replays as far once more."""
+    comparison = replay.comparison
+    if replay.misfit:  # random data may have led steps to the wrong rows
+        await _find_unstable(replay, comparison.suspects, repeat)
+    while (doubt := comparison.doubt) is not None:
+        await _find_unstable(replay, {doubt.row.name}, repeat)
+        if doubt.reason is Reason.SPARE:
+            replay.settle_spare(doubt.request)
+            await catch_up(replay)
+        elif doubt.row.name not in replay.history.findings.unstable:
+            if not replay.misfit:
+                replay.misfit = doubt.problem
+                replay.is_disputed = doubt.reason is Reason.DEPLOY
+            return
+
+
+async def _find_unstable(replay: Replay, names: set[str], repeat: Callable[[], Awaitable[Replay]]) -> None:
+    """Add to the findings those of these names whose steps have other data in further replays."""
+    unstable = replay.history.findings.unstable
+    equal_steps = dict.fromkeys(names - unstable, 0)
+    while equal_steps:
+        trial = await repeat()
+        for name in list(equal_steps):
+            # One of the two replays may have stopped earlier.
+            second = trial.comparison.asked[name][: len(replay.comparison.asked[name])]
+            first = replay.comparison.asked[name][: len(second)]
+            if sorted(first) != sorted(second):
+                unstable.add(name)
+            equal_steps[name] += max(len(first), 2) if first == second else 2
+            if name in unstable or equal_steps[name] >= _EQUAL_STEPS:
+                del equal_steps[name]
+        await asyncio.sleep(0)
+
+
+async def _caught_up_trial(replay: Replay) -> Replay:
+    """Return a closed trial that has got the outcomes up to now."""
+    with closing(replay.again()) as trial:
+        await catch_up(trial)
+    return trial
+
+
+async def _answered_trial(replay: Replay, plan: list[int]) -> Replay:
+    """Return a closed trial that has also got these answers to its added requests."""
+    with closing(replay.again()) as trial:
+        await _Trial(trial, plan).run()
+    return trial
+
+
+async def foretell(replay: Replay) -> tuple[str, bool]:
+    """Look for a step with other data whose name does not repeat yet, but will: the run is in a loop's first round.
+
+    Returns:
+        The problem with which the run will then pause, if any, and whether a trial has got that far.
+    """
+    doubts = replay.comparison.deployed
+    await _find_unstable(replay, set(doubts), partial(_caught_up_trial, replay))
+    names = sorted(doubts.keys() - replay.history.findings.unstable)
+    if not names:
+        return "", False
+    has_ended = False
+    plans: list[list[int]] = [[]]
+    for plan in islice(plans, _MOST_TRIALS):
+        with closing(replay.again()) as future:
+            trial = _Trial(future, plan)
+            has_ended |= await trial.run_ahead()
+        if future.comparison.doubt is not None and future.comparison.doubt.row.name in names:
+            return future.comparison.doubt.problem, True
+        plans += trial.other_plans
+    return "" if has_ended else doubts[names[0]].problem, False
+
+
+# ---------------------------------------------------------------- added requests
+
+
+async def _prove_additions(replay: Replay) -> None:
     """Allow the added requests of a replay, or set its `misfit`."""
     abandoned, plans, proven = set(replay.history.unasked), [list[int]()], {one.name for one in replay.pending}
     for number, plan in enumerate(plans):
@@ -58,13 +173,18 @@ async def prove(replay: Replay) -> None:
                 problem = replay.shortfall() or trial.replay.shortfall()
                 if number:
                     problem += f", and its way from there depends on a new result: {ADVICE}"
+            if not problem and trial.replay.comparison.doubt is not None:
+                await _settle_doubts(trial.replay, partial(_answered_trial, replay, plan))
+                problem = trial.replay.misfit
         finally:
             trial.replay.close()
         if problem and replay.history.findings.count > known:
-            await prove(replay)
+            await _prove_additions(replay)
             return
         if problem:
-            replay.misfit = replay.misfit or problem
+            if not replay.misfit:
+                replay.misfit = problem
+                replay.is_disputed = trial.replay.is_disputed
             return
         plans += trial.other_plans
         abandoned &= trial.replay.history.unasked.keys()
@@ -75,10 +195,16 @@ async def prove(replay: Replay) -> None:
 
 
 class _Unknown:
-    """Stands for any result but None. The trial chooses whether it is true, and how it compares."""
+    """Stands for any result but None. The trial chooses whether it is true, how it compares, and its class."""
 
-    def __init__(self, trial: _Trial, name: str) -> None:
+    def __init__(self, trial: _Trial, name: str, classes: list[type]) -> None:
         self._trial, self._name, self._uses = trial, name, 0
+        self._classes = classes
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        """`isinstance` and `match` ask for this."""
+        return self._trial.choose((self._name, type), [*self._classes, _Unknown])
 
     def _decide(self, *_: object) -> bool:
         self._uses += 1
@@ -105,6 +231,7 @@ class _Trial:
         self.other_plans: list[list[int]] = []
         self.answered: set[Request] = set()
         self._plan = plan
+        self._looks_ahead = False
         self._chosen: dict[object, int] = {}
 
     def choose(self, key: object, options: Sequence[Any]) -> Any:
@@ -112,18 +239,34 @@ class _Trial:
         if key not in self._chosen:
             path = [*self._chosen.values()]
             self._chosen[key] = self._plan[len(path)] if len(path) < len(self._plan) else 0
-            if len(path) >= len(self._plan) and self.replay.shortfall():
+            if len(path) >= len(self._plan) and (self._looks_ahead or self.replay.shortfall()):
                 self.other_plans += [[*path, other] for other in range(1, len(options))]
         return options[self._chosen[key]]
 
     def _answer(self, request: Request) -> object:
-        if (returns := request.returns) in (None, "None") or request.kind == "sleep":
+        returns = _return_annotation(request.function)
+        if returns in (None, NoneType, "None") or request.kind == "sleep":
             return None
         if returns in (bool, "bool"):
             return self.choose((request.name, bool), (False, True))
         if isinstance(returns, enum.EnumType):
             return self.choose((request.name, returns), list(returns))
-        return self.choose(None, (None, _Unknown(self, request.name)))
+        return self.choose(None, (None, _Unknown(self, request.name, _classes_in(returns))))
+
+    async def run_ahead(self) -> bool:
+        """Answer all requests, also past the saved rows. Return whether the code has reached its end."""
+        replay = self.replay
+        self._looks_ahead = True
+        await catch_up(replay)
+        for _ in range(_MOST_ANSWERS):
+            waiting = [request for request in replay.pending if request.target != LIMIT]
+            if not waiting or replay.has_stopped or replay.comparison.doubt is not None:
+                break
+            request = min(waiting, key=lambda request: request.due)
+            replay.suppose(request, self._answer(request))
+            await catch_up(replay)
+        main = replay.main
+        return main.done() and not main.cancelled() and not isinstance(main.exception(), Exception)
 
     async def run(self) -> str:
         """Answer added requests until the code has reached all rows, or cannot. Return a misfit, if there is one."""
@@ -167,3 +310,22 @@ class _Trial:
             if step is not None and place not in shared:
                 added |= dict.fromkeys(accumulate(branch.split(), "{} {}".format), (index, step))
         return ""
+
+
+def _return_annotation(function: Any) -> Any:
+    """Return what a step's function says that it returns: as text if that names local classes, and Any if unknown."""
+    try:
+        annotation = function.__annotations__["return"]
+    except (AttributeError, KeyError, NameError):
+        return Any
+    try:
+        return get_type_hints(function)["return"]
+    except Exception:  # noqa: BLE001  # an annotation is the user's code
+        return annotation
+
+
+def _classes_in(annotation: Any) -> list[type]:
+    """Return the classes that an annotation allows, except that of None."""
+    members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else [annotation]
+    classes = [get_origin(member) or member for member in members]
+    return [cls for cls in classes if isinstance(cls, type) and cls not in (NoneType, Any)]

@@ -24,9 +24,10 @@ from uuid import UUID
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.branches import Branch, Cause
 from orbit_lite._actors.workflows.defaults import call_with
+from orbit_lite._actors.workflows.exception_classes import ClassMoved
 from orbit_lite._actors.workflows.failures import Onsets, exception_in
-from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, History, Request, named, other_arguments
-from orbit_lite._actors.workflows.identity.fields import FieldCheck
+from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, History, Request, is_nested, named
+from orbit_lite._actors.workflows.identity.comparison import Comparison
 from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite._values.arguments import parse_arguments, parse_result
@@ -52,8 +53,10 @@ class Replay:
         fresh, dropped: the requests that the code has made and cancelled. The owner empties these lists.
         proven: the names of the added requests that may run; see `prove`.
         visits: in a trial, the branch, the place in the code and the position of each request and new task.
-        objects: those that steps were given; see `describe`.
+        comparison: of the data in the steps' objects with the saved data.
+        failed_additions: the rows of added steps that have failed, and from which the code has not gone on.
         misfit: how the code differs from the saved steps.
+        is_disputed: the misfit is only other data after a deploy, which `resume` accepts.
         flaw: a mistake in the code, with which the run fails.
         is_cancelled: the code has got the run's cancellation.
         is_live: the code does what no earlier execution has seen it do.
@@ -69,11 +72,16 @@ class Replay:
         *,
         context: Context,
         clock: Callable[[], int],
+        program: str,
         is_trial: bool = False,
     ) -> None:
         arguments = method.take(parse_arguments(run.arguments), run.stamps or repeat(run.assumed))
         self.method, self.run, self.context = method, run, context
-        self.history = History(run, rows, findings)
+        self.history = History(run, rows, findings, program)
+        self.comparison = Comparison(self.history)
+        self.failed_additions: list[StepRow] = []
+        self.is_disputed = False
+        self._has_spares = any(row.is_spare for row in rows)
         self.onsets = Onsets()
         self.now, self._latest = run.began, max(run.began, run.retried)  # the latter moves with added outcomes, too
         self.pending: dict[Request, None] = {}
@@ -90,19 +98,25 @@ class Replay:
         self._rows, self._clock, self._is_trial = list(rows), clock, is_trial
         #: Returns a trial: another replay, with the outcomes up to now.
         self.again = partial(
-            Replay, method, instance, run, self._rows, findings, context=context, clock=clock, is_trial=True
+            Replay,
+            method,
+            instance,
+            run,
+            self._rows,
+            findings,
+            context=context,
+            clock=clock,
+            program=program,
+            is_trial=True,
         )
         self._cancels = deque(row for row in rows if row.kind == "cancel")
         self._patches = {row.name: row.after for row in rows if row.kind == "patch"}
         self._last_patches: dict[str, tuple[object, bool]] = {}
-        self.objects: dict[int, Any] = {}
-        self.uuid_count = 0
         self._uuids: dict[str, list[int]] = {}  # by branch, the position of each
         self._saved_uuids = dict(sorted(item for row in rows if not row.is_added for item in row.uuids.items()))
         drawn = [(row.after, one) for row in rows if not row.is_added for own in row.uuids for one in _lineage(own)]
         self._first_uuids = {one: after for after, one in sorted(drawn, reverse=True)}  # in a branch or below it
         self._new_uuids: dict[str, list[int]] = {}  # for the next row
-        self._fields = FieldCheck(findings.requests)
         self._asked: list[Request] = []  # since the last outcome
         self._losers: dict[Request, None] = {}  # their rows say that the code has cancelled them
         self._outcomes: list[tuple[int, StepRow, Request]] = []  # a heap
@@ -195,7 +209,6 @@ class Replay:
         """See `ActorContext.uuid`."""
         made = self._uuids.setdefault(branch := self.loop.branch.name, [])
         made.append(self.history.position)
-        self.uuid_count += 1
         if len(made) > self._saved_uuids.get(branch, [0])[0]:
             self._new_uuids[branch] = [len(made), made[-1]]
         seed = f"{self.run.uid} {self.run.created} {self.run.first}/{branch}/{len(made)}"
@@ -254,17 +267,38 @@ class Replay:
         return bool(self.pending or self._outcomes or self._added or self.held or self._losers)
 
     @property
+    def may_need_proof(self) -> bool:
+        """Whether a further request of the code can make `needs_proof` true."""
+        return self.is_behind or self._has_spares or bool(self.comparison.differences)
+
+    @property
     def needs_proof(self) -> bool:
         """Whether `prove` must come before the fresh requests."""
+        return self.comparison.doubt is not None or self.has_unproven_additions
+
+    @property
+    def has_unproven_additions(self) -> bool:
+        """Whether the code waits for an added request that no trial has allowed."""
         return (
             self.is_behind
             and not self.has_stopped
             and any(one.name not in self.proven and one in self.pending for one in self.fresh)
         )
 
+    def settle_spare(self, request: Request) -> None:
+        """Let a step that has passed a spare row take that row after all, or else run; see `History.settle_spare`."""
+        row = self.history.settle_spare(request)
+        if row is None or request not in self.pending:
+            return
+        if row.is_outcome:
+            self.fresh.remove(request)
+            self._queue(request, row)
+        else:
+            request.row = row
+
     def offer(self, request: Request | None, row: StepRow) -> None:
         """Add the new outcome of a request, or else a cancellation of the run."""
-        if self.is_behind:
+        if self.may_need_proof:
             self._rows.append(row)
             if row.result != "null":
                 self.proven.clear()
@@ -300,9 +334,23 @@ class Replay:
         elif not request.future.done():
             if row.kind != "sleep" and not row.is_added:
                 request.waiter.anchor = row.number + 1
+            if row.is_added or self.failed_additions:
+                self._note_addition(request, row)
             self._resolve(request, row)
         self._run()
         return True
+
+    def _note_addition(self, request: Request, row: StepRow) -> None:
+        """Keep `failed_additions` up to date for an outcome that the code gets."""
+        if row.kind == "sleep":
+            return
+        self.failed_additions = [
+            failed
+            for failed in self.failed_additions
+            if failed.branch != request.branch and not is_nested(failed.branch, request.branch)
+        ]
+        if row.is_added and row.status == "failed" and not row.is_applied:
+            self.failed_additions.append(row)
 
     def _next_source(self) -> Any:
         """Return the queue whose first outcome comes now, if any."""
@@ -340,6 +388,7 @@ class Replay:
             self.misfit = "" if self._is_trial else shortfall
             return
         self.is_behind = False
+        self.failed_additions = []
         self.fresh += self.held
         self.pending, self.held = self.held | self.pending, {}
         if not self._is_trial:
@@ -353,7 +402,7 @@ class Replay:
             for branch, (count, position) in self._saved_uuids.items():
                 if bisect_right(self._uuids.get(branch, ()), position) != count:
                     return _OTHER_UUID
-            return "" if (row := self._fields.doubtful()) is None else other_arguments(row, self._fields.changed(row))
+            return ""
         asked = [*self.pending, *self.held, *self._losers]
         instead = f"asks for the {min(asked, key=lambda one: one.target == LIMIT)}" if asked else "ends"
         if self.main.done() and not self.main.cancelled() and isinstance(error := self.main.exception(), Exception):
@@ -368,7 +417,12 @@ class Replay:
     def _resolve(self, request: Request, row: StepRow) -> None:
         if row.status == "failed":
             # Also the first time: the code must not see more of the exception than a replay will.
-            request.future.set_exception(failure := exception_in(row))
+            try:
+                failure = exception_in(row, self.history.program)
+            except ClassMoved as moved:
+                self.misfit = f"the {request} has raised {moved}"
+                return
+            request.future.set_exception(failure)
             self.onsets.note(failure, self.history.position)
             if request.cause is not None:
                 self._causes = [*self._causes[-9:], (failure, request.cause)]
@@ -396,10 +450,8 @@ class Replay:
                 pairs = zip(_lineage(row.branch), _lineage(request.branch), strict=False)
                 if any(old != new and self._first_uuids.get(old, row.after + 1) <= row.after for old, new in pairs):
                     self.misfit = self.misfit or _OTHER_UUID
-            if request.fields:
-                self._fields.note(request, row)
-                if (row := self._fields.rival_of(request)) is not None:
-                    self.misfit = self.misfit or other_arguments(row)
+        if self._has_rows:
+            self.comparison.note(asked, rows)
         self.misfit = self.misfit or self.history.misfit
         if not is_at_rest:
             self.flaw = Misuse("the workflow runs on without ever waiting for a step")

@@ -6,14 +6,12 @@ import asyncio
 import enum
 import inspect
 import math
-import sys
-from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any, NoReturn, cast
 
 from orbit_lite._actors.calls.routing import refuse_key
@@ -25,16 +23,17 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.control.signals import annotation_of
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
-from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.identity.arguments import describe
-from orbit_lite._actors.workflows.identity.functions import CallSite
+from orbit_lite._actors.workflows.history import History, Request
+from orbit_lite._actors.workflows.identity.arguments import actor_of, digest_of, plain_text
+from orbit_lite._actors.workflows.identity.copies import deep_copy
+from orbit_lite._actors.workflows.identity.data import data_digest, function_digest
+from orbit_lite._actors.workflows.identity.earlier import values_digest
+from orbit_lite._actors.workflows.identity.objects import SCALARS
 from orbit_lite._actors.workflows.loop import running_workflow
 from orbit_lite._actors.workflows.replay import Replay, StartOver
 from orbit_lite._actors.workflows.runs import Signal
-from orbit_lite._runtime.pauses import compile_apart
 from orbit_lite._values.arguments import json_copy, render_json
 from orbit_lite._values.changes.stamps import INPUT
-from orbit_lite._values.fields import fields_of, is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import (
@@ -48,8 +47,6 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, Json
 from orbit_lite.model._limits import LARGEST_RUN_VALUE, LONGEST_NAME, LONGEST_SHARED_STEP
 from orbit_lite.model.messages import WORKFLOW
-
-_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Place(enum.Enum):
@@ -138,6 +135,11 @@ def text_of(value: object, form: Form | None, what: str) -> str:
     return check_size(render_json(value if form is None else form.dump(value, what), what), what)
 
 
+def result_text(replay: Replay) -> str:
+    """Return the JSON text of what a workflow has returned. Raises OrbitError if the run cannot save it."""
+    return check_size(replay.method.write_result(replay.main.result(), render_json), "the result")
+
+
 def sleep(duration: Duration) -> Coroutine[Any, Any, None]:
     """See `ActorContext.sleep`."""
     replay = running_replay("sleep")
@@ -174,18 +176,8 @@ def start_over(args: Sequence[object]) -> NoReturn:
     raise StartOver(check_size(arguments_for(replay.method, args), "the arguments of a run"))
 
 
-def call_site(name: str) -> CallSite:
-    """Return who calls `ActorContext.step`. PyPy compiles a look at frames only in a short function that keeps none."""
-    caller, own = sys._getframe(2), getattr(running_replay("step").method.function, "__wrapped__", None)
-    is_helper = caller.f_code is not getattr(own, "__code__", None) and name not in caller.f_code.co_consts
-    if is_helper and name in (outer := sys._getframe(3)).f_code.co_consts:  # it passes the name on
-        caller = outer
-    return caller.f_code, caller.f_lasti
-
-
 def step(
     context: Any,
-    site: CallSite,
     name: str,
     function: Any,
     args: Sequence[Any],
@@ -237,24 +229,42 @@ def step(
             owner._caller = _StepCaller(owner._caller)
             function = getattr(owner, function.__name__)
         call = partial(function, *args)
-        if named or not _SCALARS.issuperset(map(type, args)):
-            # An attribute of the actor, such as a client or a fake of one, is no value even if it is a dataclass.
-            own = getattr(context.recorder.host.instance, "__dict__", {}) if place is Place.OUTSIDE else {}
-            shared = {id(one): one for one in own.values()}
-            call = partial(_call_with_copies, function, _copy((tuple(args), named), dict(shared)), shared)
+        if named or not SCALARS.issuperset(map(type, args)):
+            opaque = _held_by_actor(context) if place is Place.OUTSIDE else {}
+            call = partial(_call_with_copies, function, deep_copy((tuple(args), named), opaque), opaque)
         pause = max(0.0, seconds_of(backoff, "backoff"))
         work = Step(place, call, is_async, retries, pause, timeout, retry_if, callee)
     request = replay.make(kind, name)
     request.form, request.work = form, work
-    if replay.is_behind:  # only a trial asks
-        with suppress(AttributeError, KeyError, NameError):
-            request.returns = given.__annotations__["return"]
-    describe(request, given, args, named, instance=context.recorder.host.instance, seen=replay.objects, site=site)
+    request.function = given
+    _describe(request, args, named, context, replay.history)
     return _Requested(replay, request, "step")
 
 
-# Else PyPy finds `ActorContext.step` too long to compile into a workflow, and then gives up at each `call_site`.
-compile_apart(step.__code__)
+def _describe(request: Request, args: Sequence[Any], named: dict[str, Any], context: Any, history: History) -> None:
+    """Set the digests by which a step finds its row."""
+    function = request.function
+    plain = plain_text(args, named)
+    request.digest = digest_of(plain)
+    request.program = history.program
+    callee = actor_of(function.__self__) if type(function) is MethodType else None
+    if callee is not None:
+        request.target = digest_of(str(callee.key.value))  # without its type, which an operator may rename
+
+    if "Ellipsis" not in plain:
+        request.data = function_digest(function) or data_digest(function, (), _held_by_actor(context))
+        return
+    opaque = _held_by_actor(context)
+    request.data = data_digest(function, [*args, named], opaque)
+    if request.name in history.earlier_names:
+        request.values = values_digest(args, named, opaque)
+
+
+def _held_by_actor(context: Any) -> dict[int, object]:
+    """Return the actor and its attributes, by id. They are opaque: a client, or a fake of it, may be a dataclass."""
+    instance = context.recorder.host.instance
+    attributes = list(getattr(instance, "__dict__", {}).values())
+    return {id(value): value for value in (instance, *attributes)}
 
 
 def _is_plain_function(function: object) -> bool:
@@ -269,12 +279,15 @@ def _form_of_step(name: str, function: Any) -> Form | None:
 
 
 def _place_of(context: Any, function: Any) -> Place:
-    owner = getattr(function, "__self__", None)
+    owner: Any = getattr(function, "__self__", None)
+    if owner is None:
+        return Place.OUTSIDE
     if owner is context:
         return Place.TRANSACTION if function.__name__ == "transact" else Place.TURN
     if owner is context.recorder.host.instance:
         return Place.TURN
-    return Place.CALL if getattr(owner, "_caller", None) is context._caller else Place.OUTSIDE
+    is_call = actor_of(owner) is not None and owner._caller is context._caller
+    return Place.CALL if is_call else Place.OUTSIDE
 
 
 @dataclass(slots=True)
@@ -307,26 +320,6 @@ class _StepCaller:
             raise
 
 
-def _call_with_copies(function: Any, arguments: Any, shared: dict[int, Any]) -> Any:
-    """An attempt may change or keep an argument. Neither the workflow nor the next attempt must see that."""
-    args, named = _copy(arguments, dict(shared))
+def _call_with_copies(function: Any, arguments: Any, opaque: dict[int, object]) -> Any:
+    args, named = deep_copy(arguments, opaque)
     return function(*args, **named)
-
-
-def _copy(value: Any, copies: dict[int, Any]) -> Any:
-    """Return a deep copy of collections and records. Other objects, such as proxies and clients, stay themselves."""
-    if type(value) is tuple or (isinstance(value, tuple) and hasattr(value, "_make")):
-        return getattr(value, "_make", tuple)(_copy(item, copies) for item in value)
-    if type(value) in _SCALARS or not (
-        isinstance(value, list | dict | set | deque | bytearray) or is_record(type(value))
-    ):
-        return value
-    if id(value) not in copies:
-        own = copies[id(value)] = copy(value)
-        if isinstance(own, list | dict | deque):
-            for key in list(own) if isinstance(own, dict) else range(len(own)):
-                own[key] = _copy(own[key], copies)
-        elif not isinstance(own, set | bytearray):
-            for name in list(getattr(own, "__dict__", ())) or [field.name for field in fields_of(type(own))]:
-                object.__setattr__(own, name, _copy(getattr(own, name, None), copies))
-    return copies[id(value)]

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
 from hashlib import sha256
@@ -150,11 +150,16 @@ class RunRow(_Row):
         defaults: the arguments that its caller has left out. has_order: `asyncio.wait` gives it sets `InOrder`.
         assumed: the stamp of its values that have none: BLANK once an operator has said that they lack no upgrade.
         was_warned: it has paused once, because the Python on which it began is unknown.
+        warned_steps: the names of the steps whose changing data the log has reported.
+        disputed: the program under which it has paused, because repeated steps had other data.
+        accepted: the program for which `resume` has accepted such data.
+        blocked_by: the numbers of the added steps whose failure has paused it. `resume` tries them again.
     """
 
     _texts = ("arguments", "result")
     _control = ("followers", "children", "look", "failed_at", "has_timed_out", "retried", "ticket", "deploy")
-    _added = (*_control, "key", "stamps", "stamp", "launcher", "defaults", "has_order", "was_warned", "assumed")
+    _deploys = ("was_warned", "assumed", "warned_steps", "disputed", "accepted", "blocked_by")
+    _added = (*_control, *_deploys, "key", "stamps", "stamp", "launcher", "defaults", "has_order")
 
     id: str
     method: str
@@ -190,6 +195,10 @@ class RunRow(_Row):
     ticket: list[Any] = field(default_factory=list)
     assumed: str = ""
     deploy: str = ""
+    warned_steps: list[str] = field(default_factory=list)
+    disputed: str = ""
+    accepted: str = ""
+    blocked_by: list[int] = field(default_factory=list)
 
     @property
     def waits_for_children(self) -> bool:
@@ -219,13 +228,13 @@ class StepRow(_Row):
         count: which use of this kind and name it is, from 1.
         number: its place in the run. The workflow's code has seen the outcomes in this order.
         status: completed or failed, which are outcomes; or started, retrying or cancelled.
-        digest, values: digests of its plain arguments, and of its collections and records.
-        fields: by their paths, digests of the fields of those and of other objects. origins: see `Caller`.
-        marks: for each object that had others of its class beside it, the `fields` that told it from them.
+        digest: of its plain arguments.
+        data: a digest of its function and of the data in its objects. Releases up to 0.3.0 have saved none.
+        values: what release 0.3.0 has saved instead; see `identity.earlier`.
+        program: the `program_digest` of the code that has asked for it with these data; empty: unknown.
         uuids: by branch, how many it had made, and the position of the last. Only what no earlier row says.
         target: a digest of the key of the actor that it calls, or LIMIT.
-        hint: what tells it from similar requests, but may change: a digest of its function, or its duration.
-        function: digests of its function's name, its words, and its caller if that uses the step's name for no other.
+        hint: the duration of a sleep or a wait. In a step of release 0.3.0 it means nothing any more.
         task: the `Branch.label`.
         branch, anchor, after: where the code has asked for it; see `history`. Release 0.2.0 has saved none of them.
         is_added: changed code has asked for it before older rows. The earlier code need not.
@@ -242,7 +251,7 @@ class StepRow(_Row):
     """
 
     _texts = ("result",)
-    _identity = ("values", "fields", "origins", "marks", "uuids", "target", "hint", "function")
+    _identity = ("data", "values", "program", "uuids", "target", "hint")
     _place = ("branch", "task", "anchor", "after", "came")
     _added = (*_identity, *_place, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
@@ -255,7 +264,8 @@ class StepRow(_Row):
     began: int = 0
     at: int = 0
     hint: str = ""
-    function: str = ""
+    data: str = ""
+    program: str = ""
     branch: str = ""
     anchor: int = 0
     after: int = 0
@@ -266,9 +276,6 @@ class StepRow(_Row):
     problem: str = ""
     error: str = ""
     values: str = ""
-    fields: Mapping[str, str] = field(default_factory=dict)
-    origins: Mapping[str, str] = field(default_factory=dict)
-    marks: Sequence[list[str]] = ()
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
     task: str = ""
@@ -294,10 +301,16 @@ class StepRow(_Row):
         """Whether the step has ended with a result or an error."""
         return self.status in ("completed", "failed")
 
+    @property
+    def is_work(self) -> bool:
+        """Whether the code has asked for it by `ActorContext.step`."""
+        return self.kind in ("step", "child")
+
 
 _STEP: Final = (
-    f'[{_VERSION},{{"kind":{{"after":%d%s,"anchor":%d,"branch":"%s","hint":"%s","function":"%s"}},"kind":"%s",'
-    '"count":%d,"number":%d,"status":"%s","digest":"%s","attempts":%d,"began":%d,"at":%d,"name":%s%s}]\n%s'
+    f'[{_VERSION},{{"kind":{{"after":%d%s,"anchor":%d,"branch":"%s","hint":"%s","data":"%s","program":"%s"}},'
+    '"kind":"%s","count":%d,"number":%d,"status":"%s","digest":"%s","attempts":%d,"began":%d,"at":%d,'
+    '"name":%s%s}]\n%s'
 )
 _usual_values = attrgetter(*re.findall(r'(\w+)":"?%', _STEP)[1:-1])
 _RARE: Final = StepRow.__match_args__[StepRow.__match_args__.index("result") + 1 :]

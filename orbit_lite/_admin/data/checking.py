@@ -25,7 +25,7 @@ from orbit_lite._actors.subscriptions.events import EVENTS, Event, stamp_in
 from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.loop import workflow_context
-from orbit_lite._actors.workflows.proof import replayed
+from orbit_lite._actors.workflows.proof import foretell, replayed
 from orbit_lite._actors.workflows.replay import Replay
 from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._admin.data.exporting import TRANSACTION
@@ -40,6 +40,9 @@ from orbit_lite._values.record import hidden_stamp
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Change, LaterCall, NodeId
 from orbit_lite.model._rows import SpaceChange
+
+#: No row has this digest, so a check counts as a deploy.
+_NEXT_PROGRAM = "check"
 
 
 class Finding(NamedTuple):
@@ -68,7 +71,7 @@ class Check:
         self._incomplete: set[str] = set()
         for cls in classes:
             needed = _needed_by(cls)
-            hosted = self.registry.register(cls, **dict.fromkeys(needed))
+            hosted = self.registry.register(cls, **dict.fromkeys(needed, object()))  # opaque, as a client is
             self._collections[hosted.name] = {one.space: one for one in declare_collections(cls)}
             self._classes[hosted.name] = _classes_near(hosted)
             if needed or hosted.activates:
@@ -246,7 +249,16 @@ class Check:
         context.run(on_doubt.set, on_doubt.get())
         try:
             replay = await replayed(
-                partial(Replay, method, instance, run, steps, context=context, clock=lambda: run.began)
+                partial(
+                    Replay,
+                    method,
+                    instance,
+                    run,
+                    steps,
+                    context=context,
+                    clock=lambda: run.began,
+                    program=_NEXT_PROGRAM,
+                )
             )
         except OrbitError as error:
             self._note(subject, error.message)
@@ -262,6 +274,11 @@ class Check:
                 self._note(subject, f"the code raises {raised!r}")
             elif replay.misfit:
                 self._note(subject, replay.misfit)
+            else:
+                problem, is_reached = await foretell(replay)
+                if problem:
+                    when = "when" if is_reached else "if"
+                    self._note(subject, f"it pauses {when} it repeats a step: {problem}", is_warning=not is_reached)
         finally:
             replay.close()
 

@@ -104,7 +104,9 @@ class Scripted:
 
 
 class Node(Scripted, MemoryNode):
-    pass
+    async def deploy(self):
+        """Restart as another program."""
+        await self.restart(actors=[Job])
 
 
 class Cluster(Scripted, MemoryCluster):

@@ -3,16 +3,12 @@
 import asyncio
 import itertools
 import sys
-import time
 from contextlib import suppress
-from dataclasses import make_dataclass
-from datetime import UTC, datetime
-from functools import cache
+from dataclasses import dataclass, make_dataclass
 
 import pytest
 
 from orbit_lite import actor, step_key, workflow
-from orbit_lite._actors.workflows.identity import origins
 from orbit_lite._actors.workflows.runs import StepRow
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import findings_for
@@ -67,7 +63,7 @@ class Deploy:
         await asyncio.sleep(after)
         self.is_new, before = True, list(self.effects)
         findings = await findings_for(self.node)
-        await self.node.restart()
+        await self.node.deploy()
         await self.node.job.tell("go")
         await self.run.resume()
         await asyncio.sleep(then)
@@ -76,8 +72,9 @@ class Deploy:
         if findings:
             assert self.effects == before
             self.problem, self.is_new = status.problem, False
+            await self.node.deploy()
             await self.run.resume()
-            await self.run.result()
+            await self.run.result(timeout=30 * DAY)
         return await self.run.result() if status == "completed" else str(status)
 
 
@@ -140,16 +137,16 @@ async def test_a_payment_to_one_actor_does_not_count_for_another(node, new):
 
 @virtual_time
 async def test_interrupted_steps_keep_their_keys_when_their_order_changes(node, new):
-    keys = set()
+    new.keys = set()
 
     async def charge(card):
-        keys.add((card, step_key()))
+        new.keys.add((card, step_key()))
         await asyncio.sleep(0 if new.is_new else DAY)
 
     async def code():
         await asyncio.gather(*(new.context.step("charge", charge, card) for card in ("ba" if new.is_new else "ab")))
 
-    assert (await new.go(code, after=0.1), len(keys)) == (None, 2)
+    assert (await new.go(code, after=0.1), len(new.keys)) == (None, 2)
 
 
 @virtual_time
@@ -429,87 +426,20 @@ async def test_equal_steps_may_move_between_a_loop_and_gather(node, new, was_gat
     assert await new.go(code) == [0, 1, 2]
 
 
-@pytest.mark.parametrize(("items", "gap"), [([1, 2], 400), ([2], 900), ([2, 1], 0)], ids=["same", "removed", "swapped"])
-@pytest.mark.parametrize("way", ["object", "lasting", "method", "closure", "class", "new field", "random field"])
-@virtual_time
-async def test_steps_that_differ_only_in_a_field_get_their_own_outcomes_or_pause(node, new, way, items, gap):
-    chance, lasting = itertools.count(), {item: Payee(str(item)) for item in (1, 2)}
-
-    def work(item):
-        return {
-            "object": (new.effect, Payee(item)),
-            "lasting": (new.effect, lasting[item]),
-            "method": (Gateway(item).send,),
-            "closure": (lambda: item,),
-            "class": (lambda one: len(type(one).__name__), make_dataclass("C" * item, [])()),
-            "new field": (new.effect, (LargerCart if new.is_new else Cart)(item)),
-            "random field": (new.effect, LargerCart(item, next(chance))),
-        }[way]
-
-    async def code():
-        got = []
-        for item in items if new.is_new else [1, 2]:
-            got.append(int(await new.context.step("pay", *work(item))))
-            await new.context.sleep(gap)
-        return got
-
-    assert await new.go(code) == (items if items == [1, 2] else "paused")
-
-
-@virtual_time
-async def test_the_second_of_two_lines_does_not_get_the_outcome_of_the_first(node, new):
-    async def code():
-        if not new.is_new:
-            await new.do("pay", Payee(1))
-            await new.context.sleep(900)
-        await new.do("pay", Payee(2))
-
-    assert (await new.go(code), new.effects) == ("paused", [1, 2])
-
-
 @pytest.mark.parametrize("at_once", [False, True])
 @virtual_time
 async def test_a_task_does_not_get_the_outcome_of_a_removed_one(node, new, at_once):
     async def pay(item, lock):
         async with lock:
-            await new.do("pay", Payee(item))
+            await new.do("pay", Cart(item))
             await new.context.sleep(900)
 
     async def code():
         lock = asyncio.Lock()
-        work = (pay(item, lock) for item in [1, 2][new.is_new :])
+        work = (pay(item, lock) for item in [1, 2, 3][new.is_new :])
         return await asyncio.gather(*work) if at_once else [await asyncio.create_task(one) for one in work]
 
-    assert (await new.go(code), new.effects) == ("paused", [1, 2])
-
-
-@pytest.mark.parametrize("is_removed", [False, True])
-@virtual_time
-async def test_lasting_clients_are_told_apart_by_what_their_steps_leave_unchanged(node, new, is_removed):
-    clients = [Gateway(item) for item in "abc"]
-
-    async def flow(me):
-        for client in [*clients]:
-            await me.context.step("send", client.send)
-            await me.context.sleep(400)
-
-    run = await node.start(flow)
-    await asyncio.sleep(60)
-    del clients[:is_removed]
-    await asyncio.sleep(DAY)
-    assert (await run.status(), clients[-1].calls) == (("paused", 0) if is_removed else ("completed", 1))
-
-
-@pytest.mark.parametrize("holder", [Cart, Payee, Gateway])
-@virtual_time
-async def test_a_setting_may_change_where_it_tells_no_steps_apart(node, new, holder):
-    async def code():
-        await new.context.step("once", new.effect, setting := holder(str(new.is_new)))
-        for number in range(2):
-            await new.context.step(f"page {number}", new.effect, setting)
-            await new.context.step("each", new.effect, setting)
-
-    assert (await new.go(code), new.effects) == (None, ["False"] * 5)
+    assert (await new.go(code), new.effects) == ("paused", [1, 2, 3])
 
 
 @pytest.mark.parametrize("change", ["task", "before", "later"])
@@ -554,7 +484,7 @@ async def test_a_lone_step_that_is_lost_at_once_has_left_its_trace(node, new, ch
 
 
 @pytest.mark.parametrize("width", [50, 300])
-@pytest.mark.parametrize("items", [[1, 2], [2]])
+@pytest.mark.parametrize("items", [[1, 2], [2, 3]])
 @virtual_time
 async def test_the_last_of_many_fields_tells_steps_apart(node, new, width, items):
     wide = make_dataclass("Wide", ["item", *((f"a{number}", int, 0) for number in range(width))])
@@ -564,7 +494,7 @@ async def test_the_last_of_many_fields_tells_steps_apart(node, new, width, items
             await new.do("pay", wide(item))
             await new.context.sleep(900)
 
-    assert (await new.go(code, then=DAY), new.effects) == ("paused" if items == [2] else None, [1, 2])
+    assert (await new.go(code, then=DAY), new.effects) == ("paused" if items == [2, 3] else None, [1, 2])
 
 
 @pytest.mark.parametrize("has_drawn", [False, True])
@@ -588,89 +518,6 @@ async def test_tasks_do_not_swap_their_uuids(node, new, has_drawn):
     assert await new.go(code, then=DAY) == ("paused" if has_drawn else [True, True])
 
 
-@pytest.mark.parametrize("in_task", [False, True])
-@pytest.mark.parametrize(("before", "after"), [("a1 b2", "b2"), ("a1 b2", "a3 b4"), ("a1", "c3")])
-@virtual_time
-async def test_a_lasting_client_may_get_a_new_key_but_not_the_outcome_of_another(node, new, before, after, in_task):
-    class Bank(Gateway):
-        def __init__(self, item, key):
-            super().__init__(item)
-            self._key = key
-
-    old_banks, new_banks = ([Bank(*one) for one in text.split()] for text in (before, after))
-
-    def banks_now():
-        return new_banks if new.is_new else old_banks
-
-    async def send(bank):
-        await new.context.step("send", bank.send)
-
-    async def code():
-        banks = banks_now()
-        for bank in banks:
-            await (asyncio.create_task(send(bank)) if in_task else send(bank))
-            await new.context.sleep(900)
-
-    assert await new.go(code, then=DAY) == ("paused" if after == "b2" else None)
-
-
-PAY = "pay"
-
-
-@pytest.mark.parametrize(
-    "way", ["computed", "constant", "helpers", "recursion", "handler", "retry", "generator", "unknown"]
-)
-@virtual_time
-async def test_a_name_counts_as_used_once_only_if_the_code_shows_it(node, new, way, monkeypatch):
-    async def pay(name, items):
-        if items:
-            await new.do(name, Payee(items.pop(0)))
-            await new.context.sleep(900)
-
-    async def computed(items):
-        while items:
-            await pay(f"pay {DAY}", items)
-
-    async def constant(items):
-        await pay(PAY, items)
-        await pay(PAY, items)
-
-    async def once(items):
-        await pay("pay", items)
-
-    async def helpers(items):
-        await pay("pay", items)
-        await once(items)
-
-    async def recursion(items):
-        await pay("pay", items)
-        if items:
-            await recursion(items)
-
-    async def handler(items):
-        for text in "xy":
-            try:
-                int(text)
-            except ValueError:
-                await pay("pay", items)
-            await asyncio.sleep(0)
-
-    async def retry(items):
-        while True:
-            try:
-                return await pay("pay", items) or 1 / (not items)
-            except ZeroDivisionError:
-                await asyncio.sleep(0)
-
-    async def generator(items):
-        await pay("pay", items)
-        await asyncio.gather(*(pay("pay", items) for _ in items))
-
-    ways = {one.__name__: one for one in (computed, constant, helpers, recursion, handler, retry, generator)}
-    monkeypatch.setattr(origins, "IS_KNOWN_PYTHON", way != "unknown")
-    assert await new.go(lambda: ways.get(way, once)([1, 2][new.is_new :])) == "paused"
-
-
 @pytest.mark.parametrize("way", ["method", "call"])
 @virtual_time
 async def test_a_method_uses_its_key_only_when_a_crash_would_leave_its_row(cluster, way):
@@ -692,92 +539,7 @@ async def test_a_method_uses_its_key_only_when_a_crash_would_leave_its_row(clust
     assert await cluster.actor(Till, "1").flow() == [True, True]
 
 
-PRIMARY = BACKUP = KEY = None
-
-
-@cache
-def settings():
-    return Cart(KEY.title())
-
-
-@pytest.mark.parametrize("way", ["global", "attribute", "inside", "closure", "client", "cached"])
-@virtual_time
-async def test_a_global_setting_may_change_in_the_first_round_of_a_loop(node, new, way, monkeypatch):
-    def configure():
-        monkeypatch.setitem(globals(), "KEY", f"key {new.is_new}")
-        monkeypatch.setitem(globals(), "PRIMARY", Cart(Cart(KEY.upper())))
-        settings.cache_clear()
-
-    async def code():
-        configure()
-        ways = {"attribute": PRIMARY.item, "inside": Cart(KEY), "client": Gateway(KEY), "cached": settings()}
-        setting = ways.get(way, PRIMARY)
-        for _ in range(2):
-            work = [lambda: bool(setting)] if way == "closure" else [bool, setting]
-            await new.context.step("page", *work)
-            await new.context.sleep(900)
-
-    assert await new.go(code, then=DAY) is None
-
-
-@pytest.mark.parametrize("way", ["nested", "pairs", "in place", "alias", "deeper", "globals", "uuids"])
-@virtual_time
-async def test_another_payee_does_not_pass_for_a_changed_setting(node, new, way, monkeypatch):
-    async def nested(items):
-        for payee in map(Cart, items):
-            for _ in range(2):
-                await new.do("pay", payee)
-            await new.context.sleep(900)
-
-    async def pairs(items):
-        for item in sorted(items * 2):
-            await new.do("pay", Cart(item))
-            await new.context.sleep(400)
-
-    async def in_place(items):
-        payee = Cart("")
-        for payee.item in items:
-            await new.do("pay", payee)
-            await new.context.sleep(900)
-
-    async def pay(item):
-        await new.do("pay", Cart(item))
-        await new.context.sleep(900)
-
-    async def alias(items):
-        if "a" in items:
-            await hidden[0]("a")
-        await hidden[0]("b")
-
-    async def pay_b():
-        await pay("b")
-
-    async def deeper(items):
-        if "a" in items:
-            await pay("a")
-        await pay_b()
-
-    async def in_globals(items):
-        for name, item in zip(("PRIMARY", "BACKUP"), (items + "a")[:2], strict=True):
-            monkeypatch.setitem(globals(), name, Cart(item))
-        for payee in (PRIMARY, BACKUP):
-            await new.do("pay", payee)
-            await new.context.sleep(900)
-
-    async def uuids(items):
-        async def draw():
-            return str(new.context.uuid())
-
-        ids = dict(zip(items + "a", await asyncio.gather(draw(), draw()), strict=False))
-        await new.do("pay", Cart(ids["a"]))
-
-    hidden = [pay]
-    ways = {"in place": in_place, "globals": in_globals}
-    ways |= {one.__name__: one for one in (nested, pairs, alias, deeper, uuids)}
-    assert await new.go(lambda: ways[way]("ab"[new.is_new :])) == "paused"
-
-
-@pytest.mark.parametrize("way", ["loop", "gather", "function", "closure", "client"])
+@pytest.mark.parametrize("way", ["loop", "gather", "closure", "client"])
 @virtual_time
 async def test_equal_steps_from_before_and_after_a_deploy_keep_their_order(node, new, way):
     numbers, new.clients = itertools.count(), [Gateway("old key"), Gateway("new key")]
@@ -785,13 +547,9 @@ async def test_equal_steps_from_before_and_after_a_deploy_keep_their_order(node,
     async def poll(*_):
         return next(numbers)
 
-    async def renamed():
-        return next(numbers)
-
     def one(item):
         cart, client = (LargerCart if new.is_new else Cart)(item), new.clients[new.is_new]
         ways = {
-            "function": [renamed if new.is_new else poll],
             "closure": [lambda: poll(cart)],
             "client": [poll, client],
         }
@@ -805,43 +563,6 @@ async def test_equal_steps_from_before_and_after_a_deploy_keep_their_order(node,
         return got
 
     assert await new.go(code, then=DAY) == [*range(8 if way == "gather" else 4)]
-
-
-@pytest.mark.parametrize("way", ["seconds", "date", "text"])
-@virtual_time
-async def test_a_field_may_hold_the_present_time(node, new, way):
-    async def code():
-        for item in "abc":
-            now = datetime.fromtimestamp(time.time(), UTC)
-            stamps = {"seconds": int(time.time()), "date": now.date(), "text": now.isoformat(timespec="seconds")}
-            await new.do("send", LargerCart(item, stamps[way]))
-            await new.context.sleep(DAY)
-
-    assert (await new.go(code, then=3 * DAY), new.effects) == (None, [*"abc"])
-
-
-@pytest.mark.parametrize("way", ["inserted", "removed", "listed", "replaced", "edited"])
-@virtual_time
-async def test_a_function_gets_the_outcome_of_another_only_if_it_replaces_that(node, new, way):
-    pause = "\n    await context.sleep(900)\n    "
-    mail, text = (f"await context.step('tell', lambda: send({what!r}))" for what in ("mail", "text"))
-    loop = "for one in {}: await context.step('tell', {}); await context.sleep(900)".format
-    versions = {
-        "inserted": (mail, text + pause + mail),
-        "removed": (mail + pause + text, text),
-        "listed": (loop("mail, text", "one"), loop("[text]", "one")),
-        "replaced": (loop("1, 2", "mail"), loop("1, 2", "text")),
-        "edited": (mail + pause, text + pause),
-    }[way]
-
-    async def code():
-        names = {"send": new.effect, "context": new.context}
-        functions = "def mail(): return send('mail')\ndef text(): return send('text')\n"
-        exec(f"{functions}async def flow():\n    {versions[new.is_new]}", names)  # noqa: S102
-        await names["flow"]()
-
-    assert await new.go(code, then=DAY) == (None if way in ("replaced", "edited") else "paused")
-    assert new.effects == (["mail"] if way in ("inserted", "edited") else ["mail", "text"])
 
 
 @pytest.mark.parametrize("after", ["ba", "cab"])
@@ -861,3 +582,83 @@ async def test_equal_steps_follow_their_tasks_by_what_those_were_given(node, new
         return dict(await asyncio.gather(*(asyncio.wait_for(one, DAY) for one in branches)))
 
     assert await new.go(code) == {who: "abc".index(who) for who in after}
+
+
+@dataclass
+class Receipt:
+    by: str
+
+
+@pytest.mark.parametrize("annotation", [Receipt | None, "Receipt | None", Receipt | str])
+@pytest.mark.parametrize("leaves", [True, False])
+@virtual_time
+async def test_a_new_step_is_tried_with_each_class_that_it_may_return(node, new, annotation, leaves):
+    async def wallet() -> annotation:
+        return Receipt(await new.effect("wallet"))
+
+    async def code():
+        if new.is_new and isinstance(await new.context.step("wallet", wallet), Receipt) and leaves:
+            return None
+        return await new.do("card")
+
+    assert await new.go(code) == ("paused" if leaves else "card")
+
+
+@pytest.mark.parametrize("before", ["step", "sleep"])
+@pytest.mark.parametrize("in_task", [False, True])
+@virtual_time
+async def test_a_new_step_that_has_failed_can_be_tried_again(node, new, before, in_task):
+    async def audit():
+        new.keys.append(step_key())
+        if len(new.keys) < 3:
+            raise ConnectionError("down")
+
+    async def flow(me):
+        new.context = me.context
+        if new.is_new:
+            step = me.context.step("audit", audit)
+            await (asyncio.create_task(step) if in_task else step)
+        if before == "step":
+            await new.do("pay")
+        await me.context.sleep(600)
+
+    new.keys = []
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    new.is_new = True
+    await asyncio.sleep(600)
+    for _ in range(2):
+        status = await run.status()
+        assert status == ("paused" if before == "step" else "failed")
+        assert "ConnectionError" in status.problem
+        await (run.resume() if status == "paused" else run.retry())
+        await asyncio.sleep(10)
+    assert await run.status() == "completed"
+    assert new.keys == new.keys[:1] * 3
+    assert new.effects == (["pay"] if before == "step" else [])
+
+
+@virtual_time
+async def test_resume_does_not_repeat_a_new_step_whose_failure_was_handled(node, new):
+    async def audit():
+        await new.effect("audit")
+        raise ConnectionError
+
+    async def flow(me):
+        new.context = me.context
+        if new.is_new:
+            with suppress(ConnectionError):
+                await me.context.step("audit", audit)
+        await new.do("pay")
+        await new.do(new.name)
+        await me.context.wait("never")
+
+    new.name = "ship"
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    new.is_new = True
+    for new.name, status in (("ship", "waiting"), ("renamed", "paused"), ("ship", "waiting")):
+        await run.resume()
+        await asyncio.sleep(60)
+        assert await run.status() == status
+    assert new.effects == ["pay", "ship", "audit"]

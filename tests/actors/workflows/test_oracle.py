@@ -80,7 +80,8 @@ def seconds(label):
 class World:
     """An outside service that knows idempotency keys. begun, ended: the times of its effects, by label."""
 
-    def __init__(self):
+    def __init__(self, names_opaque_steps=False):
+        self.names_opaque_steps = names_opaque_steps  # as a workflow must, to survive an edit
         self.time = asyncio.get_running_loop().time
         self.begun, self.ended, self.keys, self.faults = {}, {}, {}, []
         self.deployed, self.uuids = END, {}
@@ -135,7 +136,8 @@ class Interpreter:
         if code.way == "uuid" and self.context:
             work = [label, Box(self.context.uuid())]
             self.world.uuids.setdefault(label, [None, None])[0] = work[1].label
-        self.seen[label] = await self.step(code.name, self.effect, *work)
+        name = label if self.world.names_opaque_steps and code.way in ("object", "random field") else code.name
+        self.seen[label] = await self.step(name, self.effect, *work)
         self.slept.set((label, 0))
 
     async def each(self, parts, where):
@@ -257,12 +259,13 @@ async def on_asyncio(code, cancel_at):
 
 
 def deploy(node, world, code):
+    node.system.registry._programs["Job"] = f"{crc32(repr(code).encode()):08x}"
     node.scripts["main"] = lambda me: Interpreter(world, me.context).main(code)
     node.scripts["child"] = lambda me, label: Interpreter(world, me.context).main(CHILD, label)
 
 
-async def start(node, code):
-    deploy(node, world := World(), code)
+async def start(node, code, **options):
+    deploy(node, world := World(**options), code)
     started = await node.launch(node.job.flow, "main")
     world.sender = asyncio.create_task(send_signals(code, lambda name: node.job.tell(name, name)))
     return started, world
@@ -339,12 +342,15 @@ EDITS += [Code("step", way="record", number=99), Code("sleep", number=99), Code(
 
 @given(programs(*WAYS), st.integers(0, 30), st.sampled_from(EDITS), st.integers(1, 9), st.booleans())
 def test_an_edit_does_no_harm_or_pauses_the_run_until_it_is_rolled_back(code, place, edit, tenths, replays):
-    expected, plain = run(on_asyncio(code, END))
     leaves = [one.number for one in statements(code) if not one.parts]
+    # Only a name that repeats is guarded against other data.
+    first_uses = Code("gather", (Code("step", name="a", number=97), Code("step", name="b", number=98)), number=96)
+    code = replace(code, parts=(first_uses, *code.parts))
+    expected, plain = run(on_asyncio(code, END))
     new = edited(code, leaves[place % len(leaves)], edit)
 
     async def scene():
-        started, world = await start(node, code)
+        started, world = await start(node, code, names_opaque_steps=True)
         await asyncio.sleep(max(plain.ended.values(), default=5) * tenths / 10 + 0.0005)
         running = [runs.executions.get(started.id) for runs in node.system._workflows._active()]
         for execution in filter(None, running):

@@ -3,6 +3,8 @@
 import asyncio
 import json
 from contextlib import suppress
+from dataclasses import dataclass
+from uuid import uuid4
 
 import pytest
 
@@ -159,7 +161,11 @@ async def test_a_retry_keeps_what_was_done_and_asks_after_a_cleanup(node, body):
         if force and is_broken:
             with pytest.raises(InvocationFailed, match=r"since its failure.*'undo'"):
                 await run.retry()
-        await run.retry(force=force)
+        if body is sibling_cleans_up and is_broken:  # its typo comes before any step could run
+            with pytest.raises(InvocationFailed, match="NameError again at once"):
+                await run.retry(force=True)
+        else:
+            await run.retry(force=force)
     await run.result(timeout="6h")
     assert shop.done == ["charge", *["undo"] * force, "ship"]
     assert shop.keys == shop.keys[:1] * (5 if len(shop.keys) > 1 else 1)
@@ -296,3 +302,99 @@ async def test_the_step_in_which_a_child_was_terminated_is_no_cleanup(node):
     await asyncio.sleep(2)
     await run.retry()
     assert await run.result(60) == "done"
+
+
+@dataclass
+class Note:
+    text: str
+
+
+@pytest.mark.parametrize("cause", ["result", "no signal", "misuse", "unsaved result"])
+@virtual_time
+async def test_a_retry_that_would_run_no_step_is_refused_until_the_code_is_corrected(node, cause):
+    async def flow(me):
+        await shop.step(me, "charge")
+        if cause == "no signal":
+            await me.context.wait("approved", timeout=5)
+        if not shop.is_broken:
+            return "done"
+        if cause == "misuse":
+            await asyncio.Event().wait()
+        if cause == "unsaved result":
+            return object()
+        raise RuntimeError
+
+    shop = Shop()
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    for force in (False, True):
+        with pytest.raises(InvocationFailed, match="again at once"):
+            await run.retry(force=force)
+    shop.is_broken = False
+    await run.retry()
+    assert (await run.result(60), shop.done) == ("done", ["charge"])
+
+
+@pytest.mark.parametrize("holder", [str, Note, lambda text: Note(uuid4().hex)], ids=["plain", "record", "random"])
+@pytest.mark.parametrize("count", [1, 3])
+@virtual_time
+async def test_a_retried_step_keeps_its_key_when_a_setting_has_changed(node, holder, count):
+    async def ship(number, setting):
+        shop.keys.append((number, step_key()))
+        await asyncio.sleep(1)
+        shop.typo()
+
+    async def flow(me):
+        setting = holder("wrong" if shop.is_broken else "right")
+        await asyncio.gather(*(me.context.step("ship", ship, number, setting) for number in range(count)))
+        await me.context.sleep(600)
+
+    shop = Shop()
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    shop.is_broken = False
+    await node.deploy()
+    await run.retry()
+    await run.result("1h")
+    assert sorted(shop.keys[count:]) == sorted(shop.keys[:count])
+
+
+@virtual_time
+async def test_the_next_item_of_a_loop_does_not_get_the_key_of_a_removed_item(node):
+    async def parse(text):
+        shop.keys.append(step_key())
+        return int(text)
+
+    async def flow(me):
+        return [await me.context.step("parse", parse, text) for text in ("1x3" if shop.is_broken else "13")]
+
+    shop = Shop()
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    shop.is_broken = False
+    await run.retry()
+    assert (await run.result(60), len(set(shop.keys))) == ([1, 3], 3)
+
+
+@pytest.mark.parametrize(("data", "reports"), [("other", 2), ("same", 1), ("random", 1)])
+@virtual_time
+async def test_after_a_forced_retry_a_cleanup_runs_again_only_with_other_data(node, data, reports):
+    async def report(note):
+        shop.done.append("report")
+
+    async def flow(me):
+        text = "failed"
+        try:
+            await shop.step(me, "ship")
+            text = "done"
+        finally:
+            await me.context.step("report", report, Note({"other": text, "same": "", "random": uuid4().hex}[data]))
+        await me.context.sleep(600)
+
+    shop = Shop()
+    run = await node.start(flow)
+    await asyncio.sleep(60)
+    shop.is_broken = False
+    await run.retry(force=True)
+    await run.result("1h")
+    assert shop.done.count("report") == reports

@@ -17,15 +17,18 @@ from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.courier import Courier
 from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.control.operations import Operations
 from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.control.stopping import Stop
+from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.launchers import Launchers
 from orbit_lite._actors.workflows.runs import ENDED
 from orbit_lite._actors.workflows.service import Runs, release, short_digest
 from orbit_lite._actors.workflows.telemetry import Telemetry
+from orbit_lite._runtime.program import program_digest
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite._values.methods import refusal
@@ -53,6 +56,22 @@ _SHORTEST_GAP, _LONGEST_GAP, _LONGEST_PACE = 0.0005, 0.01, 1.0
 _HELD = 0.5
 #: Characters of arguments that such a call has at most.
 _SHORT_CALL = 8_192
+
+
+def note_programs(registry: ActorRegistry) -> None:
+    """Take the program's digest for each type with workflows, now and when a type is registered.
+
+    Any later, the digest would depend on what the steps have imported, or on files that are not running yet.
+    """
+
+    def note() -> None:
+        for name, hosted in registry._types.items():
+            has_workflows = any(is_workflow(method.function) for method in hosted.methods.values())
+            if has_workflows and name not in registry._programs:
+                registry._programs[name] = program_digest(hosted.cls)
+
+    registry._watchers[note] = None
+    note()
 
 
 class Workflows:

@@ -9,11 +9,13 @@ from orbit_lite._actors.workflows.control.children import ChildRun
 from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
 from orbit_lite._actors.workflows.history import LIMIT
 from orbit_lite._actors.workflows.replay import Replay
+from orbit_lite._actors.workflows.requests import result_text
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
-from orbit_lite.errors import InvocationFailed, Status, quote
+from orbit_lite.errors import InvocationFailed, OrbitError, Status, quote
 from orbit_lite.model import Records
 
-_WORK = ("step", "child")
+#: A row, and the row that takes its place, if any.
+RowChange = tuple[StepRow, StepRow | None]
 
 
 def locate_failure(run: RunRow, history: Sequence[StepRow], replay: Replay) -> None:
@@ -43,6 +45,24 @@ def locate_failure(run: RunRow, history: Sequence[StepRow], replay: Replay) -> N
     run.failed_at = last.number + 2
 
 
+def refuse_if_failed(run: RunRow, replay: Replay) -> None:
+    """Raise InvocationFailed if the replay of a retried run has failed already."""
+    if replay.misfit or not replay.has_stopped or replay.main.cancelled() or replay.next_arguments is not None:
+        return
+    error = replay.flaw or replay.main.exception()
+    if error is None:
+        try:
+            result_text(replay)
+            return
+        except OrbitError as unsaved:
+            error = unsaved
+    problem = (
+        f"run {quote(run.id)!r} would raise {type(error).__name__} again at once: a retry repeats only steps that have "
+        "raised, and keeps the results of all others. Correct the code, or start a new run"
+    )
+    raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
+
+
 def _to_reopen(run: RunRow, history: Sequence[StepRow], point: int) -> set[int]:
     """Return the numbers of the rows that have caused the failure at a point, or that it has cut short."""
     last = max((_asked(row) for row in history if _asked(row) < point and row.kind != "cancel"), default=0)
@@ -55,30 +75,30 @@ def _to_reopen(run: RunRow, history: Sequence[StepRow], point: int) -> set[int]:
     }
 
 
-async def rows_for_retry(
-    records: Records, run: RunRow, history: Sequence[StepRow], *, force: bool
-) -> list[tuple[StepRow, StepRow | None]]:
+async def rows_for_retry(records: Records, run: RunRow, history: Sequence[StepRow], *, force: bool) -> list[RowChange]:
     """Return each row that changes, with what takes its place. Raises InvocationFailed, also for a descendant."""
     point, doubt = _point_of_failure(run, history)
     reopened = _to_reopen(run, history, point)
-    changes: list[tuple[StepRow, StepRow | None]] = []
+    # The outcome of an added step moves no position, so only the numbers show what came before its failure.
+    failed_additions = [row.number for row in history if row.is_added and row.status == "failed" and row.after == point]
+    reopened.update(failed_additions)
+    cleanup_after = min(failed_additions, default=-1)
+    changes: list[RowChange] = []
     cleanup, now, how = [], records.now(), "force" if force else "retry"
     position, has_unwound = 0, point and (run.failed_at or any(row.kind == "cancel" for row in history))
     for row in history:
         position = row.number + 1 if row.is_outcome else position
         if row.kind in ("cancel", "patch"):
             changes += [(row, None)] if row.kind == "cancel" and run.status == "cancelled" else []
-        elif _asked(row) >= point:
+        elif _asked(row) >= point and row.number > cleanup_after:
             was_interrupted = has_unwound and not row.is_spare and (row.status == "started" or row.after < position)
-            if row.kind in _WORK and (row.is_outcome or row.attempts or was_interrupted):
+            if row.is_work and (row.is_outcome or row.attempts or was_interrupted):
                 cleanup.append(repr(row.name))
-            kept = row if row.status == "completed" else _reopened(row, now, how)
-            changes.append(
-                (row, replace(kept, is_added=True, is_spare=True) if row.kind in _WORK or row.result else None)
-            )
+            kept = row if row.status == "completed" else reopen(row, now, how)
+            changes.append((row, replace(kept, is_added=True, is_spare=True) if row.is_work or row.result else None))
         elif row.number in reopened:
             doubt = f"would repeat an effect of the step {quote(row.name)!r}" if row.is_applied else doubt
-            changes.append((row, _reopened(row, now, how)))
+            changes.append((row, reopen(row, now, how)))
     if cleanup:
         doubt = f"has made steps since its failure, which may have undone others: {quote(', '.join(cleanup), 300)}"
     if doubt and not force:
@@ -100,10 +120,10 @@ def _asked(row: StepRow) -> int:
     return row.after if row.branch else row.number if row.is_outcome else 0
 
 
-def _reopened(row: StepRow, now: int, how: str) -> StepRow:
+def reopen(row: StepRow, now: int, how: str) -> StepRow:
     """Return the row of a request that begins anew, with all its retries or the whole of its time limit."""
     new = replace(row, status="started", error="", problem="", is_applied=False, attempts=0)
-    if row.kind in _WORK:
+    if row.is_work:
         return replace(new, due=0, spent=row.spent + row.attempts + 1, retry=how if row.kind == "child" else "")
     if (row.target == LIMIT or row.kind == "wait" or not row.branch) and (row.hint or row.due):
         new.due = now + int(row.hint or row.due - row.began)
@@ -117,7 +137,7 @@ def _point_of_failure(run: RunRow, history: Sequence[StepRow]) -> tuple[int, str
         return cancel, ""
     if run.failed_at > cancel + bool(cancel):  # else its cleanup has failed, and is what goes on
         return run.failed_at - 1, ""
-    work = [row for row in history if row.kind in _WORK and row.is_outcome]
+    work = [row for row in history if row.is_work and row.is_outcome]
     failed = [row for row in work if row.status == "failed"]
     doubt = "" if failed == work[-1:] else "has not saved whether it has cleaned up"
     is_cause = failed and (not doubt or failed[-1].problem.partition(":")[0] in run.problem)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.queues.declaring import Ticket
@@ -14,11 +16,17 @@ from orbit_lite._actors.workflows.control.children import (
     stop_children,
     tell_parents,
 )
-from orbit_lite._actors.workflows.control.retrying import locate_failure, rows_for_retry
+from orbit_lite._actors.workflows.control.retrying import (
+    RowChange,
+    locate_failure,
+    refuse_if_failed,
+    reopen,
+    rows_for_retry,
+)
 from orbit_lite._actors.workflows.execution.life import new_replay
 from orbit_lite._actors.workflows.history import Findings
-from orbit_lite._actors.workflows.proof import catch_up
-from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow
+from orbit_lite._actors.workflows.proof import catch_up, replayed
+from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow, StepRow
 from orbit_lite._values.changes.stamps import BLANK, UNDECIDED
 from orbit_lite.errors import (
     InvocationFailed,
@@ -66,8 +74,8 @@ class Steering:
             if run.id not in self._runs.executions:
                 tell_parents(self._runs, run, [run.parent, *run.followers] if run.problem else [])
                 was_paused = run.status == "paused"
-                if was_paused and UNDECIDED in run.problem:
-                    run.assumed = BLANK
+                if was_paused:
+                    await self._lift_pause(run)
                 run.status, run.problem, run.losses = "running", "", 0
                 if was_paused:
                     await Queueing(self._runs).enter(run)
@@ -80,6 +88,30 @@ class Steering:
             await self._runs.rows.cancel(run, came)
             self._runs.wake(run.id, signal=CANCEL)
 
+    async def _lift_pause(self, run: RunRow) -> None:
+        """Do what the run's problem has said that `resume` does."""
+        if UNDECIDED in run.problem:
+            run.assumed = BLANK
+        run.accepted = run.disputed or run.accepted
+        run.disputed = ""
+        for number in run.blocked_by:
+            row = await self._runs.rows.step(run, number)
+            if row is not None:
+                self._runs.rows.save_step(run, reopen(row, self._runs.now(), "retry"), None)
+        run.blocked_by = []
+
+    async def _check_retry(self, run: RunRow, history: list[StepRow], changes: list[RowChange]) -> None:
+        """Raise InvocationFailed if the code would fail again with the changed rows, without running any step."""
+        replacements = {old.number: new for old, new in changes}
+        rows = [replacements.get(row.number, row) for row in history]
+        retried = replace(run, status="running", retried=self._runs.now())
+        try:
+            replay = await replayed(partial(new_replay, self._runs, retried, list(filter(None, rows))))
+        except OrbitError:  # the run will pause, and say why
+            return
+        with closing(replay):
+            refuse_if_failed(run, replay)
+
     async def _retry(self, run: RunRow, *, force: bool) -> None:
         if run.due <= self._runs.now() + _LAST_MOMENT:  # some of its steps may be gone
             raise RunNotFound(f"run {quote(run.id)!r} has expired")
@@ -91,7 +123,10 @@ class Steering:
             with closing(replay):
                 await catch_up(replay)
                 locate_failure(run, history, replay)
-        for old, new in await rows_for_retry(self._runs.turns.records, run, history, force=force):
+        changes = await rows_for_retry(self._runs.turns.records, run, history, force=force)
+        if run.status == "failed":
+            await self._check_retry(run, history, changes)
+        for old, new in changes:
             if new is None:
                 self._runs.rows.drop_step(run, old)
             else:

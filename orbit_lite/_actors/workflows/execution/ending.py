@@ -10,9 +10,10 @@ from orbit_lite._actors.calls.failures import method_failed
 from orbit_lite._actors.workflows.control.children import stop_children
 from orbit_lite._actors.workflows.defaults import defaults_of
 from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._actors.workflows.requests import check_size
+from orbit_lite._actors.workflows.history import OTHER_PYTHON, named
+from orbit_lite._actors.workflows.requests import result_text
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED
-from orbit_lite._values.arguments import parse_arguments, render_json
+from orbit_lite._values.arguments import parse_arguments
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -25,6 +26,22 @@ def report_errors(ledger: Ledger, *, has_ended: bool) -> None:
         ledger.replay.reveal_causes()
         facts = quote(ledger.run.id), ledger.actor, type(error).__name__, when
         _log.log(level, "a task of run %s of %s has raised %s, and was %s awaited", *facts, exc_info=error)
+
+
+def note_misfit(ledger: Ledger) -> str:
+    """Put into the run's row what `resume` will do about code that does not fit. Return why the run pauses."""
+    run = ledger.run
+    replay = ledger.replay
+    run.was_warned |= replay.misfit == OTHER_PYTHON
+    run.disputed = replay.history.program if replay.is_disputed else ""
+    run.blocked_by = [row.number for row in replay.failed_additions]
+    if replay.is_disputed:
+        return replay.misfit
+    if replay.failed_additions:
+        row = replay.failed_additions[0]
+        step = named(row.kind, row.name, row.count)
+        return f"the added {step} has failed, and `resume` tries it again: {row.problem}. Until then, {replay.misfit}"
+    return f"the code no longer fits: {replay.misfit}. Deploy code that fits, and resume the run"
 
 
 async def pause(ledger: Ledger, problem: str, leave: Callable[[], None], *, was_paused: bool) -> None:
@@ -78,8 +95,7 @@ def _note_outcome(ledger: Ledger) -> None:
     error = replay.flaw or replay.main.exception()
     if error is None:
         try:
-            text = cell.actor_type.methods[run.method].write_result(replay.main.result(), render_json)
-            run.status, run.result, run.problem = "completed", check_size(text, "the result"), ""
+            run.status, run.result, run.problem = "completed", result_text(replay), ""
             run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
             return
         except OrbitError as unsaved:

@@ -177,7 +177,7 @@ class Ledger:
         size = 0
         for count, one in enumerate(self.unsaved):
             text = one.work.arguments if one.kind == "child" else one.outcome.result if one.outcome else ""
-            if (size := size + _PER_REQUEST + 4 * len(text) + 2 * len(str(one.fields))) > _AT_ONCE and count:
+            if (size := size + _PER_REQUEST + 4 * len(text)) > _AT_ONCE and count:
                 return count
         return len(self.unsaved)
 

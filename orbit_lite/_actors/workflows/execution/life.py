@@ -20,11 +20,19 @@ from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.ahead import commit_with, may_extend
 from orbit_lite._actors.workflows.execution.attempts import StepAttempt
-from orbit_lite._actors.workflows.execution.ending import finish, pause, report_errors, start_over, write_end
+from orbit_lite._actors.workflows.execution.differences import keep_outcomes
+from orbit_lite._actors.workflows.execution.ending import (
+    finish,
+    note_misfit,
+    pause,
+    report_errors,
+    start_over,
+    write_end,
+)
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.execution.waiting import Waiting
-from orbit_lite._actors.workflows.history import OTHER_PYTHON, Findings, Request
+from orbit_lite._actors.workflows.history import Findings, Request
 from orbit_lite._actors.workflows.loop import step_context, workflow_context
 from orbit_lite._actors.workflows.proof import prove, replayed
 from orbit_lite._actors.workflows.replay import Replay
@@ -57,7 +65,8 @@ def new_replay(runs: Runs, run: RunRow, history: Sequence[StepRow], findings: Fi
         raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
     context = workflow_context(runs.turns)
     context.run(runs.workflows.launchers.enter, run.launcher)
-    return Replay(method, runs.cell.instance, run, history, findings, context=context, clock=runs.now)
+    program = runs.system.registry._programs[runs.cell.actor_type.name]
+    return Replay(method, runs.cell.instance, run, history, findings, context=context, clock=runs.now, program=program)
 
 
 class _Presence(ActorCall):
@@ -243,15 +252,15 @@ class Execution:
         try:
             if not self._is_new and self.run.status == "running":
                 self.doubtful = {*replay.pending, *replay.held}
+            if replay.comparison.differences and not replay.misfit:
+                await keep_outcomes(self.ledger)
             if not await self._drive():
                 report_errors(self.ledger, has_ended=False)
                 return
             await self._end_attempts()
             report_errors(self.ledger, has_ended=not replay.misfit)
             if replay.misfit:
-                self.run.was_warned |= replay.misfit == OTHER_PYTHON
-                problem = f"the code no longer fits: {replay.misfit}. Deploy code that fits, and resume the run"
-                await pause(self.ledger, problem, self._leave, was_paused=self._was_paused)
+                await pause(self.ledger, note_misfit(self.ledger), self._leave, was_paused=self._was_paused)
             elif replay.next_arguments is not None:
                 await start_over(self.ledger, replay.next_arguments)
                 self._history, self._waiting.unread[CANCEL], self._is_new = [], None, True
@@ -274,7 +283,7 @@ class Execution:
                 pass
             if replay.has_stopped:
                 return True
-            if replay.is_behind and replay.needs_proof:
+            if replay.may_need_proof and replay.needs_proof:
                 await prove(replay)
                 continue
             self._note_requests()
@@ -361,7 +370,7 @@ class Execution:
         """Commit a step's transaction with what the code does next; see `ahead`. Return None if the code must wait."""
         ledger, replay = self.ledger, self.ledger.replay
         is_alone = len(self._attempts) == len(ledger.slots) == 1 and not (ledger.results or ledger.unsaved)
-        is_usual = self.is_pending(request) and request not in self.doubtful and not replay.is_behind
+        is_usual = self.is_pending(request) and request not in self.doubtful and not replay.may_need_proof
         if not (is_alone and is_usual) or self._waiting.unread or self.has_news:
             return None
         if self._id in self.activation.stops.pending or not may_extend(self.activation.turns, changes):

@@ -1,0 +1,49 @@
+"""What an execution does about steps that keep their outcomes, although their objects hold other data."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from functools import partial
+
+from orbit_lite._actors.workflows.execution.ledger import Ledger
+from orbit_lite._actors.workflows.history import Request
+from orbit_lite._actors.workflows.runs import StepRow
+from orbit_lite.errors import quote
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Names of one run's steps that get a warning. A loop may give each of its steps another name.
+_MAX_WARNINGS = 10
+#: Rows that surely fit into one turn.
+_ROWS_PER_TURN = 8
+
+
+async def keep_outcomes(ledger: Ledger) -> None:
+    """Save the data that `resume` has accepted, so that no later deploy pauses for them. Warn of all other data."""
+    program = ledger.replay.history.program
+    accepted: list[tuple[StepRow, StepRow | None]] = []
+    for request, row in ledger.replay.comparison.differences:
+        if not row.data:  # the digest of an earlier release also changes when a class gains a field
+            continue
+        if ledger.run.accepted == program and row.program != program:
+            accepted.append((replace(row, data=request.data, values=request.values, program=program), None))
+        else:
+            _warn(ledger, request)
+    for start in range(0, len(accepted), _ROWS_PER_TURN):
+        rows = accepted[start : start + _ROWS_PER_TURN]
+        await ledger.activation.save(partial(ledger.activation.rows.save_steps, ledger.run, rows))
+
+
+def _warn(ledger: Ledger, request: Request) -> None:
+    run = ledger.run
+    if request.name in run.warned_steps or len(run.warned_steps) >= _MAX_WARNINGS:
+        return
+    run.warned_steps.append(request.name)  # it is saved when the run next waits
+    _log.warning(
+        "run %s of %s: the %s keeps its outcome, but its function or objects hold other data than when it ran. If they "
+        "have a new id or time in each replay, take that from `self.context.uuid()` or `self.context.now()`",
+        quote(run.id),
+        ledger.actor,
+        request,
+    )

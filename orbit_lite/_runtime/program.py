@@ -1,0 +1,96 @@
+"""The application's own files, and a digest of them, by which a run knows that there has been a deploy."""
+
+from __future__ import annotations
+
+import os
+import sys
+import sysconfig
+from collections.abc import Iterator
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+_LIBRARY_FOLDERS = (sysconfig.get_path("stdlib") + os.sep, str(Path(__file__).parents[1]) + os.sep)
+#: Which of their modules are loaded depends on what the process has done so far.
+_IGNORED_PACKAGES = ("orbit_lite", "orbit_proto", "__mp_main__")
+
+_digests_by_class: WeakKeyDictionary[type, str] = WeakKeyDictionary()
+_digests_by_file: dict[tuple[str, object], str] = {}
+
+
+class LoadedModule(NamedTuple):
+    """A module that was loaded from a file."""
+
+    name: str
+    file: str
+    loader: Any
+
+
+def variables_of(module: object) -> dict[str, Any]:
+    """Return the global variables of an entry of `sys.modules`. Unlike `vars`, this loads no lazy module."""
+    try:
+        variables: dict[str, Any] = object.__getattribute__(module, "__dict__")
+    except AttributeError:
+        return {}
+    return variables
+
+
+def loaded_modules() -> Iterator[LoadedModule]:
+    """Yield the modules that have a file."""
+    for name, module in sys.modules.copy().items():
+        variables = variables_of(module)
+        if isinstance(variables.get("__file__"), str):
+            yield LoadedModule(name, variables["__file__"], variables.get("__loader__"))
+
+
+def is_own_file(file: str) -> bool:
+    """Return whether a file is Python code that belongs neither to Python, an installed package, nor this library."""
+    is_library = file.startswith(_LIBRARY_FOLDERS) or f"-packages{os.sep}" in file
+    return file.endswith((".py", ".pyc")) and not is_library
+
+
+def file_stamp(file: str) -> tuple[int, int] | None:
+    """Return a file's time and size, or None if it is missing."""
+    try:
+        status = os.stat(file)
+    except OSError:
+        return None
+    return status.st_mtime_ns, status.st_size
+
+
+def program_digest(cls: type) -> str:
+    """Return eight hex digits for the program that has an actor class.
+
+    They cover the names and contents of the application's modules that are loaded at the first call for that class.
+    The class's own package counts also if it is installed. Folders, times and line ends do not count.
+    """
+    if cls not in _digests_by_class:
+        own_package = cls.__module__.partition(".")[0]
+        lines = []
+        for module in loaded_modules():
+            package = module.name.partition(".")[0]
+            if package not in _IGNORED_PACKAGES and (package == own_package or is_own_file(module.file)):
+                lines.append(f"{module.name} {_file_digest(module)}")
+        _digests_by_class[cls] = _digest(ascii(sorted(lines)).encode())
+    return _digests_by_class[cls]
+
+
+def next_program(digest: str) -> str:
+    """Return the digest after a deploy that changes no file, as in a test."""
+    return _digest(digest.encode())
+
+
+def _file_digest(module: LoadedModule) -> str:
+    key = (module.file, file_stamp(module.file))
+    if key not in _digests_by_file:
+        try:
+            content = module.loader.get_data(module.file)  # the file may be in a zip archive
+        except (AttributeError, OSError):
+            content = b""
+        _digests_by_file[key] = _digest(content.replace(b"\r\n", b"\n"))
+    return _digests_by_file[key]
+
+
+def _digest(content: bytes) -> str:
+    return sha256(content).hexdigest()[:8]
