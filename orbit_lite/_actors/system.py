@@ -329,6 +329,7 @@ class ActorSystem(Dispatcher):
     async def _quiet(self, timeout: float) -> None:
         """Wait at most `timeout` seconds for the calls here. Streams need not ever end, so they get only a moment."""
         self._workflows.drain()
+        self._threads.dismiss_steps()
         await self._workflows.courier.close()
         await self._in_flight.quiet(min(timeout, STREAM_GRACE))
         if timeout <= STREAM_GRACE:

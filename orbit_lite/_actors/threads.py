@@ -30,6 +30,9 @@ _Result = TypeVar("_Result")
 
 #: With the threads that wait for actors, the pool grows to this many times its size.
 _GROWTH = 8
+#: Seconds for which the thread of a cancelled step keeps its place from the jobs in line. The same cancellation may
+#: still be on its way to their runs.
+_CANCEL_GRACE = 5.0
 
 #: The job to which the running code belongs, also in the calls that its thread makes.
 current_job: ContextVar[Job | None] = ContextVar("orbit_lite.job", default=None)
@@ -56,10 +59,19 @@ class Job:
     """One run of a function, in a copy of the current context. call: the actor call that it is for.
 
     done: is set when the thread has left the function, or will never enter it. tasks: what the thread waits for.
+    may_begin: is asked when a thread is free for the job. If it returns False, the job is done without having begun.
     """
 
-    def __init__(self, threads: Threads, call: object, function: Callable[[], Any], lane: Lane) -> None:
+    def __init__(
+        self,
+        threads: Threads,
+        call: object,
+        function: Callable[[], Any],
+        lane: Lane,
+        may_begin: Callable[[], bool] | None,
+    ) -> None:
         self.call = call
+        self.may_begin = may_begin
         self.lane = lane
         self.loop = asyncio.get_running_loop()
         self.done: asyncio.Future[None] = self.loop.create_future()
@@ -160,7 +172,9 @@ class _Places:
         self.queued: OrderedDict[Job, None] = OrderedDict()
         self.nested: OrderedDict[Job, None] = OrderedDict()
         self.holders: set[Job] = set()
+        self.cancelled: set[Job] = set()  # they have a place, too; see `keep_place`
         self.threads = 0
+        self.is_paused = False
 
 
 class Threads:
@@ -180,9 +194,15 @@ class Threads:
         """The calls whose jobs have a thread. Any thread may ask."""
         return [job.call for job in tuple(self._started)]
 
-    def submit(self, call: object, function: Callable[[], Any], lane: Lane) -> Job:
+    def submit(
+        self, call: object, function: Callable[[], Any], lane: Lane, may_begin: Callable[[], bool] | None = None
+    ) -> Job:
         """Run a function as soon as a thread is free."""
-        outer, job, places = current_job.get(), Job(self, call, function, lane), self._lanes[lane]
+        outer = current_job.get()
+        job = Job(self, call, function, lane, may_begin)
+        places = self._lanes[lane]
+        if not places.queued:  # the jobs from which these places were kept have left
+            places.cancelled.clear()
         queue = places.nested if outer is not None and outer.tasks else places.queued
         queue[job] = None
         self._dispatch(places)
@@ -197,6 +217,30 @@ class Threads:
         job.end_wait()
         return job not in self._started
 
+    def keep_place(self, job: Job) -> None:
+        """Let a job that is about to be abandoned keep its place until it ends, for `_CANCEL_GRACE` at most."""
+        places = self._lanes[job.lane]
+
+        def free_place() -> None:
+            if job in places.cancelled and not self._is_closed:
+                places.cancelled.remove(job)
+                self._dispatch(places)
+
+        if job in places.holders and places.queued:
+            places.cancelled.add(job)
+            job.loop.call_later(_CANCEL_GRACE, free_place, context=Context())
+
+    def pause_steps(self) -> None:
+        """Give no thread to a step, because the node has begun to shut down. `dismiss_steps` must follow."""
+        self._lanes[Lane.STEP].is_paused = True
+
+    def dismiss_steps(self) -> None:
+        """End the wait of all steps without running them. For later ones, `may_begin` decides again."""
+        places = self._lanes[Lane.STEP]
+        places.is_paused = False
+        for job in [*places.nested, *places.queued]:
+            job.abandon()
+
     def update(self, job: Job) -> None:
         """Note that a job has begun or ceased to wait for actors, was abandoned, or has ended."""
         places = self._lanes[job.lane]
@@ -209,13 +253,16 @@ class Threads:
         self._dispatch(places)
 
     def _dispatch(self, places: _Places) -> None:
-        while len(places.holders) < self._size:
+        while len(places.holders) + len(places.cancelled) < self._size and not places.is_paused:
             queue = places.nested or places.queued
             if not queue or (queue is places.queued and places.threads >= self._size * _GROWTH):
                 break
             job, _ = queue.popitem(last=False)
             job.end_wait()
-            self._start(job)
+            if job.may_begin is None or job.may_begin():
+                self._start(job)
+            else:
+                job.abandon()
         if self._working:
             busy_loops[self] = next(iter(self._working)).loop
         else:
@@ -256,6 +303,7 @@ class Threads:
     def _ended(self, job: Job) -> None:
         del self._started[job]
         self._lanes[job.lane].threads -= 1
+        self._lanes[job.lane].cancelled.discard(job)
         job.done.set_result(None)
         self._idle += 1
         self.update(job)

@@ -124,6 +124,10 @@ class _NoSlot(Exception):
     """The step's transaction has yielded; see `Slots`."""
 
 
+class _NotBegun(Exception):
+    """The step must not begin now. That is no attempt: its execution decides again whether and where it runs."""
+
+
 class StepAttempt:
     """`run` needs a task of its own."""
 
@@ -173,7 +177,9 @@ class StepAttempt:
         try:
             with activation.workflows.observer.attempt(activation.cell.reference, owner.run, self._request.name):
                 if step.place is Place.OUTSIDE:
-                    return await self._outside(call, limit)
+                    with suppress(_NotBegun):
+                        return await self._outside(call, limit)
+                    return None
                 async with limit:
                     await self._in_cluster(limit)
         except (KeyboardInterrupt, GeneratorExit):
@@ -212,6 +218,13 @@ class StepAttempt:
     def is_in_line(self) -> bool:
         """Whether it waits for an actor before it begins."""
         return self._step.place is not Place.OUTSIDE and self._limit.when() is None
+
+    @property
+    def _is_wanted(self) -> bool:
+        """Whether the step may still begin on this node, after it has had to wait."""
+        if self._activation.workflows.is_draining or self._owner.has_unread_cancel:
+            return False
+        return self._owner.is_pending(self._request)
 
     def _identify(self, call: ActorCall) -> None:
         """Give the step's own calls the ids that they had before a crash, as a retried method does."""
@@ -261,7 +274,8 @@ class StepAttempt:
         if self._request in self._owner.withdrawn:  # the code has chosen to wait for it only since then
             self._owner.withdrawn.remove(self._request)
             raise InvocationFailed(f"the run's cancellation has interrupted the {self._request}")
-        self.outside = self._request
+        if self._step.is_async:
+            self.outside = self._request
         work = self._step.call if self._step.is_async else partial(self._on_thread, call)
         if self._step.timeout is None:
             return self._text_of(await work())
@@ -270,11 +284,26 @@ class StepAttempt:
             return self._text_of(await work())
 
     async def _on_thread(self, call: ActorCall) -> object:
-        job = self._activation.system._threads.submit(call, self._step.call, Lane.STEP)
+        threads = self._activation.system._threads
+        task = cast("asyncio.Task[None]", asyncio.current_task())
+
+        def may_begin() -> bool:
+            if task.cancelling() or not self._is_wanted:
+                return False
+            self.outside = self._request
+            return True
+
+        job = threads.submit(call, self._step.call, Lane.STEP, may_begin)
         try:
             await asyncio.shield(job.done)
+        except asyncio.CancelledError:
+            if not self._limit.expired():
+                threads.keep_place(job)
+            raise
         finally:
             job.abandon()
+        if self.outside is None:
+            raise _NotBegun
         result = job.result()
         return await result if inspect.isawaitable(result) else result
 
