@@ -121,6 +121,10 @@ class Retries:
         return self.doubt if self.doubt is not None and error.executed is Executed.NO else error
 
 
+#: Begins the stored problem of a run's scheduled call, if no node has the class of its receiver.
+NO_HOST = "no node hosts "
+
+
 def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | None:
     """Return the seconds until a scheduled call is tried again; None: it is parked until an operator retries it.
 

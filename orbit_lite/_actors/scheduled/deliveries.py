@@ -26,7 +26,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text, call_from_proto
 from orbit_lite.errors import AddressableNotFound, Executed, InvocationFailed, OrbitError, OverloadedError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest, LaterCall
-from orbit_lite.model._retries import SCHEDULED_ATTEMPTS, scheduled_pause
+from orbit_lite.model._retries import NO_HOST, SCHEDULED_ATTEMPTS, scheduled_pause
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_id
 from orbit_lite.telemetry import Sample
@@ -269,7 +269,7 @@ class Deliveries:
         update.at_ms = 0
         is_patient = _drives_run(call) and isinstance(error, AddressableNotFound)  # a run outlasts any deploy
         if is_patient:
-            update.problem = f"no node hosts {update.problem}"
+            update.problem = NO_HOST + update.problem
         most = _PATIENT if is_patient else SCHEDULED_ATTEMPTS - 1 if call.every else update.attempts
         if (pause := scheduled_pause(error, min(update.attempts, most), random.random())) is not None:
             retry = self._now() + int(pause * 1000)

@@ -31,6 +31,7 @@ from orbit_lite._actors.turns.writers import current_workflow
 from orbit_lite._actors.workflows.execution.ledger import key_for
 from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
+from orbit_lite._actors.workflows.execution.starts import ChildNotStarted
 from orbit_lite._actors.workflows.failures import texts_of
 from orbit_lite._actors.workflows.history import Request
 from orbit_lite._actors.workflows.requests import Place, Step, text_of
@@ -129,19 +130,21 @@ class _NotBegun(Exception):
 
 
 class StepAttempt:
-    """`run` needs a task of its own."""
+    """`run` needs a task of its own. mark: see `ChildStarts.mark`."""
 
     waits: Waits
     _call: _StepCall
     _slots: Slots
     _failed_at = 0
+    _waits_for_child = False
     #: Its request, once a function has begun whose effect cannot be undone.
     outside: Request | None = None
 
-    def __init__(self, owner: Execution, request: Request) -> None:
+    def __init__(self, owner: Execution, request: Request, mark: int) -> None:
         self._owner = owner
         self._activation = owner.activation
         self._request = request
+        self._mark = mark
         self._step: Step = request.work
         self._number = 1 + (0 if request.row is None else request.row.attempts)
         self._row: StepRow | None = None  # the last one that it has written
@@ -175,6 +178,8 @@ class StepAttempt:
         current_waits.set(self.waits)
         owner.under_way[self] = None
         try:
+            if owner.starts.unconfirmed and not await self._wait_for_children():
+                return None
             with activation.workflows.observer.attempt(activation.cell.reference, owner.run, self._request.name):
                 if step.place is Place.OUTSIDE:
                     with suppress(_NotBegun):
@@ -208,7 +213,9 @@ class StepAttempt:
 
     @property
     def problem(self) -> str:
-        """For which busy actor it waits, if any."""
+        """For which child or busy actor it waits, if any."""
+        if self._waits_for_child:
+            return f"the {self._request} waits for the start of {self._owner.starts.awaited}"
         if self._is_saved:
             return f"the {self._request} has stopped a run, and waits until that has reached all its children"
         actor = self._in_line_for or self.waits.busy_actor
@@ -217,7 +224,7 @@ class StepAttempt:
     @property
     def is_in_line(self) -> bool:
         """Whether it waits for an actor before it begins."""
-        return self._step.place is not Place.OUTSIDE and self._limit.when() is None
+        return self._waits_for_child or (self._step.place is not Place.OUTSIDE and self._limit.when() is None)
 
     @property
     def _is_wanted(self) -> bool:
@@ -225,6 +232,13 @@ class StepAttempt:
         if self._activation.workflows.is_draining or self._owner.has_unread_cancel:
             return False
         return self._owner.is_pending(self._request)
+
+    async def _wait_for_children(self) -> bool:
+        """Wait until the run's earlier children can get signals. Return whether the step may begin."""
+        self._waits_for_child = True
+        await self._owner.starts.wait(self._mark, self._step.callee, lambda: self._is_wanted)
+        self._waits_for_child = False
+        return self._is_wanted
 
     def _identify(self, call: ActorCall) -> None:
         """Give the step's own calls the ids that they had before a crash, as a retried method does."""
@@ -464,6 +478,8 @@ class StepAttempt:
 
     def _is_own(self, error: BaseException, limit: asyncio.Timeout) -> bool:
         """Return whether the step has failed, and not its actor or node."""
+        if self._waits_for_child:
+            return isinstance(error, ChildNotStarted)
         if self._step.place in (Place.OUTSIDE, Place.CALL) or error is self._raised or limit.expired():
             return True
         return self._is_put_off or isinstance(error, InvocationFailed | UniqueViolation)
@@ -473,7 +489,9 @@ class StepAttempt:
         return TimeoutError(problem, retryable=False)
 
     def _is_passing(self, error: BaseException, *, is_late: bool) -> bool:
-        """Return whether the cluster could not serve a transaction, which so has not counted as an attempt."""
+        """Return whether the cluster could not serve a transaction or start a child, which counts as no attempt."""
+        if self._waits_for_child:
+            return True
         if self._step.place not in (Place.CALL, Place.TRANSACTION):
             return False
         if is_late:  # a `timeout` ends a lasting outage, but not the failover after a run that was undone

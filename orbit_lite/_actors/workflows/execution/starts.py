@@ -1,0 +1,112 @@
+"""Makes a step wait for the children that its run has started before it, so that its signals reach them.
+
+A child starts by a scheduled call, which disappears in the commit that creates its run. So a step only watches the
+scheduled calls of its own actor. Children do not wait for each other, which keeps a fan-out parallel.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import takewhile
+
+from orbit_lite._actors.workflows.control.children import ChildRun
+from orbit_lite._actors.workflows.execution.ledger import Ledger
+from orbit_lite._actors.workflows.history import Request
+from orbit_lite.errors import InvocationFailed
+from orbit_lite.model import AddressableReference, RecordedCall
+from orbit_lite.model._retries import NO_HOST
+
+#: Seconds between two looks at a start, at least and at most. In between, it is a quarter of the wait so far.
+_SHORTEST_PAUSE = 0.001
+_LONGEST_PAUSE = 0.5
+
+
+class ChildNotStarted(Exception):
+    """A step must wait for a child whose start has failed. That counts as no attempt."""
+
+
+@dataclass(slots=True)
+class _Start:
+    """A start that may not have been delivered. Its times are values of `ChildStarts._clock`."""
+
+    added: int
+    failed: int = 0
+    problem: str = ""
+
+
+class ChildStarts:
+    """The starts of one execution's children."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self.unconfirmed: OrderedDict[Request, _Start] = OrderedDict()
+        self.awaited: ChildRun | None = None
+        self._ledger = ledger
+        self._clock = 0  # counts new children and steps
+        self._lock = asyncio.Lock()  # one step looks, and those behind it use what it has found
+
+    def add(self, request: Request) -> None:
+        """Note a child for which the code waits, and forget the oldest ones if they have ended."""
+        while self.unconfirmed and next(iter(self.unconfirmed)) not in self._ledger.replay.pending:
+            self.unconfirmed.popitem(last=False)
+        self._clock += 1
+        self.unconfirmed[request] = _Start(self._clock)
+
+    def mark(self) -> int:
+        """Return the time for `wait`, for a step that is due. All children up to now must have their rows."""
+        self._clock += 1
+        return self._clock
+
+    async def wait(self, began: int, callee: AddressableReference | None, is_wanted: Callable[[], bool]) -> None:
+        """Wait until the earlier children have runs. Raises ChildNotStarted or OrbitError.
+
+        Args:
+            began: the step's `mark`. The commits up to then must be durable.
+            callee: the actor that the step calls. A child that needs a deploy holds up only the calls of its actor.
+            is_wanted: ends the wait by returning False.
+        """
+        async with self._lock:
+            earlier = list(takewhile(lambda item: item[1].added < began, self.unconfirmed.items()))
+            for request, start in earlier:
+                if request not in self._ledger.replay.pending:
+                    self.unconfirmed.pop(request, None)
+                    continue
+                child = self.awaited = self._ledger.child_of(request)
+                if start.failed < began:
+                    await self._watch(request, start, child, is_wanted)
+                if not is_wanted():
+                    return
+                needs_deploy = start.problem.startswith((NO_HOST, InvocationFailed.prefix))
+                if start.problem and (child.reference == callee or not needs_deploy):
+                    raise ChildNotStarted(f"{child} cannot start yet: {start.problem}")
+
+    async def _watch(self, request: Request, start: _Start, child: ChildRun, is_wanted: Callable[[], bool]) -> None:
+        """Wait until a start is delivered or fails. If it has failed before, have it tried again at once."""
+        runs = self._ledger.activation
+        read_calls = partial(runs.turns.records.recorded, runs.cell.reference, child.call_name)
+        start.problem = ""
+        start.failed = 0
+        calls = await read_calls()
+        if calls and calls[0].problem:
+            await runs.save(partial(self._repeat, request, calls[0]), is_durable=True)
+            calls = await read_calls()
+        began = runs.cell.loop.time()
+        while calls and request in self._ledger.replay.pending:
+            if not is_wanted():
+                return
+            if calls[0].problem:
+                start.problem = calls[0].problem
+                start.failed = self._clock
+                return
+            waited = runs.cell.loop.time() - began
+            await asyncio.sleep(min(max(waited / 4, _SHORTEST_PAUSE), _LONGEST_PAUSE))
+            calls = await read_calls()
+        self.unconfirmed.pop(request, None)
+
+    def _repeat(self, request: Request, failed: RecordedCall) -> None:
+        runs = self._ledger.activation
+        if request in self._ledger.replay.pending:  # otherwise this would replace the call that cancels the child
+            runs.record(replace(failed.call, due=runs.now()))
