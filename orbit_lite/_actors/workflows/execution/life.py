@@ -31,6 +31,7 @@ from orbit_lite._actors.workflows.execution.ending import (
 )
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
+from orbit_lite._actors.workflows.execution.starts import ChildStarts
 from orbit_lite._actors.workflows.execution.waiting import Waiting
 from orbit_lite._actors.workflows.history import Findings, Request
 from orbit_lite._actors.workflows.loop import step_context, workflow_context
@@ -88,6 +89,7 @@ class Execution:
     """
 
     run: RunRow
+    starts: ChildStarts
 
     def __init__(self, activation: Runs, id: str, *, is_new: bool, was_lost: bool) -> None:
         self.activation = activation
@@ -273,6 +275,7 @@ class Execution:
         """Do what the code asks for. Return True once it asks for no more, and False to leave memory."""
         ledger, waiting, activation = self.ledger, self._waiting, self.activation
         replay, agenda = ledger.replay, waiting.reset()
+        self.starts = ChildStarts(ledger)
         while not self._is_stopped:
             if self._is_ahead:
                 await self._wait(None)
@@ -308,7 +311,7 @@ class Execution:
             elif 0 < due <= now:
                 while agenda.steps and agenda.steps[0][0] <= now:
                     if (one := heappop(agenda.steps)[2]) in replay.pending:
-                        self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
+                        self._begin_attempt(one)
                 if not (agenda.steps or agenda.timers):
                     await self._wait(None)
             elif self._attempts or ledger.slots or (0 < due <= now + _SHORT_WAIT and not self.is_parked):
@@ -333,6 +336,8 @@ class Execution:
                     one.signal = ledger.signal_of(one)
                     waiting.unread[one.signal] = None
                 waiting.agenda.add(one)
+                if one.kind == "child":
+                    self.starts.add(one)
             if one.row is None or one.row.retry:
                 unsaved.append(one)
         for one in replay.dropped:
@@ -353,8 +358,12 @@ class Execution:
 
     # ------------------------------------------------------------ steps
 
-    async def _attempt(self, request: Request) -> None:
-        if isinstance(end := await StepAttempt(self, request).run(), str):
+    def _begin_attempt(self, request: Request) -> None:
+        context = step_context(cast(Context, request.context))
+        self._attempts[request] = self._spawn(self._attempt, context, request, self.starts.mark())
+
+    async def _attempt(self, request: Request, mark: int) -> None:
+        if isinstance(end := await StepAttempt(self, request, mark).run(), str):
             self.ledger.results.append((request, end))
         elif self._is_ahead:
             self._is_ahead = False
@@ -410,7 +419,7 @@ class Execution:
             if entry[0] <= activation.now() and (one := entry[2]) in self.ledger.replay.pending:
                 steps.remove(entry)
                 steps.sort()
-                self._attempts[one] = self._spawn(self._attempt, step_context(cast(Context, one.context)), one)
+                self._begin_attempt(one)
                 await self._attempts[one]
         if not activation.workflows.is_draining and self._id in activation.stops.inherited:
             activation.stops.apply_soon(stop)
