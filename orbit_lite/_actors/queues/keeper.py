@@ -12,11 +12,12 @@ from typing import Any, cast
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Ticket
 from orbit_lite._actors.queues.line import Line
+from orbit_lite._actors.queues.queueing import is_under_way
 from orbit_lite._actors.queues.table import Table
 from orbit_lite._actors.registry import ActorRegistry, actor
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.control.reading import saved_run
-from orbit_lite._actors.workflows.runs import RunRows
+from orbit_lite._actors.workflows.runs import RunRow, RunRows
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
 from orbit_lite.model import KeyKind, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
@@ -127,12 +128,20 @@ class Keeper:
         run = await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), ticket.run)
         if run is None or not run.has_ticket(ticket):
             self._courier.tell("end", ticket)
-        elif run.status != "queued":
+        elif run.status != "queued" and not await self._is_orphan(ticket, run):
             if ticket.id in self._line.starting:
                 self._courier.tell("begin", ticket)
         elif ticket.id in self._line.holders and ticket.id not in self._granting:
             self._granting.add(ticket.id)
             self._courier.spawn(self._grant(ticket))
+
+    async def _is_orphan(self, ticket: Ticket, run: RunRow) -> bool:
+        """Return whether it is a claim whose run has halted, as on release 0.3.0. Another grant removes it."""
+        if not run.is_claim:
+            return False
+        return not is_under_way(
+            await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), run.parent[1])
+        )
 
     async def _grant(self, ticket: Ticket) -> None:
         try:

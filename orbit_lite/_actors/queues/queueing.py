@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
@@ -17,7 +17,8 @@ from orbit_lite._actors.queues.declaring import Queue, Ticket, mark_time, place_
 from orbit_lite._actors.queues.line import HOLDERS, SUMMARY
 from orbit_lite._actors.queues.listing import saved_row
 from orbit_lite._actors.workflows.control.reading import saved_run
-from orbit_lite._actors.workflows.runs import CANCEL, RunRow
+from orbit_lite._actors.workflows.runs import CANCEL, CLAIM, RunRow, Signal
+from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
@@ -29,10 +30,17 @@ if TYPE_CHECKING:
 _UNANSWERED, _PER_REPORT = 10_000, 10
 #: Least milliseconds until a mark falls due while release 0.2.0, which has no audit, may come back.
 _FOR_ROLLBACK = 60_000
+#: Claims that one turn drops.
+_DROPS = 1_000
 #: Milliseconds after which a wait in nested queues may be a deadlock.
 _SUSPECT = 60_000
 #: Seconds between two offers of a slot to a run that a step awaits: at first, at first through a call, and at most.
 _FIRST_OFFER, _FIRST_PROBE, _LAST_OFFER = 0.05, 1.0, 60.0
+
+
+def is_under_way(run: RunRow | None) -> bool:
+    """Return whether a run has begun, and has neither paused nor ended. Only such a run has claims."""
+    return run is not None and run.status in ("running", "waiting")
 
 
 class Queueing:
@@ -43,7 +51,10 @@ class Queueing:
         self._courier = runs.workflows.courier
 
     def _queue(self, run: RunRow) -> Queue | None:
-        return queue_of(self._runs.cell.actor_type.methods.get(run.method))
+        return queue_of(self._workflow(run))
+
+    def _workflow(self, run: RunRow) -> Method | None:
+        return self._runs.cell.actor_type.methods.get(run.method.removesuffix(CLAIM))
 
     async def enter(self, run: RunRow, place: Mapping[str, Any] | None = None, *, is_new: bool = False) -> bool:
         """Give a run a new ticket, and return False if it needs none. The caller saves its row."""
@@ -78,8 +89,15 @@ class Queueing:
     async def _lender(self, run: RunRow | None, queue: str) -> Ticket | None:
         """Return the ticket for a queue of a run, or else of its next ancestor that has one."""
         while run and run.ticket[:1] != [queue]:
-            run = await self._saved(*run.parent[:2]) if run.parent else None
+            run = await self._parent(run)
         return Ticket(*run.ticket) if run else None
+
+    async def _parent(self, run: RunRow) -> RunRow | None:
+        """Return the claim inside which a run was started, if that still exists, or else its parent."""
+        if not run.parent:
+            return None
+        claim = await self._saved(run.parent[0], run.within) if run.within else None
+        return claim or await self._saved(*run.parent[:2])
 
     async def _saved(self, actor: str, id: str, key: str = "") -> RunRow | None:
         return await saved_run(self._runs.turns.records, actor_from_text(actor), id, key)
@@ -154,7 +172,7 @@ class Queueing:
             return f"the queue {ticket.queue!r} is paused: see `orbit-lite queues resume`"
         holder = run if self._runs.now() - ticket.since >= _SUSPECT else None
         while holder and holder.ticket[:1] in ([], [ticket.queue]):
-            holder = await self._saved(*holder.parent[:2]) if holder.parent else None
+            holder = await self._parent(holder)
         if holder is None:
             return ""
         return (
@@ -167,6 +185,9 @@ class Queueing:
         if (run := await self._runs.rows.run(ticket.run)) is None or run.ticket[:3] != [*ticket[:3]]:
             return ""
         ticket = Ticket(*run.ticket)
+        if run.is_claim and not is_under_way(await self._runs.rows.run(run.parent[1])):
+            await self.drop_claim(run.id)
+            return ""
         if run.status == "queued" and self._is_outdated(run):
             await self.look(run)
             return ""
@@ -177,6 +198,9 @@ class Queueing:
         return "begin" if run.has_ticket(ticket) else "end"
 
     def _begin(self, run: RunRow, *, is_new: bool) -> None:
+        if run.is_claim:
+            self.grant_claim(run)
+            return
         runs, now = self._runs, self._runs.now()
         run.status, run.began = "running", now if is_new else run.began
         runs.rows.save(run)
@@ -186,6 +210,40 @@ class Queueing:
             runs.workflows.observer.run_changed(runs.cell.reference, run)
         else:
             runs.wake(run.id)
+
+    def grant_claim(self, claim: RunRow) -> None:
+        """Save that a claim has its slot, and tell its run."""
+        claim.status = "waiting"
+        self._runs.rows.save(claim)
+        self._runs.schedule_run("wake", claim.id, 0)
+        self._runs.send(Signal(claim.parent[2], "null", run=claim.parent[1]))
+
+    async def drop_claim(self, claim_id: str) -> None:
+        """Delete a claim, and free its slot or its place in line."""
+        claim = await self._runs.rows.run(claim_id)
+        if claim is None:
+            return
+        self._runs.rows.drop_claim(claim)
+        self._runs.schedule_run("wake", claim.id, 0)
+        if claim.ticket:
+            self.report(Ticket(*claim.ticket))
+
+    async def drop_claims(self, run: RunRow, kept: Container[str] = ()) -> bool:
+        """Drop a batch of a run's claims, except those with these ids. Return whether more are left."""
+        unused = [claim_id async for claim_id in self._runs.rows.claim_ids(run) if claim_id not in kept]
+        for claim_id in unused[:_DROPS]:
+            await self.drop_claim(claim_id)
+        return len(unused) > _DROPS
+
+    def drop_claims_soon(self, run: RunRow) -> None:
+        """Schedule `drop_claims_if_halted`."""
+        self._runs.schedule(f"claims of {run.uid}", self._runs.now(), "claims", run.id)
+
+    async def drop_claims_if_halted(self, run_id: str) -> None:
+        """Drop all claims of a run, unless it has been resumed or retried meanwhile."""
+        run = await self._runs.rows.run(run_id)
+        if run is not None and not is_under_way(run) and await self.drop_claims(run):
+            self.drop_claims_soon(run)
 
     def report(self, ticket: Ticket) -> None:
         """Tell the queue what has become of a ticket, once the running turn is saved or rolled back."""
@@ -232,7 +290,7 @@ class Queueing:
             if run is None or not run.has_ticket(ticket):
                 self._courier.tell("end", ticket)
             elif run.status == "queued":
-                answers[ticket] = self._courier.tell("enter", ticket), runs.cell.actor_type.methods.get(run.method)
+                answers[ticket] = self._courier.tell("enter", ticket), self._workflow(run)
         for ticket, (answer, method) in answers.items():
             is_far, age = await answer, runs.now() - ticket.since
             if method and is_far is not None and (is_far or age >= _UNANSWERED):

@@ -7,6 +7,7 @@ Nodes use WORKFLOW for their own work.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import math
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
@@ -31,10 +32,12 @@ _MARK = "__orbit_workflow__"
 SCHEDULE = "__orbit_schedule__"
 #: The attribute of a workflow that has its class.
 OWNER = "__orbit_owner__"
+#: The attribute that tells one use of `@workflow` from all others. Copies and decorators keep it.
+DECLARATION = "__orbit_declaration__"
 #: Seconds for which an ended run is kept by default.
 _KEEP = 7 * 86_400.0
 
-#: Whether the running code is a workflow's own. There, another workflow of the actor is a plain part of it.
+#: Whether the running code is a workflow's own. There, another workflow of the actor is a part of the run.
 is_workflow_code: ContextVar[bool] = ContextVar("orbit_lite.workflow_code", default=False)
 
 
@@ -62,7 +65,7 @@ def workflow(
     Its code runs again from the top after each wait and crash, and gets the saved results of its steps. So it does all
     its work through `self.context.step`, `sleep` and `wait`.
 
-    queue: its runs wait there until the limits let them begin.
+    queue: its runs, and its calls from the actor's workflows, wait there until the limits let them begin.
     every: the cluster starts a run at each time of this cron rule, or at this interval, and gives it the due time.
     zone: that of the rule, such as "Europe/Berlin"; by default UTC. Both are checked when the class is registered.
     keep: how long an ended run keeps its result and its id. Raises ConfigurationError.
@@ -77,6 +80,8 @@ def workflow(
         name = getattr(function, "__qualname__", repr(function))
         raise ConfigurationError(f"@workflow takes an `async def` without `yield` or @blocking, and {name} is none")
 
+    declaration = object()
+
     @wraps(function)
     async def in_workflow(*args: Any, **named: Any) -> Any:
         if not is_workflow_code.get():
@@ -84,8 +89,10 @@ def workflow(
                 f"`{function.__name__}` is a workflow, for which its own actor cannot wait: write "
                 f"`await self.context.launch(self.{function.__name__}, …)`"
             )
-        return await function(*args, **named)
+        replay = cast(Any, asyncio.get_running_loop()).replay
+        return await replay.call_workflow(declaration, partial(function, *args, **named))
 
+    setattr(in_workflow, DECLARATION, declaration)
     setattr(in_workflow, _MARK, seconds)
     setattr(in_workflow, QUEUE, queue)
     if every is not None or zone is not None:

@@ -204,7 +204,7 @@ class Check:
     def _add_space(self, hosted: ActorType, name: str, space: SpaceChange) -> None:
         rows = cast("Mapping[bytes, bytes]", space.rows)
         if name == RUNS:
-            runs = [*map(RunRow.read, rows.values())]
+            runs = [run for run in map(RunRow.read, rows.values()) if not run.is_claim]
             for one in runs:
                 self._check_result(f"run {quote(one.id)!r}", hosted, one.method, one.result, one.stamp or BLANK)
             self._runs |= {bytes.fromhex(run.uid): run for run in runs if run.status not in ENDED}

@@ -155,7 +155,7 @@ def _unknown_fields(codec: StateCodec) -> Iterator[tuple[str, bool]]:
 def _unknown_workflows(hosted: ActorType, space: SpaceChange) -> Iterator[tuple[str, bool]]:
     known = [name for name, method in hosted.methods.items() if is_workflow(method.function)]
     for run in map(RunRow.read, filter(None, space.rows.values())):
-        if run.status not in ENDED and run.method not in known:
+        if run.status not in ENDED and run.method not in known and not run.is_claim:
             yield _unknown(f"an open run cannot go on: {hosted.name} has no workflow", run.method, known)
 
 

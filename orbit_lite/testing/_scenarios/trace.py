@@ -63,6 +63,8 @@ class Trace:
                 yield from (f"{step.kind} {step.name!r} {step.status}" for step in map(StepRow.read, values))
             elif name == RUNS:
                 for run in map(RunRow.read, values):
+                    if run.is_claim:
+                        continue
                     self.runs[name_of(change.actor), run.id] = run
                     yield f"{run.method} is {run.status}" + (f" ({run.problem})" if run.problem else "")
             elif " " not in name:  # the others are the library's

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.control.reading import saved_run
-from orbit_lite._actors.workflows.runs import CHILD, ENDED, RunRow, Signal
+from orbit_lite._actors.workflows.runs import CHILD, CLAIM, ENDED, RunRow, Signal
 from orbit_lite.errors import quote
 from orbit_lite.model import AddressableReference, Json, RecordedCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
@@ -40,9 +40,11 @@ class ChildRun(NamedTuple):
     id: str
     signal: str
     key: str
-    place: Any = None  # see `place_of`
+    place: Any = None  # see `place_of`, and `RunRow.within`
 
     def __str__(self) -> str:
+        if self.method.endswith(CLAIM):
+            return f"the call of `{self.method.removesuffix(CLAIM)}`"
         return f"the child run {quote(self.id, 100)!r} of {quote(str(self.reference))}.{self.method}"
 
     @property
@@ -114,6 +116,8 @@ async def look_at(runs: Runs, children: Sequence[ChildRun]) -> list[Finding]:
                 call.problem and f"{child} cannot start yet: {call.problem}",
                 is_stale=not call.at or call.at > runs.now() + _STALE,
             )
+        elif run is None and child.method.endswith(CLAIM):  # the call has ended just now
+            found = Finding()
         elif run is None:
             advice = "restore its actor, `resume` this run to start the child anew, or cancel this run"
             found = Finding(f"{child} was deleted, has expired, or was lost in a restore: {advice}", is_gone=True)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, cast
 from orbit_lite._actors.transactions.deadlocks import LONGEST_TRAIL, RUN
 from orbit_lite._actors.workflows.control.children import ChildRun
 from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
-from orbit_lite._actors.workflows.runs import ENDED
+from orbit_lite._actors.workflows.runs import CLAIM, ENDED
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import Records, Trail, Wait
 
@@ -41,6 +41,8 @@ async def is_delayed(around: Surroundings, id: str, trail: Trail, is_news_late: 
         return home == around.node_id or bool(search.others and await search.others.follow(home, RUN + id, trail))
     if run.status in ("queued", *ENDED) or (run.status == "waiting" and 0 < run.due < records.now()):
         return True
+    if any(ChildRun(*child).method.endswith(CLAIM) for child in run.children):
+        return True  # a call waits in a queue
     children = []
     async for row in saved_steps(records, actor, run):
         if row.status == "retrying" and row.problem.startswith(OverloadedError.__name__):

@@ -124,6 +124,8 @@ class Operations:
             case "grant", list(ticket):
                 if news := await Queueing(runs).take_slot(Ticket(*ticket)):
                     return news
+            case "claims", str(id):
+                await Queueing(runs).drop_claims_if_halted(id)
             case ("inbox",):
                 await runs.distribute()
             case "signal", str(id), str(name), view:
@@ -181,7 +183,7 @@ class Operations:
         return self._expect(await self._runs.rows.run(id), id, method)
 
     def _expect(self, run: RunRow | None, id: str, method: str | None) -> RunRow:
-        if run is None:
+        if run is None or run.is_claim:
             problem = f"{quote(str(self._runs.cell.reference))} has no run {quote(id)!r}, or it has expired"
             raise RunNotFound(problem)
         return of_method(run, method)

@@ -91,7 +91,7 @@ async def find_runs(
             runs, key = await _runs_of(records, actor, space, key)
             for run in runs:
                 is_visible = not asked.launcher or run.is_launched_by(asked.launcher)
-                if run.status in wanted and asked.method in ("", run.method) and is_visible:
+                if run.status in wanted and asked.method in ("", run.method) and is_visible and not run.is_claim:
                     if len(found) == limit:
                         return found, _cursor(actor, run.id.encode())
                     found.append((actor, run))

@@ -17,6 +17,7 @@ class Agenda:
         self.timers: list[tuple[int, int, Request]] = []
         self.waits: dict[str, dict[Request, None]] = OrderedDict()  # a plain dict is slow to find its first key
         self.children: dict[str, Request] = OrderedDict()
+        self.slots: dict[str, Request] = {}  # by their signal, too
         self._added = 0
 
     def add(self, request: Request) -> None:
@@ -28,10 +29,13 @@ class Agenda:
             self.waits.setdefault(request.signal, OrderedDict())[request] = None
         elif request.kind == "child":
             self.children[request.signal] = request
+        elif request.kind == "slot":
+            self.slots[request.signal] = request
 
     def remove(self, request: Request) -> None:
         """Note that a request takes no signal any more."""
         self.children.pop(request.signal, None)
+        self.slots.pop(request.signal, None)
         if request in (others := self.waits.get(request.signal, {})):
             del others[request]
             if not others:
@@ -39,7 +43,9 @@ class Agenda:
 
     def taker_of(self, signal: str) -> Request | None:
         """Return the request that gets the next signal of a name."""
-        return self.children.get(signal) if signal.startswith(CHILD) else next(iter(self.waits.get(signal, ())), None)
+        if signal.startswith(CHILD):
+            return self.children.get(signal) or self.slots.get(signal)
+        return next(iter(self.waits.get(signal, ())), None)
 
     def next_time(self) -> int:
         """Drop ended requests from the front of both heaps, and return the earliest time in them; 0: none."""

@@ -22,6 +22,7 @@ from orbit_lite._actors.backlog.slots import Slots
 from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.idempotency import is_from_key, step_of
+from orbit_lite._actors.queues.calls import slot_holder
 from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.threads import Job, Lane, step_limit
 from orbit_lite._actors.transactions.driver import LocalRun
@@ -173,8 +174,9 @@ class StepAttempt:
         current_workflow.set(activation.turns)
         limit = self._limit = asyncio.Timeout(None)
         self.waits = Waits(limit, step.timeout)
-        if owner.run.ticket or owner.run.parent:
-            self.waits.lend = partial(Queueing(activation).keep_lending, owner.run)
+        holder = slot_holder(self._request, owner.run)
+        if holder.ticket or holder.parent:
+            self.waits.lend = partial(Queueing(activation).keep_lending, holder)
         current_waits.set(self.waits)
         owner.under_way[self] = None
         try:

@@ -1,4 +1,4 @@
-"""What a run waits for besides its steps: signals, times and children."""
+"""What a run waits for besides its steps: signals, times, children and slots of queues."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from functools import partial
 from heapq import heappop, heappush
 from itertools import islice
 
+from orbit_lite._actors.queues.calls import slot_holder
+from orbit_lite._actors.queues.claims import Claims
 from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.control.children import LOOK, RESUME, Finding, end_signal, look_at, tell_parents
 from orbit_lite._actors.workflows.execution.agenda import Agenda
@@ -24,6 +26,7 @@ class Waiting:
     """That of one execution. unread: the names under which the run may have a signal."""
 
     agenda: Agenda
+    claims: Claims
 
     def __init__(self, ledger: Ledger, unread: dict[str, None]) -> None:
         self._ledger, self.unread = ledger, unread
@@ -36,6 +39,7 @@ class Waiting:
     def reset(self) -> Agenda:
         """Forget the requests of earlier code, and return the new agenda."""
         self.agenda, self._come, self._read = Agenda(), [], {}
+        self.claims = Claims(self._ledger, self.agenda)
         return self.agenda
 
     def hear(self, signal: str) -> None:
@@ -65,6 +69,7 @@ class Waiting:
         """Return the cancellation, or else the oldest signal that a request waits for. Its name stays unread."""
         rows, taker_of = self._ledger.activation.rows, self.agenda.taker_of
         for name in list(self.unread):
+            self.claims.hear(name)
             is_wanted = (
                 not self._ledger.replay.is_cancelled if name == CANCEL else name not in self._read and taker_of(name)
             )
@@ -103,6 +108,7 @@ class Waiting:
             if agenda.steps and (step := agenda.steps[0][2]).row is not None:
                 run.problem = f"the {step} is tried again: {step.row.problem}"
             run.children = [[*self._ledger.child_of(one)] for one in shown]
+            run.children += map(list, self.claims.first_queued(_SHOWN))
             if bool(told) != bool(self.trouble):
                 tell_parents(self._ledger.activation, run, [run.parent, *run.followers])
             run.waits, run.deploy = sorted(islice(agenda.waits, MOST_WAITS)), self._ledger.activation.workflows.deploy
@@ -124,8 +130,10 @@ class Waiting:
         for request, found in zip(
             requests, await look_at(activation, [*map(self._ledger.child_of, requests)]), strict=True
         ):
-            if (child := self._ledger.child_of(request)).key:  # somebody else may have started it
-                await Queueing(activation).lend(run, child.actor, child.id, child.key)
+            child = self._ledger.child_of(request)
+            holder = slot_holder(request, run)
+            if child.key or holder is not run:  # somebody else may have started it, or the claim may be newer
+                await Queueing(activation).lend(holder, child.actor, child.id, child.key)
             is_restarted = found.is_gone and may_restart
             if found.end or found.is_stale or is_restarted:
                 await activation.turn(partial(mend, request, found))

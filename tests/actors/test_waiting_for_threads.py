@@ -159,7 +159,7 @@ async def test_a_node_that_ends_leaves_its_waiting_steps_to_the_next(mailer, how
 
 SCRIPT = """
 import asyncio, sys
-from tests.actors.workflows.test_waiting_for_threads import *
+from tests.actors.test_waiting_for_threads import *
 
 async def release_at_the_end(node):
     while node.state.name == "ACTIVE":

@@ -1,0 +1,130 @@
+"""Gets and frees the slots for the calls of `calls`.
+
+A claim is a `RunRow` without code, which stands for one call in its queue. So the queue, its audit and its repairs
+treat it as any run. It is "queued" until it has a slot, then "waiting", and is deleted when the call ends or its run
+pauses or ends. Its `parent` is that run, which gets a signal for the slot. Callers see no claims.
+
+After a resume, a retry or a restore, a replay may stand inside a call that has no slot. The call then gets a new claim,
+and its steps wait for that.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from orbit_lite._actors.queues.calls import call_around
+from orbit_lite._actors.queues.courier import BATCH
+from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.workflows.control.children import ChildRun
+from orbit_lite._actors.workflows.runs import CLAIM, RunRow
+from orbit_lite.model._actor_text import actor_to_text
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.execution.agenda import Agenda
+    from orbit_lite._actors.workflows.execution.ledger import Ledger
+    from orbit_lite._actors.workflows.history import Request
+
+
+class Claims:
+    """Keeps the claims of a run equal to the open calls of one replay."""
+
+    def __init__(self, ledger: Ledger, agenda: Agenda) -> None:
+        self._ledger = ledger
+        self._agenda = agenda
+        self._changed = ledger.replay.calls.changed
+        self._may_have_leftovers = ledger.run.has_claims
+        self._queued: dict[str, Request] = {}  # the calls without a slot, by their signal
+        self._held_back: dict[Request, list[Request]] = {}  # for such a call, its steps and inner calls
+
+    @property
+    def needs_update(self) -> bool:
+        """Whether `update` must run before a step begins."""
+        return bool(self._changed) or self._may_have_leftovers
+
+    def hear(self, signal: str) -> None:
+        """Note a signal, which may tell of a slot."""
+        if signal in self._queued:
+            self._changed[self._queued[signal]] = None
+
+    def hold_back(self, request: Request) -> bool:
+        """Keep a step or a call until the call around it has a slot. Return False if it need not wait."""
+        call = call_around(request)
+        if call is None or self._ledger.replay.is_cancelled:  # cleanup must not wait for a slot
+            return False
+        if call.work.claim is not None and call.work.claim.status == "waiting":
+            return False
+        self._held_back.setdefault(call, []).append(request)
+        return True
+
+    def first_queued(self, count: int) -> list[ChildRun]:
+        """Return the oldest claims without a slot. For `status` and for lending, they count as children."""
+        claims = (call.work.claim for call in islice(self._queued.values(), count))
+        return [ChildRun(claim.parent[0], claim.method, claim.id, "", "") for claim in claims]
+
+    async def update(self) -> None:
+        """Save a batch of the changes. The outcomes of all steps must be written. Raises OrbitError."""
+        runs = self._ledger.activation
+        await runs.saved()  # the lender of a new claim is read from the store
+        await runs.turn(self._update)
+
+    async def _update(self, _: object) -> None:
+        queueing = Queueing(self._ledger.activation)
+        if self._may_have_leftovers:
+            open_calls = [call for call in self._changed if call.work.is_open]
+            self._changed.clear()
+            self._changed.update(dict.fromkeys(open_calls))
+            kept = {self._ledger.claim_id(call) for call in open_calls}
+            self._may_have_leftovers = await queueing.drop_claims(self._ledger.run, kept)
+            return
+        for call in list(islice(self._changed, BATCH)):
+            del self._changed[call]
+            if not call.work.is_open:
+                if call.row is not None or call.has_outcome:  # otherwise it was cancelled before it had an id
+                    await queueing.drop_claim(self._ledger.claim_id(call))
+                self._let_go(call)
+            elif not self.hold_back(call):
+                await self._claim(call)
+
+    async def _claim(self, call: Request) -> None:
+        runs = self._ledger.activation
+        queueing = Queueing(runs)
+        claim = await runs.rows.run(self._ledger.claim_id(call))
+        if claim is None or claim.status not in ("queued", "waiting"):  # release 0.3.0 pauses a claim
+            claim = self._new_claim(call)
+            if await queueing.enter(claim):
+                runs.rows.save(claim)
+            else:  # a deploy has removed the queue
+                queueing.grant_claim(claim)
+        elif claim.status == "waiting" and call.work.claim is None:  # an earlier execution has made it
+            is_lost = claim.ticket and await queueing.requeue_if_lost(claim)
+            if not is_lost and not call.has_outcome:
+                queueing.grant_claim(claim)
+        call.work.claim = claim
+        if not self._ledger.run.has_claims:
+            self._ledger.run.has_claims = True
+            runs.rows.save(self._ledger.run)
+        if claim.status == "queued":
+            self._queued[self._ledger.signal_of(call)] = call
+        else:
+            self._let_go(call)
+
+    def _new_claim(self, call: Request) -> RunRow:
+        ledger = self._ledger
+        claim_id = ledger.claim_id(call)
+        claim = RunRow(claim_id, call.name + CLAIM, claim_id[-16:], "", created=ledger.activation.now())
+        claim.parent = [actor_to_text(ledger.activation.cell.reference), ledger.run.id, ledger.signal_of(call)]
+        outer = call_around(call)
+        if outer is not None:
+            claim.within = ledger.claim_id(outer)
+        return claim
+
+    def _let_go(self, call: Request) -> None:
+        """Note that a call no longer waits for a slot."""
+        if call.work.claim is not None:
+            self._queued.pop(self._ledger.signal_of(call), None)
+        for request in self._held_back.pop(call, ()):
+            if request.kind == "slot":
+                self._changed[request] = None
+            else:
+                self._agenda.add(request)
