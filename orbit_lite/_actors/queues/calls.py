@@ -81,7 +81,6 @@ class OwnCalls:
     async def run_in_slot(self, request: Request, submit: Callable[[Request], Awaitable[Any]], body: Body) -> Any:
         """Wait for the slot of a request, and hold it while the body of a workflow runs."""
         request.work = QueuedCall()
-        request.returns = None
         outer = _current_call.get()
         self.changed[request] = None
         try:

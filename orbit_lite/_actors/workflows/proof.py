@@ -245,7 +245,7 @@ class _Trial:
 
     def _answer(self, request: Request) -> object:
         returns = _return_annotation(request.function)
-        if returns in (None, NoneType, "None") or request.kind == "sleep":
+        if returns in (None, NoneType, "None") or request.kind in ("sleep", "slot"):
             return None
         if returns in (bool, "bool"):
             return self.choose((request.name, bool), (False, True))

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context, copy_context
 from functools import partial
 from hashlib import sha256
@@ -21,6 +21,8 @@ from itertools import accumulate, repeat
 from typing import Any
 from uuid import UUID
 
+from orbit_lite._actors.queues.calls import Body, OwnCalls
+from orbit_lite._actors.queues.declaring import queue_of
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.branches import Branch, Cause
 from orbit_lite._actors.workflows.defaults import call_with
@@ -127,6 +129,7 @@ class Replay:
         self._unawaited: dict[Request, None] = {}
         self._newest: Request | None = None
         self._forgotten: Request | None = None
+        self.calls = OwnCalls(instance, method)
         self.loop = WorkflowLoop(self)  # type: ignore[abstract]  # the other methods refuse
         code = call_with(method, (instance, *arguments), run.defaults)
         self.main = self.loop.create_task(code, context=context.copy())
@@ -190,6 +193,19 @@ class Replay:
         request = self.make("sleep", "asyncio")
         request.due, request.target = max(1, due), "" if is_sleep else LIMIT
         return self.submit(request)
+
+    def call_workflow(self, declaration: object, body: Body) -> Awaitable[Any]:
+        """Run the body of one of the actor's workflows, in a slot of its queue if it needs one."""
+        if self.calls.is_main(declaration):
+            return self.calls.run_main(body)
+        method = self.calls.method_of(declaration)
+        if method is None:
+            return body()
+        # A patch saves from where on the run asks for slots, so that no new or removed queue changes its past.
+        patch = f"$queue of {method.name}"
+        if (queue_of(method) or patch in self._patches) and self.patched(patch):
+            return self.calls.run_in_slot(self.make("slot", method.name), self.submit, body)
+        return body()
 
     def patched(self, name: str) -> bool:
         """See `ActorContext.patched`. A row saves from which position on it is true."""

@@ -76,6 +76,8 @@ MOST_WAITS: Final = 100
 CANCEL: Final = "\0cancel"
 #: Begins the name of the signal that tells of a child's end. Users' names have no NUL.
 CHILD: Final = "\0child "
+#: Ends the `method` of a claim, and follows its run's uid in its id; see `queues.claims`.
+CLAIM: Final = "$slot"
 
 _VERSION: Final = 1
 #: The header of a space that needs none: a space without a header has no rows.
@@ -144,6 +146,7 @@ class RunRow(_Row):
         children, look: the first children that a waiting run waits for, and when it next looks at all.
         failed_at: 1 + the position from which it has only cleaned up; 0: unknown. has_timed_out: by a time limit.
         retried: when it was last retried. ticket: its last `Ticket` for a queue, if any.
+        has_claims: it has made a claim. within: the id of its parent's claim, if it was started inside that call.
         losses: how often in a row it was lost with its node, while `lost_at` was the number of its next step.
         launcher: the URI of the identity that has launched it, or its first ancestor; empty: unknown.
         stamps, stamp: those of its arguments and of its result; see `Form.stamp`.
@@ -157,7 +160,8 @@ class RunRow(_Row):
     """
 
     _texts = ("arguments", "result")
-    _control = ("followers", "children", "look", "failed_at", "has_timed_out", "retried", "ticket", "deploy")
+    _queueing = ("ticket", "has_claims", "within")
+    _control = (*_queueing, "followers", "children", "look", "failed_at", "has_timed_out", "retried", "deploy")
     _deploys = ("was_warned", "assumed", "warned_steps", "disputed", "accepted", "blocked_by")
     _added = (*_control, *_deploys, "key", "stamps", "stamp", "launcher", "defaults", "has_order")
 
@@ -193,6 +197,8 @@ class RunRow(_Row):
     has_order: bool = False
     was_warned: bool = False
     ticket: list[Any] = field(default_factory=list)
+    has_claims: bool = False
+    within: str = ""
     assumed: str = ""
     deploy: str = ""
     warned_steps: list[str] = field(default_factory=list)
@@ -204,6 +210,11 @@ class RunRow(_Row):
     def waits_for_children(self) -> bool:
         """Release 0.2.0 has not saved `children`, but a run must wait for something."""
         return self.status == "waiting" and bool(self.children or not (self.due or self.waits))
+
+    @property
+    def is_claim(self) -> bool:
+        """Whether it is no run, and only stands for a call of its parent in a queue."""
+        return self.method.endswith(CLAIM)
 
     def has_ticket(self, ticket: tuple[Any, ...]) -> bool:
         """Return whether the run waits in a queue, or holds a slot there, with this ticket."""
@@ -224,7 +235,7 @@ class StepRow(_Row):
     """Something that a run has waited for, or waits for.
 
     Attributes:
-        kind: step, child, wait, sleep, patch, or cancel for the run's cancellation.
+        kind: step, child, wait, sleep, slot, patch, or cancel for the run's cancellation.
         count: which use of this kind and name it is, from 1.
         number: its place in the run. The workflow's code has seen the outcomes in this order.
         status: completed or failed, which are outcomes; or started, retrying or cancelled.
@@ -431,6 +442,16 @@ class RunRows:
         self._write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (open_runs(self._turns) - has_ended))
         if has_ended:
             self._write(OPEN, {run.id.encode(): None})
+
+    async def claim_ids(self, run: RunRow) -> AsyncIterator[str]:
+        """Yield the ids of a run's claims."""
+        prefix = (run.uid + CLAIM).encode()
+        async for key, _ in self._access(RUNS).scan(prefix, after(prefix)):
+            yield key.decode()
+
+    def drop_claim(self, claim: RunRow) -> None:
+        """Delete a claim."""
+        self._write(RUNS, {claim.id.encode(): None})
 
     async def purge(self, run: RunRow) -> bool:
         """Delete some of an ended run, or of what an open one had before it started over. Return if that was all."""

@@ -249,6 +249,8 @@ class Runs:
             self.schedule_run("expire", run.id, run.due)
         if run.status == "failed":
             self.schedule(FAILED_RUN + run.id, FAILED_RUN_DUE, "expire", run.id, run.due)
+        if run.has_claims:
+            Queueing(self).drop_claims_soon(run)
         self.rows.save(run)
         tell_parents(self, run, [run.parent, *run.followers])
 
@@ -292,6 +294,7 @@ class Runs:
         text = render_arguments(values) if "\n" in arguments else arguments
         run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [], launcher=launcher)
         run.key = key
+        run.within = place.get("within", "") if parent and place else ""
         run.stamps = [BLANK if parent and stamp == INPUT else stamp for stamp in called.stamps(values)]
         run.defaults, run.has_order = defaults_of(called, len(values)), True
         if queue_of(called):
@@ -310,7 +313,7 @@ class Runs:
             self.wake(id)
         elif (run := await self.rows.run(id)) is None:
             self.record(FAILED_RUN + id)  # its actor was deleted
-        elif run.status == "paused":
+        elif run.status == "paused" or (run.is_claim and run.status != "queued"):
             pass
         elif run.status == "queued":
             await Queueing(self).look(run)

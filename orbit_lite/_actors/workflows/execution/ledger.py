@@ -11,12 +11,13 @@ from collections import OrderedDict
 from hashlib import sha256
 from typing import TYPE_CHECKING, cast
 
+from orbit_lite._actors.queues.calls import call_around
 from orbit_lite._actors.workflows.control.children import ChildRun, view_in
 from orbit_lite._actors.workflows.failures import texts_of
 from orbit_lite._actors.workflows.handle import failure_of
 from orbit_lite._actors.workflows.history import Request
 from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.runs import CHILD, RunRow, Signal, StepRow
+from orbit_lite._actors.workflows.runs import CHILD, CLAIM, RunRow, Signal, StepRow
 from orbit_lite.errors import quote
 from orbit_lite.model._actor_text import actor_to_text
 
@@ -68,17 +69,23 @@ class Ledger:
         # After a retry, the child's earlier end may still come.
         return CHILD + self.key_of(request) + (f" {request.row.spent}" if request.row and request.row.spent else "")
 
+    def claim_id(self, request: Request) -> str:
+        """Return the id of the claim for a slot's request."""
+        return self.run.uid + CLAIM + self.key_of(request)
+
     def child_of(self, request: Request) -> ChildRun:
         """Return the run that a request starts."""
         target, id = request.work.target, f"{request.name[:64]}-{self.key_of(request)}"
         key = target.keyed_id(None, request.work.arguments)
+        call = call_around(request)
+        place = target.place if call is None else {**(target.place or {}), "within": self.claim_id(call)}
         return ChildRun(
             actor_to_text(target.reference),
             target.method.name,
             id,
             request.signal or self.signal_of(request),
             key,
-            target.place,
+            place,
         )
 
     def row_for(self, request: Request, status: str = "completed") -> StepRow:
@@ -211,6 +218,8 @@ class Ledger:
         if request.row is not None:
             row.attempts, row.problem = request.row.attempts, request.row.problem
             row.calls = request.row.calls
+        if request.kind == "slot":
+            row.attempts = 1  # so release 0.3.0 pauses the run, instead of going past the queue
         if request.kind == "child" and (request.row is not None or status == "started"):
             row.child = [*self.child_of(request)]
         earlier, request.row = request.row, row

@@ -308,11 +308,13 @@ class Execution:
                 await self._wait(None)
             elif waiting.unread or ledger.unsaved or (0 < due <= now and (self.is_parked or agenda.expired(now))):
                 await (self._wait(None) if ledger.slots else activation.turn(self._poll))
+            elif waiting.claims.needs_update:
+                await waiting.claims.update()
             elif 0 < due <= now:
                 while agenda.steps and agenda.steps[0][0] <= now:
-                    if (one := heappop(agenda.steps)[2]) in replay.pending:
+                    if (one := heappop(agenda.steps)[2]) in replay.pending and not waiting.claims.hold_back(one):
                         self._begin_attempt(one)
-                if not (agenda.steps or agenda.timers):
+                if self._attempts and not (agenda.steps or agenda.timers):
                     await self._wait(None)
             elif self._attempts or ledger.slots or (0 < due <= now + _SHORT_WAIT and not self.is_parked):
                 await self._wait((due - now) / 1000 if due else None)
@@ -332,7 +334,7 @@ class Execution:
             ledger.lone = None
         for one in replay.fresh:
             if one in replay.pending:
-                if one.kind in ("wait", "child"):
+                if one.kind in ("wait", "child", "slot"):
                     one.signal = ledger.signal_of(one)
                     waiting.unread[one.signal] = None
                 waiting.agenda.add(one)

@@ -79,7 +79,7 @@ class Comparison:
         """Note the requests that the code has made together, and the rows that they have taken."""
         unmatched = []
         for request in requests:
-            if request.work is None:
+            if request.function is None:
                 continue
             self.asked[request.name].append(request.data)
             row = rows.get(request)
