@@ -198,15 +198,38 @@ def _may_wait(function: Callable[..., Any]) -> bool:
 
 
 def instructions(code: CodeType) -> Iterator[tuple[str, Any]]:
-    """Yield the operation of each instruction, and the variable or attribute if it names one."""
+    """Yield the operation and the argument of each instruction."""
+    return ((instruction.opname, instruction.argval) for instruction in disassemble(code))
+
+
+def disassemble(code: CodeType) -> Iterator[Any]:
+    """Yield the instructions of code, each with the `opname`, `argval`, `offset` and `positions` that `dis` defines."""
     if sys.implementation.name != "pypy":
-        yield from ((instruction.opname, instruction.argval) for instruction in dis.get_instructions(code))
+        yield from dis.get_instructions(code)
         return
-    # PyPy's `dis` reads the arguments as CPython numbers them, and so gives wrong names.
-    high, cells = 0, code.co_cellvars + code.co_freevars
-    for number, low in zip(code.co_code[::2], code.co_code[1::2], strict=True):
-        operation, index = dis.opname[number], high << 8 | low
-        high = index if operation == "EXTENDED_ARG" else 0
-        names = code.co_names if number in dis.hasname else cells if operation == "STORE_DEREF" else None
-        names = code.co_varnames if number in dis.haslocal else names
-        yield operation, None if names is None else names[index]
+    # PyPy's `dis` reads the arguments as CPython numbers them. So it gives wrong names, and raises for closures.
+    high_bits = 0
+    for offset, positions in zip(range(0, len(code.co_code), 2), code.co_positions(), strict=False):
+        operation = code.co_code[offset]
+        argument = high_bits | code.co_code[offset + 1]
+        high_bits = argument << 8 if operation == dis.EXTENDED_ARG else 0
+        value = _argument_on_pypy(code, offset, argument)
+        yield SimpleNamespace(opname=dis.opname[operation], argval=value, offset=offset, positions=positions)
+
+
+def _argument_on_pypy(code: CodeType, offset: int, argument: int) -> object:
+    """Return the name, the constant or the offset that an instruction's argument stands for, or else the argument."""
+    operation = code.co_code[offset]
+    if operation in dis.hasname:
+        return code.co_names[argument]
+    if operation in dis.haslocal:
+        return code.co_varnames[argument]
+    if operation in dis.hasfree:
+        return (code.co_cellvars + code.co_freevars)[argument]
+    if operation in dis.hasconst:
+        return code.co_consts[argument]
+    if operation in dis.hasjabs:
+        return 2 * argument
+    if operation in dis.hasjrel:
+        return offset + 2 + 2 * argument
+    return argument

@@ -2,7 +2,8 @@
 
 A step that holds the actor cannot be interrupted. So a cancellation, or the outcome that causes one, can reach the
 code after outcomes that came later. A task may have entered a `finally` block by then, which a cancellation in time
-would have let finish. Such a task defers the cancellation until it waits outside that block.
+would have let finish. Such a task defers the cancellation until it waits outside that block. `cleanup` says which
+blocks count.
 """
 
 from __future__ import annotations
@@ -80,11 +81,18 @@ class Future(asyncio.Future[Any]):
 
 
 class Cause(NamedTuple):
-    """The outcome that the code reacts to. came: its time. before: the position of the first cleanup that knew it."""
+    """The outcome that the code reacts to.
+
+    Attributes:
+        came: its time.
+        before: the position of the first cleanup that knew it.
+        by_structure: False if release 0.3.0 has saved it, which took other `except` blocks for cleanup.
+    """
 
     came: int
     position: int
     before: float
+    by_structure: bool
 
 
 class Deferred(NamedTuple):
@@ -138,8 +146,12 @@ class Task(asyncio.Task[Any]):
 
     def defers(self, cause: Cause) -> bool:
         """Return whether it waits in cleanup that it has entered after something came, without knowing of that."""
-        entries = (self._cleanup.get(block, self._woken) for block in cleanup_blocks(self.get_coro()))
-        return any(time > cause.came and position < cause.before for time, position in entries)
+        for coroutine, block in cleanup_blocks(self.get_coro()):
+            is_cleanup = block.is_cleanup if cause.by_structure else block.was_cleanup
+            time, position = self._cleanup.get((coroutine, block), self._woken)
+            if is_cleanup and time > cause.came and position < cause.before:
+                return True
+        return False
 
     def cancel(self, msg: Any = None) -> bool:
         """Defer a cancellation that is late for this task."""

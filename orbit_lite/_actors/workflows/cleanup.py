@@ -1,4 +1,4 @@
-"""Finds the cleanup in which a task waits: code that would also have run, had the task been cancelled before it."""
+"""Finds the cleanup in which a task waits: the exit of an `async with`, or a block that `bytecode` has found."""
 
 from __future__ import annotations
 
@@ -7,22 +7,25 @@ from contextlib import AsyncExitStack
 from types import AsyncGeneratorType, CoroutineType
 from typing import Any
 
-from orbit_lite._actors.workflows.bytecode import cleanup_lines
+from orbit_lite._actors.workflows.bytecode import Block, cleanup_lines
 
 _EXIT_STACK = AsyncExitStack.__aexit__.__code__
 _GENERATOR_CALLS = ("async_generator_asend", "async_generator_athrow")
+_WHOLE_FUNCTION = Block(start=0)
 
 
-def cleanup_blocks(awaited: Any) -> list[tuple[object, int]]:
-    """Return a key for each such block around the place at which a coroutine waits."""
-    blocks: list[tuple[object, int]] = []
+def cleanup_blocks(awaited: Any) -> list[tuple[object, Block]]:
+    """Return each block of cleanup around the place at which a coroutine waits, with the coroutine that runs it."""
+    blocks: list[tuple[object, Block]] = []
     caller = None
     while True:
         if type(awaited) is CoroutineType:
-            code, inner = awaited.cr_code, awaited.cr_await
+            code = awaited.cr_code
+            inner = awaited.cr_await
         elif type(awaited).__name__ in _GENERATOR_CALLS:  # it has no attribute for its generator
-            awaited = next(one for one in gc.get_referents(awaited) if type(one) is AsyncGeneratorType)
-            code, inner = awaited.ag_code, awaited.ag_await
+            awaited = next(part for part in gc.get_referents(awaited) if type(part) is AsyncGeneratorType)
+            code = awaited.ag_code
+            inner = awaited.ag_await
         else:
             return blocks
         is_exit = code.co_name == "__aexit__"
@@ -30,7 +33,10 @@ def cleanup_blocks(awaited: Any) -> list[tuple[object, int]]:
             frame: Any = awaited.cr_frame if type(awaited) is CoroutineType else awaited.ag_frame
             # The exit of a TaskGroup waits for ordinary work, and those of contextlib only call others.
             if frame.f_globals.get("__name__", "").partition(".")[0] not in ("asyncio", "contextlib"):
-                blocks += [(awaited, id) for id in (*cleanup_lines(code).get(frame.f_lineno, ()), *[0] * is_exit)]
+                blocks += [(awaited, block) for block in cleanup_lines(code).get(frame.f_lineno, ())]
+                if is_exit:
+                    blocks.append((awaited, _WHOLE_FUNCTION))
             if caller is _EXIT_STACK and not is_exit:
-                blocks.append((awaited, 0))
-        caller, awaited = code, inner
+                blocks.append((awaited, _WHOLE_FUNCTION))
+        caller = code
+        awaited = inner
