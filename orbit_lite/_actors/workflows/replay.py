@@ -343,7 +343,7 @@ class Replay:
         if not row.is_added and not (request and request.future.done()):
             self.now = max(self.now, row.at)
         if row.came:
-            self.loop.cause = Cause(row.came, history.position, history.position)
+            self.loop.cause = Cause(row.came, history.position, history.position, row.by_structure)
         if request is None:
             self.is_cancelled = True
             self.main.cancel()

@@ -251,6 +251,7 @@ class StepRow(_Row):
         is_added: changed code has asked for it before older rows. The earlier code need not.
         began, at: when the workflow asked for it, and when the row was written.
         came: when its outcome came, if that may have waited for the actor or for another outcome; see `branches`.
+        by_structure: set with `came`, except by release 0.3.0, which found cleanup by names; see `bytecode`.
         due: when its time is up, or its next attempt begins; 0: never.
         calls: the actor and method, the digest and the result of each call that failed attempts have made.
         is_applied: it has failed after an effect that another attempt would repeat.
@@ -263,7 +264,7 @@ class StepRow(_Row):
 
     _texts = ("result",)
     _identity = ("data", "values", "program", "uuids", "target", "hint")
-    _place = ("branch", "task", "anchor", "after", "came")
+    _place = ("branch", "task", "anchor", "after", "came", "by_structure")
     _added = (*_identity, *_place, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
     kind: str
@@ -299,6 +300,7 @@ class StepRow(_Row):
     retry: str = ""
     is_spare: bool = False
     came: int = 0
+    by_structure: bool = False
 
     def to_bytes(self) -> bytes:
         """Write the usual fields in one go: each step has two rows."""
