@@ -198,7 +198,8 @@ class StepAttempt:
                 raise
             failure = self._late() if limit.expired() and isinstance(error, builtins.TimeoutError) else error
             self._failed_at = activation.now()
-            await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired()))
+            while not await activation.turn(lambda _: self._save_failure(failure, is_late=limit.expired())):
+                await self._leave_gap()
         else:
             if self._receipt is not None:
                 await activation.save(self._redeem)
@@ -382,7 +383,8 @@ class StepAttempt:
             # A run takes them only between two outcomes, so a line of its steps must leave a gap.
             if not self._owner.has_unread_cancel:
                 return True
-            self._slots.leave_callees()
+            if not self._failed_at:  # a step that has failed holds no slot
+                self._slots.leave_callees()
             await asyncio.sleep(_FOR_CANCEL)
         return False
 
@@ -509,16 +511,19 @@ class StepAttempt:
             _log.exception("`retry_if` of the %s has raised, so the step is not tried again", self._request)
             return False
 
-    async def _save_failure(self, error: BaseException, *, is_late: bool) -> None:
+    async def _save_failure(self, error: BaseException, *, is_late: bool) -> bool:
+        """Save the failure or the next retry, in a turn. Return False if the run must first take earlier news."""
         owner, request, step, now = self._owner, self._request, self._step, self._activation.now()
         self._forget_receipt()
         calls = self._calls if self._made is None else await self._made.to_save()
         if self._row is not None:
             self._row = await self._activation.rows.step(owner.run, self._row.number)
         if (self._row is not None and self._row.status == "completed") or not owner.is_pending(request):
-            return
+            return True
         request.cause, retries = error, step.retries
         self._calls, is_applied = calls or [], calls is None or self._row is not None or isinstance(error, _Unsaved)
+        if not (is_applied or calls) and await owner.let_news_pass(request, self._failed_at):
+            return False
         if is_late and step.timeout is None and step.place is not Place.TURN:
             retries = max(retries, _AFTER_SILENCE)
         if is_passing := self._is_put_off or self._is_passing(error, is_late=is_late):
@@ -530,10 +535,11 @@ class StepAttempt:
         else:
             told = SerializationError(error.message) if isinstance(error, _Unsaved) else error
             self._write(error=texts_of(told), is_applied=is_applied)
-            return
+            return True
         row = self._row = owner.ledger.row_for(request, "retrying")
         row.attempts, row.due = self._number - is_passing, now + pause
         row.problem, row.calls = texts_of(error)[0], self._calls
         self._activation.rows.save_step(owner.run, row, request.row)
         where = quote(str(self._activation.cell.reference)), quote(owner.run.id)
         _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *where, request, pause / 1000, row.problem)
+        return True

@@ -155,6 +155,20 @@ class Execution:
         has_signal = (agenda.waits or agenda.children) and (self._waiting.unread or activation.rows.inbox)
         return bool(has_signal or (agenda.timers and agenda.expired(activation.now())))
 
+    async def let_news_pass(self, request: Request, failed_at: int) -> bool:
+        """Let the run first take what came before a step's failure. Return False if there is nothing. In a turn.
+
+        If that cancels the step, the code gets the cancellation in place of the failure, as under plain asyncio.
+        """
+        if self.activation.workflows.is_draining or not await self._waiting.has_news_before(failed_at):
+            return False
+        stops = self.activation.stops
+        if self._id in stops.inherited:
+            stops.apply_soon(stops.inherited[self._id])
+        self.ledger.settle(request, None)
+        self.poke(CANCEL)
+        return True
+
     def withdraw(self, numbers: set[int]) -> None:
         """Cancel the attempts at the steps of these rows, for a stop that the code cannot get yet."""
         begun = {attempt.outside for attempt in self.under_way}
@@ -422,7 +436,8 @@ class Execution:
                 steps.remove(entry)
                 steps.sort()
                 self._begin_attempt(one)
-                await self._attempts[one]
+                while one in self._attempts and self._id in activation.stops.inherited:
+                    await self._wait(None)
         if not activation.workflows.is_draining and self._id in activation.stops.inherited:
             activation.stops.apply_soon(stop)
 

@@ -48,6 +48,22 @@ class Waiting:
         if signal in (LOOK, RESUME) and self._look != RESUME:
             self._look = signal
 
+    async def has_news_before(self, time: int) -> bool:
+        """Return whether the run has yet to take a stop, a signal or the end of a time that came earlier. In a turn."""
+        activation = self._ledger.activation
+        run = self._ledger.run
+        stop = activation.stops.pending.get(run.id) or activation.stops.inherited.get(run.id)
+        if (stop is not None and stop.came < time) or self.agenda.expired(time - 1):
+            return True
+        if activation.rows.inbox:
+            await activation.distribute()
+        for name in [*self.unread, *self._read]:
+            is_wanted = not self._ledger.replay.is_cancelled if name == CANCEL else self.agenda.taker_of(name)
+            found = await activation.rows.first_signal(run, name) if is_wanted else None
+            if found is not None and (found[1].came or found[1].at) < time:
+                return True
+        return False
+
     async def take_first(self) -> None:
         """Save the one thing that has happened first, if any: a cancellation, a signal, or the end of a time."""
         activation, rows = self._ledger.activation, self._ledger.activation.rows
