@@ -272,8 +272,11 @@ class StepAttempt:
 
     def _write(self, result: str = "", error: tuple[str, str] | None = None, *, is_applied: bool = False) -> None:
         """Write the step's outcome in the running turn, or make it for its receipt."""
-        self._owner.ledger.reserve(self._request)
         row = self._owner.ledger.row_for(self._request, "completed" if error is None else "failed")
+        if self._row is None:
+            self._owner.ledger.reserve(self._request)
+        else:  # a method has had its effect, so it stays ahead of the outcomes that came meanwhile and may cancel it
+            row.number = self._row.number
         row.attempts, row.result = self._number, result
         row.stamp = "" if self._request.form is None else self._request.form.stamp()
         if error is not None:
