@@ -23,7 +23,7 @@ import dis
 from collections.abc import Iterator
 from functools import lru_cache
 from types import CodeType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from orbit_lite._values.methods import disassemble
 
@@ -77,11 +77,15 @@ class _ControlFlow:
     """
 
     def __init__(self, code: CodeType) -> None:
-        self.instructions = list(disassemble(code))
-        self._operations = [instruction.opname for instruction in self.instructions]
+        self.instructions: list[Any] = []
+        index_at: dict[int, int] = {}
+        for instruction in disassemble(code):
+            index_at[instruction.offset] = len(self.instructions)
+            if instruction.opname != "EXTENDED_ARG":  # it is only a prefix of the next instruction
+                self.instructions.append(instruction)
+        self._operations: list[str] = [instruction.opname for instruction in self.instructions]
         self._jumps: dict[int, int] = {}
         self._handlers: dict[int, int] = {}
-        index_at = {instruction.offset: index for index, instruction in enumerate(self.instructions)}
         for index, instruction in enumerate(self.instructions):
             if instruction.opname in _JUMPS:
                 targets = self._handlers if instruction.opname.startswith("SETUP") else self._jumps
@@ -129,10 +133,7 @@ class _ControlFlow:
 
     def _skips_clause(self, jump: int) -> bool:
         """Return whether a jump leads from an `except` clause that does not match to the next one."""
-        previous = jump - 1
-        while self._operations[previous] == "EXTENDED_ARG":
-            previous -= 1
-        return self._operations[jump] == "JUMP_IF_NOT_EXC_MATCH" or self._operations[previous] == "CHECK_EXC_MATCH"
+        return self._operations[jump] == "JUMP_IF_NOT_EXC_MATCH" or self._operations[jump - 1] == "CHECK_EXC_MATCH"
 
     def _block_at(self, start: int) -> Block:
         """Return a bare `except` block, which first drops the exception, or else a `finally` block."""
@@ -141,7 +142,7 @@ class _ControlFlow:
 
     def _block_of_clause(self, match: int) -> Block:
         """Return the block that runs if the exception matches."""
-        jump = min(index for index in self._jumps if index >= match)
+        jump = next(index for index in range(match, len(self.instructions)) if index in self._jumps)
         return Block(match, is_cleanup=self._ends_in_raise(jump + 1), was_cleanup=self._names_cancellation(match))
 
     def _ends_in_raise(self, start: int) -> bool:
@@ -165,8 +166,9 @@ class _ControlFlow:
 
     def _names_cancellation(self, match: int) -> bool:
         """Return whether release 0.3.0 has taken a clause for cleanup. Its runs must replay as they ran."""
-        for instruction in reversed(self.instructions[:match]):
-            if not instruction.opname.startswith(("LOAD", "BUILD", "EXTENDED")):
+        for index in reversed(range(match)):
+            instruction = self.instructions[index]
+            if not instruction.opname.startswith(("LOAD", "BUILD")):
                 break
             if instruction.argval in ("BaseException", "CancelledError"):
                 return True

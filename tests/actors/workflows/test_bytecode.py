@@ -5,7 +5,7 @@ import warnings
 from itertools import cycle
 from textwrap import indent
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from orbit_lite._actors.workflows.bytecode import cleanup_lines
@@ -66,6 +66,7 @@ def in_bytecode(function, is_cleanup):
 
 
 @given(blocks([*LEAVES, "if a: return b"], FORMS) | blocks(LEAVES, [*FORMS, GROUPS]))
+@example("try:\n await a\nexcept:\n async for b in a:\n" + "  await a\n" * 50 + " raise")  # a long jump
 def test_all_pythons_find_the_same_blocks(body):
     source = f"async def flow():\n{indent(body, ' ')}\n await a"
     scope = {}
