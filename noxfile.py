@@ -55,6 +55,7 @@ PYPY = (
     "actors/workflows/test_late_cancels.py",
     "actors/workflows/test_pythons.py",
     "actors/workflows/test_replay.py",
+    "actors/workflows/test_spellings.py::test_a_retry_loop_does_not_delay_it",
     "actors/workflows/test_waiting.py",
     "release/test_shop.py::test_runs_go_on_under_pypy",
     "node/test_node.py",
