@@ -11,10 +11,9 @@ from hypothesis import strategies as st
 from orbit_lite._actors.workflows.bytecode import cleanup_lines
 
 CLAUSES = ["except KeyError", "except (OSError, asyncio.CancelledError) as e", "except BaseException"]
-CLAUSES += ["except a.b(c or d)"]
 FORMS = [["try", "finally"], ["try", CLAUSES[0], "except"], ["try", *CLAUSES, "else", "finally"], ["if a", "else"]]
 FORMS += [["async with a"], ["with a"], ["async for b in a"], ["for b in a", "else"], ["while await a"]]
-FORMS += [["try", "except"]]
+FORMS += [["try", "except"], ["try", "except a.b(c or d)"]]
 GROUPS = ["try", "except* KeyError", "except* BaseException", "except* OSError"]
 LEAVES = ["await a", "await a(\n1)", "if a: raise b", f"await a({'b, ' * 70})"]
 
