@@ -5,7 +5,8 @@ The default is the last of `RELEASES`. Its own code runs, from git's history. Th
 
 files.tar.xz   data directories, backups, certificates and a cluster file: see releases/writing.py
 postgres.sql   a dump of the schema with the state of actors
-shop.tar.xz    collections, indexes, events and runs: in data directories, backups, an export and a schema's dump
+shop.tar.xz    collections, indexes, events, runs, queues and schedules: in data directories, backups, an export and a
+               schema's dump
 etcd.json      the keys of the directory in etcd
 messages.json  an example of every message
 """

@@ -448,17 +448,23 @@ def check(folder: Path, pages: list[str]) -> list[str]:
     ]
 
 
+def programs_of(page: Path) -> str:
+    """Return a page's blocks, except those that need the source. Return "" if it has no Python."""
+    parts = re.findall(r"^```.*?^```$|^<!-- [^\n]* -->$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
+    if not any(part.startswith("```python") for part in parts):
+        return ""
+    kept = (part for part in parts if not re.search(r"^```text$|pip install|\./scripts/", part, re.MULTILINE))
+    return "\n\n".join(kept) + "\n"
+
+
 def keep_programs(root: Path, folder: Path) -> None:
-    """Copy the examples and the pages' programs, for tests/docs, except blocks that need the source."""
+    """Copy the examples and the pages' programs, for tests/docs."""
     for page in page_files(root):
-        parts = re.findall(
-            r"^```.*?^```$|^<!-- [^\n]* -->$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL
-        )
-        if any(part.startswith("```python") for part in parts):
-            kept = (part for part in parts if not re.search(r"^```text$|pip install|\./scripts/", part, re.MULTILINE))
+        programs = programs_of(page)
+        if programs:
             folder.mkdir(parents=True, exist_ok=True)
             name = "-".join(page.relative_to(root).parts).removeprefix("docs-")
-            (folder / name).write_text("\n\n".join(kept) + "\n", encoding="utf-8")
+            (folder / name).write_text(programs, encoding="utf-8")
     for example in (root / "docs/examples").glob("*.py"):
         (folder / "examples").mkdir(parents=True, exist_ok=True)
         (folder / "examples" / example.name).write_bytes(example.read_bytes())

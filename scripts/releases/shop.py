@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Annotated, Any
@@ -81,7 +82,7 @@ async def stock(node: Any) -> None:
     await node.actor(Till, "notes").label("cursor", cursor)
 
 
-async def load(client: Any, name: str) -> None:
+async def load(client: Any, name: str, *more_steps: Callable[[int], Awaitable[None]]) -> None:
     """Use the actors whose keys begin with `name`, and check that each has what was acknowledged, exactly once."""
     rung: dict[str, list[Entry]] = {}
     runs: dict[int, Any] = {}
@@ -109,7 +110,7 @@ async def load(client: Any, name: str) -> None:
             await finish(number // 2)
 
     async with client.events(client.actor(Till, name)) as subscription:
-        await repeat(collection, event, query, run, pause=0.4)
+        await repeat(collection, event, query, run, *more_steps, pause=0.4)
     await asyncio.gather(*map(finish, list(runs)))
     for key, entries in rung.items():
         expect((await client.actor(Till, key).show())[0], entries)

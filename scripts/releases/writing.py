@@ -17,6 +17,7 @@ from pathlib import Path
 from subprocess import PIPE, STDOUT
 from typing import Any
 
+import orbit_lite
 from orbit_lite import AddressableReference, NodeId, OrbitNode
 from orbit_lite.node import NodeConfig
 from orbit_lite.raft import RaftConfig
@@ -123,6 +124,10 @@ async def begin_runs(node: Any) -> None:
     from releases import runs, shop  # noqa: PLC0415  # as above
 
     await runs.begin(node)
+    if hasattr(orbit_lite, "Queue"):
+        from releases import depot  # noqa: PLC0415  # releases before 0.3.0 cannot import it
+
+        await depot.begin(node)
     for name, key in runs.outside.keys.items():
         await node.actor(shop.Till, "notes").label(name, key)
 

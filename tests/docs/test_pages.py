@@ -47,6 +47,7 @@ import click
 import pytest
 
 from orbit_lite.cli.main import cli
+from surface import programs_of
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -83,9 +84,19 @@ def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.Fixture
     follow(page, reader, request)
 
 
+def distinct_released_pages() -> Iterator[Path]:
+    """Yield the recorded pages, except those whose blocks run anyway: on today's page, or for another release."""
+    seen = {programs_of(page) for page in PAGES}
+    for page in RELEASED:
+        programs = page.read_text(encoding="utf-8")
+        if programs not in seen:
+            seen.add(programs)
+            yield page
+
+
 @pytest.mark.released
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("page", RELEASED, ids=lambda page: f"{page.parent.name}/{page.name}")
+@pytest.mark.parametrize("page", list(distinct_released_pages()), ids=lambda page: f"{page.parent.name}/{page.name}")
 def test_the_programs_of_a_release_still_run(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     warnings.filterwarnings("ignore", ".* is deprecated: ", DeprecationWarning)
     follow(page, reader, request)

@@ -8,6 +8,8 @@ import pytest
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
 from orbit_lite.cli.main import main
 from orbit_lite.errors import CommitRefused, ConfigurationError
+from orbit_lite.model._formats import RECEIPTS_TAG
+from orbit_lite.node._local import IDS_TAG
 from orbit_lite.raft import RaftConfig
 from releases.bank import Account, Pages
 from releases.diary import Diary
@@ -90,9 +92,28 @@ async def test_one_member_with_the_setting_holds_the_others_back(store, tmp_path
             await free.actor(Diary, 1).write("row")
 
 
+@pytest.mark.parametrize(("release", "is_allowed"), [("0.2.0", False), ("0.3.0", True)])
+async def test_the_formats_of_0_3_0_are_held_back_only_for_earlier_releases(release, is_allowed, tmp_path):
+    folder = tmp_path / "node"
+    export = tmp_path / "export.jsonl"
+    async with held_at(release, data_dir=folder, new_cluster=True, secure=True) as node:
+        for _ in range(3):
+            await node.actor(Account, 1).book(Decimal(1))
+        options = ["--endpoint", node.url, "--cluster-file", str(folder / "cluster.pem")]
+        await asyncio.to_thread(main, ["actors", "export", str(export), *options])
+        tags = node.info.capabilities.tags
+    found = {
+        "ids": IDS_TAG in tags,
+        "receipts": RECEIPTS_TAG in tags,
+        "stamps": '"stamp"' in export.read_text(encoding="utf-8"),
+        "entries": any(b"actors.v4" in file.read_bytes() for file in (folder / "raft").iterdir()),
+    }
+    assert found == dict.fromkeys(found, is_allowed)
+
+
 @pytest.mark.parametrize("value", ["0.2", "c440b405", "9.0.0", 2])
 def test_a_value_that_is_no_release_is_refused_with_the_list_of_releases(value):
-    with pytest.raises(ConfigurationError, match=r"compatible_with.*one of 0\.1\.0, 0\.2\.0"):
+    with pytest.raises(ConfigurationError, match=r"compatible_with.*one of 0\.1\.0, 0\.2\.0, 0\.3\.0"):
         held_at(value)
 
 

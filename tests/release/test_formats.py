@@ -11,13 +11,10 @@ from hashlib import blake2b
 import pytest
 
 from orbit_lite import NodeId, OrbitNode
-from orbit_lite._values.record import split_stamp
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import LiteCommand, LogEntry
-from orbit_lite.model._formats import RECEIPTS_TAG
-from orbit_lite.node._local import IDS_TAG
 from orbit_lite.raft import Configuration, SnapshotMeta
 from orbit_lite.raft.machines import Machines
 from orbit_lite.records import RecordsMachine
@@ -30,8 +27,6 @@ from record_version import record_etcd, record_postgres, run
 from releases import EARLIER, RELEASES
 
 LAST = RELEASES[-1]
-#: Tags of members that the last release lacks. It keeps any tag, and ignores these.
-NEW_TAGS = (IDS_TAG, RECEIPTS_TAG)
 ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored format' in docs/contributing/releasing.md"
 
 # ---------------------------------------------------------------- what is written
@@ -40,9 +35,7 @@ ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored fo
 def shape(value):
     """Return a JSON value without its content: the names of fields, and the types."""
     if isinstance(value, dict):
-        return {
-            name: field if name == "format" else shape(field) for name, field in value.items() if name not in NEW_TAGS
-        }
+        return {name: field if name == "format" else shape(field) for name, field in value.items()}
     if isinstance(value, list):
         return sorted({json.dumps(shape(item), sort_keys=True) for item in value})
     return type(value).__name__
@@ -88,10 +81,7 @@ def formats(files):
         "snapshot": (snapshot[:5], pieces(snapshot)),
         "records": tables(records),
         "head of the records": shape(head | {"authors": list(head["authors"].values())}),
-        "states": [  # a stamp is the only difference, and a JSON parser does not see it
-            (actor, split_stamp(state)[0], state[:1] == b"{" and json.loads(state))
-            for actor, state in query(records, "SELECT actor, state FROM records ORDER BY actor")
-        ],
+        "states": query(records, "SELECT actor, state FROM records ORDER BY actor"),
         "name": json.loads((files / "bank/identity.json").read_bytes()),
         "backup": (line, shape(json.loads(backup[8 : 8 + int.from_bytes(backup[:8])]))),
         **{
@@ -107,8 +97,6 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     run(None, today, "writing", "bank")
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
-    wanted["snapshot"][1][3, b"actors.v4"] = b""  # packed entries
-    wanted["log"][0], wanted["files"] = [(3,)], sorted([*wanted["files"], "bank/raft/tail"])  # they come with those
     assert found == wanted, ADVICE
 
 

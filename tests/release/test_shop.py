@@ -1,19 +1,28 @@
 """This version goes on with the collections, indexes, events and runs of each release, wherever it saved them."""
 
+import asyncio
+import sqlite3
+import subprocess
 import sys
 import uuid
+from contextlib import closing
 from decimal import Decimal
 
 import pytest
 
 from orbit_lite import IdempotencyKeyReused, OrbitClient, OrbitNode, UniqueViolation, WorkflowCancelled
+from orbit_lite.storage._tail import read_tail
+from orbit_lite.storage.rows import load_command
+from orbit_lite.testing.postgres import find_postgres
 from record_version import SCHEMA
 from releases import RELEASES, runs
 from releases.bank import DAY, Account, Entry
+from releases.depot import Calendar, Depot
 from releases.kinds import Collector
 from releases.runs import STATUSES, Declined, Flow, run_of
 from releases.shop import Order, Sale, Till, entry, events
 from releases.writing import command
+from tests.release import depot_checks
 from tests.release.test_earlier import check_accounts
 
 #: ":old" marks what the release did and saved, and ":new" what is left to do.
@@ -51,19 +60,31 @@ EFFECTS = [
 ]
 #: Their time has come, so they need no signal.
 DUE = ("sleeps", "overdue_signal", "gathers", "overdue_limit", "children", "retries", "interrupted")
+#: Their recordings also have the runs of `releases.depot`.
+WITH_DEPOT = RELEASES[3:]
 
 
 @pytest.fixture(params=RELEASES[2:])
-def files(request, files_of, monkeypatch):
+def commit(request):
+    return request.param
+
+
+@pytest.fixture
+def files(commit, files_of, monkeypatch):
     monkeypatch.setattr(runs, "outside", runs.Outside())
-    return files_of(request.param, "shop")
+    return files_of(commit, "shop")
 
 
-def shop_node(**settings):
-    return OrbitNode(node_id="one", port=0, actors=[Account, Collector, Order, Till, Flow], **settings)
+def shop_node(commit, *, has_schedules=True, **settings):
+    actors = [Account, Collector, Order, Till, Flow]
+    if commit in WITH_DEPOT:
+        actors += [Depot, depot_checks.Tariff]
+        if has_schedules:
+            actors.append(Calendar)
+    return OrbitNode(node_id="one", port=0, actors=actors, **settings)
 
 
-async def check_runs(caller):
+async def check_runs(caller, commit):
     assert {name: await run_of(caller, name).result(30) for name in DUE} == {name: RESULTS[name] for name in DUE}
     for name in ("paused", "completed", "failed", "cancelled"):
         assert await run_of(caller, name).status() == name
@@ -80,10 +101,14 @@ async def check_runs(caller):
     again = await caller.launch(caller.actor(Flow, "completed").completed, id="run")
     assert await again.result(30) == ["all:old"]
 
-    assert sorted(runs.outside.effects) == sorted(EFFECTS)
+    effects = list(EFFECTS)
+    if commit in WITH_DEPOT:
+        await depot_checks.check_all(caller)
+        effects += depot_checks.EFFECTS
+    assert sorted(runs.outside.effects) == sorted(effects)
     assert [(await caller.actor(Account, name).show()).balance for name in ("erin", "fred")] == [14, 6]
     _, notes = await caller.actor(Till, "notes").show()
-    assert runs.outside.keys == {name: notes[name] for name in ("flaky", "stuck")}
+    assert runs.outside.keys == {name: key for name, key in notes.items() if name != "cursor"}
 
 
 async def check_rows(caller):
@@ -100,47 +125,63 @@ async def check_rows(caller):
         await caller.actor(Order, "c").place("cy", 1, "2020-2")
 
 
-async def check_all(caller):
+async def check_all(caller, commit):
     assert await caller.actor(Till, "main", idempotency_key="ring-2").ring(2) == 1
     with pytest.raises(IdempotencyKeyReused):
         await caller.actor(Till, "main", idempotency_key="ring-2").ring(9)
     await check_accounts(caller)
     await check_rows(caller)
-    await check_runs(caller)
+    await check_runs(caller, commit)
 
 
 @pytest.mark.skipif(sys.implementation.name == "cpython", reason="the next test includes it")
-async def test_runs_go_on_under_pypy(files):
-    async with shop_node(data_dir=files / "lone") as node:
-        await check_runs(node)
+async def test_runs_go_on_under_pypy(commit, files):
+    async with shop_node(commit, data_dir=files / "lone") as node:
+        await check_runs(node, commit)
 
 
-async def test_a_lone_node_goes_on(files):
-    async with shop_node(data_dir=files / "lone") as node:
-        await check_all(node)
+@pytest.mark.parametrize("commit", WITH_DEPOT)
+def test_the_recorded_log_has_packed_entries_that_only_its_tail_holds(files):
+    with closing(sqlite3.connect(files / "shop/raft/raft.db")) as log:
+        [(state,)] = log.execute("SELECT body FROM state")
+    _, entries = read_tail(files / "shop/raft/tail", state)
+    commands = [load_command(stored) for _, _, _, stored, _ in entries]
+    assert any(found.kind == "actors" and found.data[0] == 4 for found in commands)
+
+
+async def test_a_lone_node_goes_on(commit, files):
+    async with shop_node(commit, data_dir=files / "lone") as node:
+        await check_all(node, commit)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("source", ["shop", "shop.backup", "shop.backups"])
-async def test_a_cluster_goes_on_from_its_folder_or_a_backup_and_clients_keep_their_files(source, files):
+async def test_a_cluster_goes_on_from_its_folder_or_a_backup_and_clients_keep_their_files(source, commit, files):
     folder = files / source
     if source != "shop":
         folder = files / "restored"
         await command("restore", str(files / source), f"--passphrase-file={files}/passphrase", f"--data-dir={folder}")
-    async with shop_node(data_dir=folder) as node, OrbitClient(node.url, cluster_file=files / "client.pem") as client:
-        await check_all(client)
+    async with (
+        shop_node(commit, data_dir=folder) as node,
+        OrbitClient(node.url, cluster_file=files / "client.pem") as client,
+    ):
+        await check_all(client, commit)
 
 
 @pytest.mark.slow
-async def test_an_export_goes_on_in_a_new_cluster(files):
-    async with shop_node(data_dir=files / "new") as node:
+async def test_an_export_goes_on_in_a_new_cluster(commit, files):
+    async with shop_node(commit, has_schedules=False, data_dir=files / "new") as node:
         await command("actors", "import", str(files / "shop.jsonl"), "--endpoint", node.url)
+        if commit in WITH_DEPOT:
+            node.register(Calendar)  # before the import, its schedules would have saved rows of their own
         await check_rows(node)
-        await check_runs(node)
+        await check_runs(node, commit)
 
 
-async def test_a_postgresql_schema_goes_on(files, postgres):
+async def test_a_postgresql_schema_goes_on(commit, files, postgres):
     schema = f"test_{uuid.uuid4().hex}"
-    postgres.sql((files / "postgres.sql").read_text(encoding="utf-8").replace(SCHEMA, schema))
-    async with shop_node(state=f"{postgres.url}?schema={schema}") as node:
-        await check_all(node)
+    dump = (files / "postgres.sql").read_text(encoding="utf-8").replace(SCHEMA, schema)
+    psql = [f"{find_postgres()}/psql", "-Xq", "--single-transaction", "--set=ON_ERROR_STOP=1", "--file=-", postgres.url]
+    await asyncio.to_thread(subprocess.run, psql, input=dump.encode(), check=True)  # it is too long for an argument
+    async with shop_node(commit, state=f"{postgres.url}?schema={schema}") as node:
+        await check_all(node, commit)

@@ -338,9 +338,14 @@ def places(request, cluster, etcd_url):
 @pytest.mark.parametrize("commit", RELEASES[2:])
 async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit, places, code_of, cluster):
     held = {"ORBIT_COMPATIBLE_WITH": VERSIONS[commit]}
+    has_queues = commit in RELEASES[3:]
+    load = "releases.couriers" if has_queues else "releases.shop"
+    kinds = 5 if has_queues else 4
+    actors = [f"--actors={module}" for module in sorted({"releases.shop", load})]
 
     async def start(name, code):
-        serve(cluster, name, code, "--actors", "releases.shop", *places[name], **held)
+        variables = held if code is NEW or commit == "dac528ec" else {}  # later releases refuse their own number
+        serve(cluster, name, code, *actors, *places[name], **variables)
         await cluster.ready(name)
 
     async def all_vote():
@@ -353,20 +358,20 @@ async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit,
     await asyncio.gather(*(start(name, old) for name in cluster.ports))
     if "--new-cluster" in places["n1"]:
         await cluster.until("all nodes vote", all_vote)
-    cluster.start_clients(old, "releases.shop")
-    await cluster.progress(kinds=4, calls=6)
+    cluster.start_clients(old, load)
+    await cluster.progress(kinds, calls=6)
     for code in (NEW, old):
         for name in cluster.ports:
             await cluster.stop(name)
             await start(name, code)
-            await cluster.progress(kinds=4, calls=2)
-    if "--new-cluster" in places["n1"]:  # now for good: the entries change their form under load
+            await cluster.progress(kinds, calls=2)
+    if "--new-cluster" in places["n1"]:  # now for good: the entries of 0.2.0 change their form under load
         held.clear()
         for name in cluster.ports:
             await cluster.stop(name)
             await start(name, NEW)
         await cluster.until("entries are packed", is_packed)
-        await cluster.progress(kinds=4, calls=4)
+        await cluster.progress(kinds, calls=4)
     await cluster.finish()
 
 

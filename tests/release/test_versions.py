@@ -29,7 +29,7 @@ from orbit_lite.storage._data_dir import _FORMAT as IDENTITY
 from orbit_lite.storage.database import VERSION as LOG
 from releases import VERSIONS
 
-TODAY = {
+CONSTANTS = {
     "archive": ARCHIVE,
     "backup": BACKUP,
     "certificates": CERTIFICATES,
@@ -50,6 +50,9 @@ TODAY = {
     "schema": SCHEMA,
     "snapshot": SNAPSHOT,
 }
+#: These formats store no number. Their writers only ask `allowed_version`.
+UNNUMBERED = {"ids": 2, "stamps": 2, "steps": 2}
+TODAY = CONSTANTS | UNNUMBERED
 #: The first release shares its number with the second.
 NUMBERS = list(VERSIONS.values())[1:]
 
@@ -64,7 +67,9 @@ def test_the_table_has_every_release_and_every_format():
     assert {name for row in RELEASED.values() for name in row} <= TODAY.keys()
     source = "".join(file.read_text(encoding="utf-8") for file in Path(orbit_lite.__file__).parent.rglob("*.py"))
     constants = re.findall(r"^(?!_NEW_)\w*(?:VERSION|FORMAT)(?:: \w+)? = \d+$", source, re.MULTILINE)
-    assert len(constants) == len(TODAY), "add the new format to TODAY"
+    assert len(constants) == len(CONSTANTS), "add the new format to CONSTANTS"
+    asked = {(name, int(version)) for name, version in re.findall(r'allowed_version\("(\w+)", (\d+)', source)}
+    assert [name for name, version in asked if version > TODAY.get(name, 0)] == [], "add it to UNNUMBERED"
 
 
 @pytest.mark.parametrize("name", TODAY)
