@@ -316,9 +316,10 @@ def released(session: nox.Session) -> None:
 
 @nox.session
 def upgrade(session: nox.Session) -> None:
-    """Upgrade real clusters of every release node by node under load, and roll nodes back. Needs git's history."""
-    session.install(".[testing]", *groups("test", "releases"))
-    session.run("pytest", "-m", "upgrade", "tests/release/test_upgrade.py", *session.posargs)
+    """Roll clusters of every release up and back under load, and finish its programs' runs. Needs git's history."""
+    session.install(".[testing]", *groups("test", "peers", "releases"))
+    files = ("tests/release/test_upgrade.py", "tests/release/test_libraries.py")
+    session.run("pytest", "-m", "upgrade", *files, *session.posargs)
 
 
 @nox.session
