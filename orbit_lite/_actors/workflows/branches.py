@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from orbit_lite._actors.workflows.cleanup import cleanup_blocks
+from orbit_lite._actors.workflows.identity.objects import layout_of
 from orbit_lite._runtime.internals import awaited_by, gathered_by
-from orbit_lite._values.fields import is_record
 
 #: How much of a task's arguments its label covers, since each of many tasks may get one large value.
 _DEPTH, _MOST_PARTS, _LONGEST_TEXT = 2, 16, 512
@@ -59,18 +59,19 @@ class Branch:
 
 def _given(value: Any, depth: int) -> object:
     """Return the first texts and numbers in a value, or a coroutine's name and arguments."""
-    if isinstance(value, str | int | UUID | Enum | date):
-        return value[:_LONGEST_TEXT] if isinstance(value, str) else value
+    cls = type(value)  # `isinstance` would ask the object, which may be a lazy proxy
+    if issubclass(cls, str | int | UUID | Enum | date):
+        return value[:_LONGEST_TEXT] if issubclass(cls, str) else value
     parts: Iterable[object] = ()
     if type(value) is CoroutineType and value.cr_frame is not None:
         code, depth = value.cr_code, depth + (value.cr_code is asyncio.wait_for.__code__)
         names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
         parts = code.co_name, *map(value.cr_frame.f_locals.get, names)
-    elif isinstance(value, list | tuple | dict):
-        parts = value.values() if isinstance(value, dict) else value
-    elif is_record(type(value)):
-        slots = (getattr(value, name, None) for name in getattr(value, "__slots__", ()))
-        parts = vars(value).values() if hasattr(value, "__dict__") else slots
+    elif issubclass(cls, list | tuple | dict):
+        parts = value.values() if issubclass(cls, dict) else value
+    elif (layout := layout_of(value)) is not None:
+        attributes = layout.attributes_of(value)
+        parts = attributes.values() if layout.has_dict else map(attributes.get, cls.__slots__)
     return [_given(part, depth - 1) for part in islice(parts, _MOST_PARTS if depth else 0)]
 
 
@@ -107,14 +108,13 @@ class Task(asyncio.Task[Any]):
     """number: its hash, so that a set of tasks has one order in all replays.
 
     Attributes:
-        step: the future of its last step. origin: the `place_in_code` that has created it.
+        step: the future of its last step.
         survived: how many of its cancellations it has caught, to wait on.
         is_helper: its parent has started it while cleaning up.
         born: the run's time when it was created. deferred: they stay if it ends first.
     """
 
     step: asyncio.Future[Any] | None = None
-    origin: tuple[Any, ...] = ()
     deferred: tuple[Deferred, ...] = ()
     survived = depth = born = 0
     is_shielded = was_ended = False

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
-from typing import Any
+from typing import Any, NamedTuple
 
 from orbit_lite._actors.raised import CLASSES, saved_name, subclasses_of
 from orbit_lite._runtime.program import variables_of
@@ -26,19 +26,31 @@ class ClassMoved(Exception):
         )
 
 
+class Reader(NamedTuple):
+    """The code that gets a saved exception.
+
+    Attributes:
+        module: that of its workflow. It stands for `__main__` where a script is imported, as by `actors check`.
+        is_same_program: there has surely been no deploy since the exception was saved.
+    """
+
+    module: str
+    is_same_program: bool
+
+
 def importable_names(cls: type) -> list[str]:
     """Return the names of a class and its bases that their modules have, unlike classes that a function creates."""
     bases = [base for base in cls.__mro__ if base.__module__ != "builtins"]
     return [base.__qualname__ for base in bases if _look_up(base.__module__, base.__qualname__) is base]
 
 
-def locate_classes(attributes: dict[str, Any], importable: list[str] | None, *, is_same_program: bool) -> str:
+def locate_classes(attributes: dict[str, Any], importable: list[str] | None, reader: Reader) -> str:
     """Put the present name of an exception's class into its saved attributes. Raises ClassMoved.
 
     Args:
         attributes: as `write_exception` has them.
         importable: its `importable_names` when it was saved; None for releases up to 0.3.0.
-        is_same_program: there has surely been no deploy since then.
+        reader: the code that gets it.
 
     Returns:
         The name of the exception's own class, if its module has that class.
@@ -48,6 +60,8 @@ def locate_classes(attributes: dict[str, Any], importable: list[str] | None, *, 
         if module.partition(".")[0] == "orbit_lite":  # see `saved_name`
             break
         found = _look_up(module, name)
+        if found is None and module == "__main__":
+            found = _look_up(reader.module, name)
         if found is not None:
             classes[index] = saved_name(found)  # the saved name may be an alias by now
             return found.__name__ if index == 0 else ""
@@ -60,7 +74,7 @@ def locate_classes(attributes: dict[str, Any], importable: list[str] | None, *, 
         homes = {cls.__module__ for cls in subclasses_of(Exception) if _is_namesake(cls, name, classes[index + 1 :])}
         if module in homes:
             break
-        if homes and not is_same_program:
+        if homes and not reader.is_same_program:
             raise ClassMoved(module, name)
     return ""
 

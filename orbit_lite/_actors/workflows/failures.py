@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 from orbit_lite._actors.raised import Cut, read_exception, values_of, write_exception
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.exception_classes import importable_names, locate_classes
+from orbit_lite._actors.workflows.exception_classes import Reader, importable_names, locate_classes
 from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite.errors import quote
 
@@ -90,35 +90,32 @@ def _written(error: Exception, outer: tuple[int, ...]) -> Any:
     return saved
 
 
-def exception_in(row: StepRow, program: str) -> BaseException:
-    """Return the exception of a failed step, for the program with this digest. Raises ClassMoved."""
+def exception_in(row: StepRow, reader: Reader) -> BaseException:
+    """Return the exception of a failed step. Raises ClassMoved."""
     saved = json.loads(row.error or '["",[],{}]')
-    is_same_program = row.program == program
     if _MORE in saved[2]:
-        error = _read(saved, is_same_program)
+        error = _read(saved, reader)
     else:  # as release 0.2.0 has shown it
-        locate_classes(saved[2], None, is_same_program=False)
+        locate_classes(saved[2], None, reader)
         error = read_exception(json.dumps(saved), [Exception]) or Exception(row.problem)
         if row.problem.partition(":")[0] != type(error).__name__:
             object.__setattr__(error, "args", (row.problem,))
     return RuntimeError(row.problem) if isinstance(error, StopIteration) else error
 
 
-def _read(saved: Any, is_same_program: bool) -> Any:
+def _read(saved: Any, reader: Reader) -> Any:
     more = saved[2].pop(_MORE)
     name, text, parts = more["class"], more["text"], more["parts"]
-    renamed = locate_classes(saved[2], more.get("importable"), is_same_program=is_same_program)
+    renamed = locate_classes(saved[2], more.get("importable"), reader)
     name = renamed or name
     error: Any = read_exception(json.dumps(saved), [Exception]) or Exception()
     if more["members"] and all(isinstance(one, list) for one in more["members"]):
-        error = ExceptionGroup(
-            saved[2].get("message", text), [_read(member, is_same_program) for member in more["members"]]
-        )
+        error = ExceptionGroup(saved[2].get("message", text), [_read(member, reader) for member in more["members"]])
     elif name != type(error).__name__:  # to a base class, the args mean nothing
         object.__setattr__(error, "args", (text := f"{name}: {text}".removesuffix(": "),))
     for key, part in parts.items():
         label = f"{name}.args[{key}]" if key.isdigit() else f"{name}.{key}"
-        value = _read(part, is_same_program) if isinstance(part, list) else _Unsaved(label, part)
+        value = _read(part, reader) if isinstance(part, list) else _Unsaved(label, part)
         if not key.isdigit():
             with suppress(AttributeError):  # it is read-only
                 object.__setattr__(error, key, value)

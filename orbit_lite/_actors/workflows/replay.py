@@ -26,7 +26,7 @@ from orbit_lite._actors.queues.declaring import queue_of
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.branches import Branch, Cause
 from orbit_lite._actors.workflows.defaults import call_with
-from orbit_lite._actors.workflows.exception_classes import ClassMoved
+from orbit_lite._actors.workflows.exception_classes import ClassMoved, Reader
 from orbit_lite._actors.workflows.failures import Onsets, exception_in
 from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, History, Request, is_nested, named
 from orbit_lite._actors.workflows.identity.comparison import Comparison
@@ -433,8 +433,9 @@ class Replay:
     def _resolve(self, request: Request, row: StepRow) -> None:
         if row.status == "failed":
             # Also the first time: the code must not see more of the exception than a replay will.
+            reader = Reader(self.method.function.__module__, row.program == self.history.program)
             try:
-                failure = exception_in(row, self.history.program)
+                failure = exception_in(row, reader)
             except ClassMoved as moved:
                 self.misfit = f"the {request} has raised {moved}"
                 return

@@ -107,3 +107,14 @@ async def test_a_class_that_only_the_step_knows_pauses_no_run(node, modules, ori
     await node.deploy()
     assert await run.result("1h") == "cancel"
     assert ("old_cards" in sys.modules) == (origin == "created")
+
+
+@virtual_time
+async def test_a_check_finds_the_classes_of_a_script_in_the_module_of_its_workflow(node, modules, monkeypatch):
+    modules.caught = type("Declined", (Exception,), {"__module__": "__main__"})
+    monkeypatch.setattr(sys.modules["__main__"], "Declined", modules.caught, raising=False)
+    run = await start(node, modules, modules.caught())
+    monkeypatch.delattr(sys.modules["__main__"], "Declined")
+    modules.caught = node.Declined
+    assert await findings_for(node) == []
+    assert await run.result("1h") == "remind"
