@@ -19,6 +19,10 @@ RELEASED: Mapping[str, Mapping[str, int]] = {
 
 #: The tag of a member that finds the receipts of steps. Release 0.2.0 would run such a step again.
 RECEIPTS_TAG = "orbit-lite.receipts"
+#: The version of the rows of steps, and the tag of a member that replays them. 3: the slots of calls in queues, and
+#: cleanup that is found by its structure. Release 0.3.0 would pause such a run.
+STEPS_VERSION = 3
+STEPS_TAG = "orbit-lite.steps"
 
 
 def allowed_version(name: str, newest: int, release: str | None) -> int:

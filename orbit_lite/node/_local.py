@@ -16,7 +16,7 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
-from orbit_lite.model._formats import RECEIPTS_TAG, allowed_version
+from orbit_lite.model._formats import RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool
@@ -92,8 +92,11 @@ class LocalNode:
         schema = allowed_version("schema", 2, self.config.compatible_with)
         if self.config.state is not None and schema > 1:  # release 0.2.0 takes any value for 2
             tags[ROWS_TAG] = str(schema)
-        if allowed_version("steps", 2, self.config.compatible_with) > 1:
+        steps = allowed_version("steps", STEPS_VERSION, self.config.compatible_with)
+        if steps > 1:
             tags[RECEIPTS_TAG] = "1"
+        if steps > 2:
+            tags[STEPS_TAG] = str(steps)
         if self._url.startswith("https:") and allowed_version("ids", 2, self.config.compatible_with) > 1:
             tags[IDS_TAG] = "2"
         tags |= schedule_tags(self.registry._schedules)

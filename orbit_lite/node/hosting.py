@@ -18,7 +18,7 @@ from orbit_lite._admin.status.diagnosis import judge_attempt
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import Homes, NodeId, NodeView, Records
-from orbit_lite.model._formats import RECEIPTS_TAG, allowed_version
+from orbit_lite.model._formats import RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node._launchers import KnownLaunchers
@@ -112,10 +112,13 @@ class Hosting:
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
         runs = actors._workflows.observer = Telemetry(config.trace_ratio)
-        if allowed_version("steps", 2, config.compatible_with) > 1:
-            actors._workflows.has_receipts = lambda: all(
-                RECEIPTS_TAG in view.node.capabilities.tags for view in members() if view.reachable
-            )
+
+        def all_have(tag: str) -> bool:
+            return all(tag in view.node.capabilities.tags for view in members() if view.reachable)
+
+        steps = allowed_version("steps", STEPS_VERSION, config.compatible_with)
+        actors._workflows.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)
+        actors._workflows.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)
         #: The parts that run actors, in the order in which they start.
         self.parts = [
             Part("probation", start=self.probation.load),

@@ -5,7 +5,8 @@ from decimal import Decimal
 
 import pytest
 
-from orbit_lite import ActorContext, OrbitNode, actor, workflow
+from orbit_lite import ActorContext, OrbitNode, Queue, actor, workflow
+from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
 from orbit_lite.cli.main import main
 from orbit_lite.errors import CommitRefused, ConfigurationError
 from orbit_lite.model._formats import RECEIPTS_TAG
@@ -121,3 +122,28 @@ async def test_doctor_names_the_nodes_that_hold_formats_back(capsys):
     async with held_at("0.2.0") as node:
         await asyncio.to_thread(main, ["doctor", "--json", "--endpoint", node.url])
     assert f"compatible_with=0.2.0 on {node.node_id} holds later formats back" in capsys.readouterr().out
+
+
+@actor("Tower")
+class Tower:
+    context: ActorContext
+
+    @workflow(queue=Queue("bells", concurrency=1))
+    async def toll(self) -> None:
+        await self.context.sleep(0.01)
+
+    @workflow
+    async def strike(self) -> None:
+        await self.toll()
+
+
+@pytest.mark.parametrize("release", ["0.3.0", None])
+async def test_rows_that_would_pause_a_run_on_the_last_release_wait_for_the_setting(release):
+    async with held_at(release, actors=[Tower]) as node:
+        tower = node.actor(Tower, 1)
+        run = await node.launch(tower.strike)
+        await run.result()
+        place = node.actors.transactions.records, tower._reference
+        rows = [row async for row in saved_steps(*place, await saved_run(*place, run.id))]
+    assert any(row.kind == "slot" for row in rows) == (release is None)
+    assert any(row.by_structure for row in rows) == (release is None)

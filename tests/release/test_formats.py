@@ -15,6 +15,7 @@ from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import LiteCommand, LogEntry
+from orbit_lite.model._formats import STEPS_TAG
 from orbit_lite.raft import Configuration, SnapshotMeta
 from orbit_lite.raft.machines import Machines
 from orbit_lite.records import RecordsMachine
@@ -27,6 +28,8 @@ from record_version import record_etcd, record_postgres, run
 from releases import EARLIER, RELEASES
 
 LAST = RELEASES[-1]
+#: Tags of members that the last release lacks. It keeps any tag, and ignores these.
+NEW_TAGS = (STEPS_TAG,)
 ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored format' in docs/contributing/releasing.md"
 
 # ---------------------------------------------------------------- what is written
@@ -35,7 +38,9 @@ ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored fo
 def shape(value):
     """Return a JSON value without its content: the names of fields, and the types."""
     if isinstance(value, dict):
-        return {name: field if name == "format" else shape(field) for name, field in value.items()}
+        return {
+            name: field if name == "format" else shape(field) for name, field in value.items() if name not in NEW_TAGS
+        }
     if isinstance(value, list):
         return sorted({json.dumps(shape(item), sort_keys=True) for item in value})
     return type(value).__name__

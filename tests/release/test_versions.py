@@ -20,7 +20,7 @@ from orbit_lite._two_phase.machine import _FORMAT as DECISIONS
 from orbit_lite.converters.records import ENTRY_VERSION
 from orbit_lite.directory.etcd.keys import _FORMAT as ETCD
 from orbit_lite.directory.replicated.machine import _FORMAT as DIRECTORY
-from orbit_lite.model._formats import RELEASED
+from orbit_lite.model._formats import RELEASED, STEPS_VERSION
 from orbit_lite.raft.machines import _FORMAT as SNAPSHOT
 from orbit_lite.security._origin import _FORMAT as ORIGIN
 from orbit_lite.security.cluster_file import _FORMAT as CLUSTER_FILE
@@ -49,9 +49,10 @@ CONSTANTS = {
     "runs": RUNS,
     "schema": SCHEMA,
     "snapshot": SNAPSHOT,
+    "steps": STEPS_VERSION,
 }
 #: These formats store no number. Their writers only ask `allowed_version`.
-UNNUMBERED = {"ids": 2, "stamps": 2, "steps": 2}
+UNNUMBERED = {"ids": 2, "stamps": 2}
 TODAY = CONSTANTS | UNNUMBERED
 #: The first release shares its number with the second.
 NUMBERS = list(VERSIONS.values())[1:]

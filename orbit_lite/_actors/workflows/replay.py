@@ -46,7 +46,12 @@ class StartOver(BaseException):
 
 
 class Replay:
-    """It begins at once. context: for the workflow's code. Raises OrbitError if the arguments do not fit.
+    """It begins at once. Raises OrbitError if the arguments do not fit.
+
+    Args:
+        context: for the workflow's code.
+        program: the `program_digest` of that code.
+        may_queue: calls of the actor's own workflows may begin to wait in their queues.
 
     Attributes:
         main: the task of the workflow's method.
@@ -75,6 +80,7 @@ class Replay:
         context: Context,
         clock: Callable[[], int],
         program: str,
+        may_queue: bool = True,
         is_trial: bool = False,
     ) -> None:
         arguments = method.take(parse_arguments(run.arguments), run.stamps or repeat(run.assumed))
@@ -109,6 +115,7 @@ class Replay:
             context=context,
             clock=clock,
             program=program,
+            may_queue=may_queue,
             is_trial=True,
         )
         self._cancels = deque(row for row in rows if row.kind == "cancel")
@@ -129,6 +136,7 @@ class Replay:
         self._unawaited: dict[Request, None] = {}
         self._newest: Request | None = None
         self._forgotten: Request | None = None
+        self._may_queue = may_queue
         self.calls = OwnCalls(instance, method)
         self.loop = WorkflowLoop(self)  # type: ignore[abstract]  # the other methods refuse
         code = call_with(method, (instance, *arguments), run.defaults)
@@ -203,7 +211,8 @@ class Replay:
             return body()
         # A patch saves from where on the run asks for slots, so that no new or removed queue changes its past.
         patch = f"$queue of {method.name}"
-        if (queue_of(method) or patch in self._patches) and self.patched(patch):
+        has_queue = self._may_queue and queue_of(method) is not None
+        if (has_queue or patch in self._patches) and self.patched(patch):
             return self.calls.run_in_slot(self.make("slot", method.name), self.submit, body)
         return body()
 

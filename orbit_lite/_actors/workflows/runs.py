@@ -251,7 +251,7 @@ class StepRow(_Row):
         is_added: changed code has asked for it before older rows. The earlier code need not.
         began, at: when the workflow asked for it, and when the row was written.
         came: when its outcome came, if that may have waited for the actor or for another outcome; see `branches`.
-        by_structure: set with `came`, except by release 0.3.0, which found cleanup by names; see `bytecode`.
+        by_structure: set with `came`, once no member has release 0.3.0, which finds cleanup by names; see `bytecode`.
         due: when its time is up, or its next attempt begins; 0: never.
         calls: the actor and method, the digest and the result of each call that failed attempts have made.
         is_applied: it has failed after an effect that another attempt would repeat.

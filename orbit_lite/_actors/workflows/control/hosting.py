@@ -86,6 +86,8 @@ class Workflows:
         self.courier = Courier(system)
         #: Whether all members know the receipts of steps.
         self.has_receipts: Callable[[], bool] = lambda: False
+        #: Whether all members replay the rows of `STEPS_VERSION`.
+        self.is_upgraded: Callable[[], bool] = lambda: True
         self.is_draining = False
         #: Differs wherever the code of the workflows may.
         self.deploy = secrets.token_hex(4)

@@ -184,9 +184,8 @@ class Stops:
     async def _spared(self, run: RunRow, rows: list[StepRow], came: int) -> set[int]:
         """Return the numbers of the rows that the code still waits for once it is cancelled, as under a shield."""
         if (cancel := next((row for row in rows if row.kind == "cancel"), None)) is None:
-            cancel = StepRow(
-                "cancel", "cancel", 1, rows[-1].number + 1, at=self._runs.now(), came=came, by_structure=True
-            )
+            cancel = StepRow("cancel", "cancel", 1, rows[-1].number + 1, at=self._runs.now(), came=came)
+            cancel.by_structure = self._runs.workflows.is_upgraded()
             rows = [*rows, cancel]
         with suppress(OrbitError), closing(await replayed(partial(new_replay, self._runs, run, rows))) as copy:
             if not copy.has_stopped:

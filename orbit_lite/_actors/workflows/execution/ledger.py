@@ -107,7 +107,7 @@ class Ledger:
             came = min(came, self.replay.now)
         if self.activation.workflows.has_receipts():  # release 0.2.0 would replay the run differently
             row.came = max(came, row.began)
-            row.by_structure = True
+            row.by_structure = self.activation.workflows.is_upgraded()
 
     def reserve(self, request: Request) -> None:
         """Give a request the last slot, because its outcome gets the next number."""

@@ -67,7 +67,18 @@ def new_replay(runs: Runs, run: RunRow, history: Sequence[StepRow], findings: Fi
     context = workflow_context(runs.turns)
     context.run(runs.workflows.launchers.enter, run.launcher)
     program = runs.system.registry._programs[runs.cell.actor_type.name]
-    return Replay(method, runs.cell.instance, run, history, findings, context=context, clock=runs.now, program=program)
+    may_queue = bool(runs.system.registry._queues) and runs.workflows.is_upgraded()
+    return Replay(
+        method,
+        runs.cell.instance,
+        run,
+        history,
+        findings,
+        context=context,
+        clock=runs.now,
+        program=program,
+        may_queue=may_queue,
+    )
 
 
 class _Presence(ActorCall):
