@@ -5,7 +5,7 @@
     service     the runs of one actor: starts executions, and gives them turns and scheduled calls
     execution   one run while it is in memory: decides what happens next, runs its steps, and saves them
     control     serves those calls; children, listings, retries, and what else reaches a run from outside
-    proof       decides whether changed code fits a run
+    proof       decides whether changed code fits a run, by `trials`
     replay      runs the workflow's own code against the saved steps. It does no I/O.
     requests    what that code can wait for
     identity    describes a step; `history` finds the saved row of a request

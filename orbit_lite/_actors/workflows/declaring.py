@@ -7,7 +7,6 @@ Nodes use WORKFLOW for their own work.
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import math
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
@@ -23,7 +22,7 @@ from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.messages import WORKFLOW
 
-__all__ = ["OWNER", "adopt_workflows", "is_workflow", "is_workflow_code", "keep_of", "workflow", "workflow_calls"]
+__all__ = ["OWNER", "adopt_workflows", "is_workflow", "keep_of", "workflow", "workflow_caller", "workflow_calls"]
 
 _Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
 
@@ -37,8 +36,8 @@ DECLARATION = "__orbit_declaration__"
 #: Seconds for which an ended run is kept by default.
 _KEEP = 7 * 86_400.0
 
-#: Whether the running code is a workflow's own. There, another workflow of the actor is a part of the run.
-is_workflow_code: ContextVar[bool] = ContextVar("orbit_lite.workflow_code", default=False)
+#: In a workflow's own code, what runs another workflow of the actor as a part of the run; elsewhere None.
+workflow_caller: ContextVar[Callable[..., Any] | None] = ContextVar("orbit_lite.workflow_caller", default=None)
 
 
 @overload
@@ -84,13 +83,13 @@ def workflow(
 
     @wraps(function)
     async def in_workflow(*args: Any, **named: Any) -> Any:
-        if not is_workflow_code.get():
+        call_workflow = workflow_caller.get()
+        if call_workflow is None:
             raise Misuse(
                 f"`{function.__name__}` is a workflow, for which its own actor cannot wait: write "
                 f"`await self.context.launch(self.{function.__name__}, …)`"
             )
-        replay = cast(Any, asyncio.get_running_loop()).replay
-        return await replay.call_workflow(declaration, partial(function, *args, **named))
+        return await call_workflow(declaration, partial(function, *args, **named))
 
     setattr(in_workflow, DECLARATION, declaration)
     setattr(in_workflow, _MARK, seconds)

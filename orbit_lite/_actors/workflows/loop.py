@@ -13,7 +13,7 @@ import inspect
 import logging
 import sys
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextvars import Context
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, NoReturn, cast
@@ -22,7 +22,7 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import Turns, current_workflow
 from orbit_lite._actors.workflows.branches import Branch, Cause, Ending, Future, InOrder, Task
-from orbit_lite._actors.workflows.declaring import is_workflow_code
+from orbit_lite._actors.workflows.declaring import workflow_caller
 from orbit_lite._runtime.internals import (
     CustomLoop,
     asyncio_caller,
@@ -336,10 +336,14 @@ class _NoCalls:
         raise _outside_step("call actors")
 
 
+def _call_workflow(declaration: object, body: Callable[[], Awaitable[Any]]) -> Awaitable[Any]:
+    return cast(WorkflowLoop, asyncio.get_running_loop()).replay.call_workflow(declaration, body)
+
+
 def workflow_context(turns: Turns) -> Context:
     """Return a context for the code of a workflow of this actor, in which it can use no actor."""
     context = Context()
-    context.run(is_workflow_code.set, True)
+    context.run(workflow_caller.set, _call_workflow)
     context.run(current_workflow.set, turns)
     context.run(current_scope.set, cast(Scope, _NoCalls()))
     return context
@@ -348,7 +352,7 @@ def workflow_context(turns: Turns) -> Context:
 def step_context(variables: Context) -> Context:
     """Return a context for an attempt at a step, with the variables of the code that awaits it."""
     context = variables.copy()
-    context.run(is_workflow_code.set, False)
+    context.run(workflow_caller.set, None)
     context.run(current_scope.set, None)
     return context
 

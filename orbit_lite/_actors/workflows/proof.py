@@ -9,22 +9,18 @@ Trials also settle the doubts about steps whose objects hold other data; see `id
 from __future__ import annotations
 
 import asyncio
-import enum
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
-from itertools import accumulate, islice
-from types import NoneType, UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from itertools import islice
 
-from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, Request
+from orbit_lite._actors.workflows.history import ADVICE, Findings
 from orbit_lite._actors.workflows.identity.comparison import Reason
 from orbit_lite._actors.workflows.replay import Replay
+from orbit_lite._actors.workflows.trials import Trial, catch_up
 
-#: Outcomes that are replayed before other tasks get their turn.
-_IN_A_ROW = 200
-#: Answers in a row that lead a trial to no saved row, and trials for one proof.
-_MOST_ANSWERS, _MOST_TRIALS = 100, 32
+#: Trials for one proof.
+_MOST_TRIALS = 32
 #: Steps that must come out equal in further replays, before the data of their name count as stable. A single replay
 #: of a few steps would often draw the same `random.choice` again.
 _EQUAL_STEPS = 32
@@ -66,15 +62,6 @@ async def _settled(begin: Callable[[Findings], Replay], findings: Findings) -> R
         if findings.count == known:
             return replay
         replay.close()
-
-
-async def catch_up(replay: Replay) -> None:
-    """Give the code the saved outcomes that it asks for."""
-    count = 0
-    while replay.advance():
-        count += 1
-        if not count % _IN_A_ROW:
-            await asyncio.sleep(0)
 
 
 async def prove(replay: Replay) -> None:
@@ -132,7 +119,7 @@ async def _caught_up_trial(replay: Replay) -> Replay:
 async def _answered_trial(replay: Replay, plan: list[int]) -> Replay:
     """Return a closed trial that has also got these answers to its added requests."""
     with closing(replay.again()) as trial:
-        await _Trial(trial, plan).run()
+        await Trial(trial, plan).run()
     return trial
 
 
@@ -151,11 +138,11 @@ async def foretell(replay: Replay) -> tuple[str, bool]:
     plans: list[list[int]] = [[]]
     for plan in islice(plans, _MOST_TRIALS):
         with closing(replay.again()) as future:
-            trial = _Trial(future, plan)
+            trial = Trial(future, plan)
             has_ended |= await trial.run_ahead()
         if future.comparison.doubt is not None and future.comparison.doubt.row.name in names:
             return future.comparison.doubt.problem, True
-        plans += trial.other_plans
+        plans.extend(trial.other_plans)
     return "" if has_ended else doubts[names[0]].problem, False
 
 
@@ -166,7 +153,7 @@ async def _prove_additions(replay: Replay) -> None:
     """Allow the added requests of a replay, or set its `misfit`."""
     abandoned, plans, proven = set(replay.history.unasked), [list[int]()], {one.name for one in replay.pending}
     for number, plan in enumerate(plans):
-        known, trial = replay.history.findings.count, _Trial(replay.again(), plan)
+        known, trial = replay.history.findings.count, Trial(replay.again(), plan)
         try:
             problem = await trial.run()
             if not problem and (trial.replay.shortfall() or number == _MOST_TRIALS):
@@ -192,140 +179,3 @@ async def _prove_additions(replay: Replay) -> None:
     replay.proven = proven
     replay.history.abandon(abandoned)
     await catch_up(replay)
-
-
-class _Unknown:
-    """Stands for any result but None. The trial chooses whether it is true, how it compares, and its class."""
-
-    def __init__(self, trial: _Trial, name: str, classes: list[type]) -> None:
-        self._trial, self._name, self._uses = trial, name, 0
-        self._classes = classes
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> Any:
-        """`isinstance` and `match` ask for this."""
-        return self._trial.choose((self._name, type), [*self._classes, _Unknown])
-
-    def _decide(self, *_: object) -> bool:
-        self._uses += 1
-        return bool(self._trial.choose((self._name, self._uses), (True, False)))
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        return self
-
-    def __call__(self, *_: object) -> Any:
-        return self
-
-    __bool__ = __eq__ = __lt__ = __le__ = __gt__ = __ge__ = __contains__ = _decide
-    __hash__ = None  # type: ignore[assignment]
-    __getitem__, __iter__ = __call__, None
-
-
-class _Trial:
-    """plan: which option it takes at each of its first choices. other_plans: lead to the options that it has left."""
-
-    def __init__(self, replay: Replay, plan: list[int]) -> None:
-        self.replay = replay
-        self.other_plans: list[list[int]] = []
-        self.answered: set[Request] = set()
-        self._plan = plan
-        self._looks_ahead = False
-        self._chosen: dict[object, int] = {}
-
-    def choose(self, key: object, options: Sequence[Any]) -> Any:
-        """Return one of the options, and the same for the same key."""
-        if key not in self._chosen:
-            path = [*self._chosen.values()]
-            self._chosen[key] = self._plan[len(path)] if len(path) < len(self._plan) else 0
-            if len(path) >= len(self._plan) and (self._looks_ahead or self.replay.shortfall()):
-                self.other_plans += [[*path, other] for other in range(1, len(options))]
-        return options[self._chosen[key]]
-
-    def _answer(self, request: Request) -> object:
-        returns = _return_annotation(request.function)
-        if returns in (None, NoneType, "None") or request.kind in ("sleep", "slot"):
-            return None
-        if returns in (bool, "bool"):
-            return self.choose((request.name, bool), (False, True))
-        if isinstance(returns, enum.EnumType):
-            return self.choose((request.name, returns), list(returns))
-        return self.choose(None, (None, _Unknown(self, request.name, _classes_in(returns))))
-
-    async def run_ahead(self) -> bool:
-        """Answer all requests, also past the saved rows. Return whether the code has reached its end."""
-        replay = self.replay
-        self._looks_ahead = True
-        await catch_up(replay)
-        for _ in range(_MOST_ANSWERS):
-            waiting = [request for request in replay.pending if request.target != LIMIT]
-            if not waiting or replay.has_stopped or replay.comparison.doubt is not None:
-                break
-            request = min(waiting, key=lambda request: request.due)
-            replay.suppose(request, self._answer(request))
-            await catch_up(replay)
-        main = replay.main
-        return main.done() and not main.cancelled() and not isinstance(main.exception(), Exception)
-
-    async def run(self) -> str:
-        """Answer added requests until the code has reached all rows, or cannot. Return a misfit, if there is one."""
-        replay, history = self.replay, self.replay.history
-        await catch_up(replay)
-        in_vain = visits = 0
-        while replay.is_behind and in_vain < _MOST_ANSWERS and not replay.has_stopped:
-            in_vain += 1
-            added = [one for one in replay.pending if one.target != LIMIT]
-            for one in [one for one in added if one.work is not None] or sorted(added, key=lambda one: one.due)[:1]:
-                if one in replay.pending and replay.is_behind:
-                    unasked = len(history.unasked)
-                    self.answered.add(one)
-                    replay.suppose(one, self._answer(one))
-                    await catch_up(replay)
-                    if len(history.unasked) < unasked:
-                        in_vain, visits = 0, len(replay.visits)
-        problem = replay.misfit or self._past_round(visits)
-        for one in list(history.retimed):  # the sleep to which its row belongs may follow
-            if one in replay.pending and not replay.is_behind:
-                replay.suppose(one, None)
-        return problem
-
-    def _past_round(self, count: int) -> str:
-        """Return a misfit if, in the first visits, a branch comes back to a place with an added step in between."""
-        visits = self.replay.visits[:count]
-        # One line that runs both saved and added steps works through a list of them, so only their names can repeat.
-        shared = {
-            place for _, place, _, one in visits if one is not None and one.has_outcome and one not in self.answered
-        }
-        last: dict[object, tuple[int, int]] = {}
-        added: dict[str, tuple[int, Request]] = {}  # the last one of a branch or its descendants
-        for index, (branch, place, position, one) in enumerate(visits):
-            step = one if one in self.answered and one.work is not None else None
-            key = branch, place, step.name if step is not None and place in shared else ""
-            before, then = last.get(key, (index, position))
-            since, found = (index, step) if key[2] else added.get(branch, (-1, None))
-            if then < position and before <= since:
-                return f"the {found} is new in a loop, and would run for past rounds: {ADVICE}"
-            last[key] = index, position
-            if step is not None and place not in shared:
-                added |= dict.fromkeys(accumulate(branch.split(), "{} {}".format), (index, step))
-        return ""
-
-
-def _return_annotation(function: Any) -> Any:
-    """Return what a step's function says that it returns: as text if that names local classes, and Any if unknown."""
-    try:
-        annotation = function.__annotations__["return"]
-    except (AttributeError, KeyError, NameError):
-        return Any
-    try:
-        return get_type_hints(function)["return"]
-    except Exception:  # noqa: BLE001  # an annotation is the user's code
-        return annotation
-
-
-def _classes_in(annotation: Any) -> list[type]:
-    """Return the classes that an annotation allows, except that of None."""
-    members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else [annotation]
-    classes = [get_origin(member) or member for member in members]
-    return [cls for cls in classes if isinstance(cls, type) and cls not in (NoneType, Any)]

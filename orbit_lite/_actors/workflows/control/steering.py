@@ -25,8 +25,9 @@ from orbit_lite._actors.workflows.control.retrying import (
 )
 from orbit_lite._actors.workflows.execution.life import new_replay
 from orbit_lite._actors.workflows.history import Findings
-from orbit_lite._actors.workflows.proof import catch_up, replayed
+from orbit_lite._actors.workflows.proof import replayed
 from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow, StepRow
+from orbit_lite._actors.workflows.trials import catch_up
 from orbit_lite._values.changes.stamps import BLANK, UNDECIDED
 from orbit_lite.errors import (
     InvocationFailed,
