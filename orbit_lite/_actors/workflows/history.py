@@ -34,7 +34,7 @@ OTHER_PYTHON = (
     "there; otherwise resume it"
 )
 ADVICE = 'put new code under `if self.context.patched("a name"):`'
-_IF_UNCHANGED = ". If the code is the same, they come from a clock, chance, or an object that something else changes"
+_IF_UNCHANGED = ". If the code is the same, they come from a clock, chance, the order of a set, or a shared object"
 
 
 class _Level(NamedTuple):
@@ -96,6 +96,7 @@ class Request:
     digest: str = ""
     values: str = ""
     data: str = ""
+    given_data: str = ""
     program: str = ""
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
@@ -126,6 +127,7 @@ class Request:
         row.values, row.target, row.hint = self.values, self.target, self.hint
         row.branch, row.anchor, row.after = self.branch, self.anchor, self.after
         row.data = self.data
+        row.given_data = self.given_data
         row.program = self.program
         row.task = self.task
         if self.uuids:
@@ -150,17 +152,19 @@ class Findings:
     Attributes:
         durations: those of saved timers that the code still asks for. No timer of another duration gets such a row.
         unstable: the names of the steps whose data differ from replay to replay. Their data decide nothing.
+        by_given_data: the names of the steps that are compared without their generated fields.
         reordered: the names of the steps that come in another order. They take only rows with their own data.
     """
 
     durations: set[str] = field(default_factory=set)
     unstable: set[str] = field(default_factory=set)
+    by_given_data: set[str] = field(default_factory=set)
     reordered: set[str] = field(default_factory=set)
 
     @property
     def count(self) -> int:
         """How much was found."""
-        return len(self.durations) + len(self.unstable)
+        return len(self.durations) + len(self.unstable) + len(self.by_given_data)
 
 
 class History:
@@ -179,6 +183,7 @@ class History:
 
     def __init__(self, run: RunRow, rows: Sequence[StepRow], findings: Findings, program: str) -> None:
         self.program = program
+        self._is_accepted = run.accepted == program or any(row.kind == "cancel" for row in rows)
         self.position = 0
         self.misfit = ""
         self.retimed: list[Request] = []
@@ -248,17 +253,21 @@ class History:
 
     def data_of(self, step: Request | StepRow) -> str:
         """Return the digest of a step's data that all rows of its name have."""
-        return step.values if step.name in self.earlier_names else step.data
+        return step.values if step.name in self.earlier_names else self.compared_data(step)
+
+    def compared_data(self, step: Request | StepRow) -> str:
+        """Return a step's `data` or `given_data`, whichever counts for its name."""
+        return step.given_data if step.given_data and step.name in self.findings.by_given_data else step.data
 
     def differs(self, request: Request, row: StepRow) -> bool:
         """Return whether a step is known to have other data than a row."""
         if row.data:
-            return request.data != row.data
+            return self.compared_data(request) != self.compared_data(row)
         return bool(row.values) and request.values != row.values
 
     def is_deployed_since(self, row: StepRow) -> bool:
-        """Return whether another program has saved a row, and `resume` has not accepted that."""
-        return row.program not in ("", self.program) and self._run.accepted != self.program
+        """Return whether another program has saved a row, and neither `resume` nor `cancel` has accepted that."""
+        return row.program not in ("", self.program) and not self._is_accepted
 
     def _detail(self, item: Request | StepRow) -> str:
         """Return what tells a request from similar requests, but may change: a timer's duration, or a step's data."""

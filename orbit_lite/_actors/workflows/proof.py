@@ -53,6 +53,11 @@ async def _settled(begin: Callable[[Findings], Replay], findings: Findings) -> R
         known, replay = findings.count, begin(findings)
         try:
             await catch_up(replay)
+            masked = replay.comparison.masked_names()
+            if masked:
+                findings.by_given_data |= masked
+                replay.close()
+                continue
             await _settle_doubts(replay, partial(_caught_up_trial, replay))
             if replay.has_unproven_additions or (replay.history.retimed and not replay.is_disputed):
                 await _prove_additions(replay)
@@ -160,6 +165,11 @@ async def _prove_additions(replay: Replay) -> None:
                 problem = replay.shortfall() or trial.replay.shortfall()
                 if number:
                     problem += f", and its way from there depends on a new result: {ADVICE}"
+            masked = trial.replay.comparison.masked_names()
+            if masked:  # the same trial follows, with this finding
+                replay.history.findings.by_given_data |= masked
+                await _prove_additions(replay)
+                return
             if not problem and trial.replay.comparison.doubt is not None:
                 await _settle_doubts(trial.replay, partial(_answered_trial, replay, plan))
                 problem = trial.replay.misfit

@@ -26,7 +26,7 @@ from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._actors.workflows.history import History, Request
 from orbit_lite._actors.workflows.identity.arguments import actor_of, digest_of, plain_text
 from orbit_lite._actors.workflows.identity.copies import deep_copy
-from orbit_lite._actors.workflows.identity.data import data_digest, function_digest
+from orbit_lite._actors.workflows.identity.data import data_digests, function_digest
 from orbit_lite._actors.workflows.identity.earlier import values_digest
 from orbit_lite._actors.workflows.identity.objects import SCALARS
 from orbit_lite._actors.workflows.loop import running_workflow
@@ -251,12 +251,14 @@ def _describe(request: Request, args: Sequence[Any], named: dict[str, Any], cont
     if callee is not None:
         request.target = digest_of(str(callee.key.value))  # without its type, which an operator may rename
 
-    if "Ellipsis" not in plain:
-        request.data = function_digest(function) or data_digest(function, (), _held_by_actor(context))
+    has_objects = "Ellipsis" in plain
+    digest = None if has_objects else function_digest(function)
+    if digest is not None:
+        request.data = digest
         return
     opaque = _held_by_actor(context)
-    request.data = data_digest(function, [*args, named], opaque)
-    if request.name in history.earlier_names:
+    request.data, request.given_data = data_digests(function, [*args, named] if has_objects else (), opaque)
+    if has_objects and request.name in history.earlier_names:
         request.values = values_digest(args, named, opaque)
 
 

@@ -241,6 +241,7 @@ class StepRow(_Row):
         status: completed or failed, which are outcomes; or started, retrying or cancelled.
         digest: of its plain arguments.
         data: a digest of its function and of the data in its objects. Releases up to 0.3.0 have saved none.
+        given_data: the same without the fields that have a default factory, if there are any.
         values: what release 0.3.0 has saved instead; see `identity.earlier`.
         program: the `program_digest` of the code that has asked for it with these data; empty: unknown.
         uuids: by branch, how many it had made, and the position of the last. Only what no earlier row says.
@@ -263,7 +264,7 @@ class StepRow(_Row):
     """
 
     _texts = ("result",)
-    _identity = ("data", "values", "program", "uuids", "target", "hint")
+    _identity = ("data", "given_data", "values", "program", "uuids", "target", "hint")
     _place = ("branch", "task", "anchor", "after", "came", "by_structure")
     _added = (*_identity, *_place, "is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp")
 
@@ -288,6 +289,7 @@ class StepRow(_Row):
     problem: str = ""
     error: str = ""
     values: str = ""
+    given_data: str = ""
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     target: str = ""
     task: str = ""

@@ -118,6 +118,11 @@ class Runs:
         self._is_saving = False  # `write` runs its function
 
     @property
+    def program(self) -> str:
+        """The `program_digest` of the actor's class; empty if that has no workflow."""
+        return str(self.system.registry._programs.get(self.cell.actor_type.name, ""))
+
+    @property
     def operations(self) -> Any:
         """What serves the calls about these runs."""
         return self.workflows.operations(self)

@@ -275,12 +275,23 @@ class Check:
             elif replay.misfit:
                 self._note(subject, replay.misfit)
             else:
-                problem, is_reached = await foretell(replay)
-                if problem:
-                    when = "when" if is_reached else "if"
-                    self._note(subject, f"it pauses {when} it repeats a step: {problem}", is_warning=not is_reached)
+                await self._check_data(subject, replay)
         finally:
             replay.close()
+
+    async def _check_data(self, subject: str, replay: Replay) -> None:
+        """Report the steps with other data in a run that does not pause at once."""
+        problem, is_reached = await foretell(replay)
+        if problem:
+            when = "when" if is_reached else "if"
+            self._note(subject, f"it pauses {when} it repeats a step: {problem}", is_warning=not is_reached)
+        for request, row in replay.comparison.differences:
+            if not row.program:
+                problem = (
+                    f"the {request} has other data than release 0.3.0 has saved, and keeps its outcome: if a batch "
+                    "size has changed, the run will skip or repeat work"
+                )
+                self._note(subject, problem, is_warning=True)
 
 
 def _classes_near(hosted: ActorType) -> list[type]:

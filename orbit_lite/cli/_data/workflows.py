@@ -167,7 +167,7 @@ def _pairs(one: dict[str, Any], found: lite.GetRunResponse) -> Iterator[tuple[st
         yield "ended", moment(one["ended_ms"])
         yield "expires", one["due_ms"] and moment(one["due_ms"])
     if one["status"] == "paused":
-        yield "fix", "deploy code that fits its steps, then `orbit-lite workflows resume`; or `cancel` it"
+        yield "fix", "do what its problem says, then `orbit-lite workflows resume`; or `cancel` it"
     elif one["status"] == "failed":
         yield "fix", "correct the cause, then `orbit-lite workflows retry`; or `terminate` it"
 

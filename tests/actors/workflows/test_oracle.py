@@ -136,7 +136,7 @@ class Interpreter:
         if code.way == "uuid" and self.context:
             work = [label, Box(self.context.uuid())]
             self.world.uuids.setdefault(label, [None, None])[0] = work[1].label
-        name = label if self.world.names_opaque_steps and code.way in ("object", "random field") else code.name
+        name = label if self.world.names_opaque_steps and code.way == "object" else code.name
         self.seen[label] = await self.step(name, self.effect, *work)
         self.slept.set((label, 0))
 

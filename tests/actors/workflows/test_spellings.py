@@ -144,9 +144,8 @@ async def returns_nothing(_):
     await asyncio.sleep(5)
 
 
-@pytest.mark.parametrize(
-    "how", ["method", *(pytest.param(how, marks=pytest.mark.slow) for how in ("transaction", "replays"))]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["method", "transaction", "replays"])
 @pytest.mark.parametrize("cause", CAUSES)
 def test_a_step_that_fails_raises_the_cancellation_as_on_plain_asyncio(cause, how):
     clauses = [*CLAUSES, "except asyncio.CancelledError"]

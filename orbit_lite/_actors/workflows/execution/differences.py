@@ -8,7 +8,7 @@ from functools import partial
 
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.runs import StepRow
+from orbit_lite._actors.workflows.runs import CANCEL, RunRow, RunRows, StepRow
 from orbit_lite.errors import quote
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -19,15 +19,22 @@ _MAX_WARNINGS = 10
 _ROWS_PER_TURN = 8
 
 
+async def accept_if_cancelled(rows: RunRows, run: RunRow, history: list[StepRow], program: str) -> None:
+    """Let a cancellation accept other data, as `resume` does: a pause would only cost the run its cleanup."""
+    is_deployed = any(row.program not in ("", program) for row in history)
+    if is_deployed and await rows.first_signal(run, CANCEL):
+        run.accepted = program
+
+
 async def keep_outcomes(ledger: Ledger) -> None:
     """Save the data that `resume` has accepted, so that no later deploy pauses for them. Warn of all other data."""
     program = ledger.replay.history.program
     accepted: list[tuple[StepRow, StepRow | None]] = []
     for request, row in ledger.replay.comparison.differences:
-        if not row.data:  # the digest of an earlier release also changes when a class gains a field
-            continue
-        if ledger.run.accepted == program and row.program != program:
-            accepted.append((replace(row, data=request.data, values=request.values, program=program), None))
+        if ledger.run.accepted == program and row.program not in ("", program):
+            renewed = replace(row, data=request.data, given_data=request.given_data, values=request.values)
+            renewed.program = program
+            accepted.append((renewed, None))
         else:
             _warn(ledger, request)
     for start in range(0, len(accepted), _ROWS_PER_TURN):
@@ -42,7 +49,8 @@ def _warn(ledger: Ledger, request: Request) -> None:
     run.warned_steps.append(request.name)  # it is saved when the run next waits
     _log.warning(
         "run %s of %s: the %s keeps its outcome, but its function or objects hold other data than when it ran. If they "
-        "have a new id or time in each replay, take that from `self.context.uuid()` or `self.context.now()`",
+        "have a new id or time in each replay, take that from `self.context.uuid()` or `self.context.now()`. If a "
+        "batch size or the items of a loop have changed, the run may skip or repeat work",
         quote(run.id),
         ledger.actor,
         request,

@@ -40,7 +40,7 @@ def note_misfit(ledger: Ledger) -> str:
     if replay.failed_additions:
         row = replay.failed_additions[0]
         step = named(row.kind, row.name, row.count)
-        return f"the added {step} has failed, and `resume` tries it again: {row.problem}. Until then, {replay.misfit}"
+        return f"the added {step} has failed, and `resume` tries it again: {row.problem}"
     return f"the code no longer fits: {replay.misfit}. Deploy code that fits, and resume the run"
 
 

@@ -20,7 +20,7 @@ from orbit_lite._actors.queues.queueing import Queueing
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.ahead import commit_with, may_extend
 from orbit_lite._actors.workflows.execution.attempts import StepAttempt
-from orbit_lite._actors.workflows.execution.differences import keep_outcomes
+from orbit_lite._actors.workflows.execution.differences import accept_if_cancelled, keep_outcomes
 from orbit_lite._actors.workflows.execution.ending import (
     finish,
     note_misfit,
@@ -66,7 +66,6 @@ def new_replay(runs: Runs, run: RunRow, history: Sequence[StepRow], findings: Fi
         raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
     context = workflow_context(runs.turns)
     context.run(runs.workflows.launchers.enter, run.launcher)
-    program = runs.system.registry._programs[runs.cell.actor_type.name]
     may_queue = bool(runs.system.registry._queues) and runs.workflows.is_upgraded()
     return Replay(
         method,
@@ -76,7 +75,7 @@ def new_replay(runs: Runs, run: RunRow, history: Sequence[StepRow], findings: Fi
         findings,
         context=context,
         clock=runs.now,
-        program=program,
+        program=runs.program,
         may_queue=may_queue,
     )
 
@@ -255,6 +254,7 @@ class Execution:
         if may_have_lost and await Queueing(self.activation).requeue_if_lost(run):
             self._leave()
             return False
+        await accept_if_cancelled(self.activation.rows, run, history, self.activation.program)
         self._take_up(run, history)
         if self._was_lost:
             run.losses, run.lost_at = run.losses + 1 if run.lost_at == self.ledger.next else 1, self.ledger.next

@@ -1,7 +1,7 @@
 """What tells the steps of a run apart, and what becomes of the objects that they are given.
 
     arguments   a step is known by its name, the actor that it calls, and its plain arguments
-    data        one digest of the data in its other arguments, and in its function
+    data        the digest of the data in its other arguments, and in its function
     comparison  what follows if a replay finds other data than the run has saved
     copies      each attempt gets its own copies of collections and records
     objects     looks into records without running their code

@@ -81,7 +81,7 @@ class Comparison:
         for request in requests:
             if request.function is None:
                 continue
-            self.asked[request.name].append(request.data)
+            self.asked[request.name].append(self._history.compared_data(request))
             row = rows.get(request)
             if row is None:
                 unmatched.append(request)
@@ -138,6 +138,16 @@ class Comparison:
         saved = {self._signature(row) for row in self._history.unasked.values()} | self._displaced.keys()
         names = {request.name for request, _ in self.differences if self._signature(request) in saved}
         return (names | self._reordered.keys()) - self._history.findings.unstable
+
+    def masked_names(self) -> set[str]:
+        """Return the names of the steps that differ also outside their generated fields, which would mask that."""
+        names = set()
+        for request, row in self.differences:
+            if row.given_data and request.given_data != row.given_data:
+                names.add(row.name)
+        if not names:
+            return names
+        return names - self.moved_names() - self._history.findings.by_given_data
 
     @property
     def doubt(self) -> Doubt | None:

@@ -1,4 +1,4 @@
-"""One digest of the data in a step's objects. It is the same in every process, and on every Python.
+"""The digest of the data in a step's objects. It is the same in every process, and on every Python.
 
 It covers
 
@@ -7,6 +7,9 @@ It covers
 - of functions the name, the arguments of a `partial`, a method's object, and a nested function's variables and
   defaults;
 - the plain values and collections inside all these.
+
+A record with `default_factory=uuid4` has other data in each replay. Its other fields still tell steps apart, so such a
+step gets a second digest, without the fields that have a factory.
 
 The walk is breadth first and bounded, since records may refer to each other, or lead to the whole program.
 """
@@ -46,19 +49,24 @@ _Part = tuple[str, Any]
 _Opened = tuple[str, list[_Part]]
 
 
-def data_digest(function: Any, arguments: Iterable[object], opaque: Container[int]) -> str:
-    """Return `StepRow.data`.
+def data_digests(function: Any, arguments: Iterable[object], opaque: Container[int]) -> tuple[str, str]:
+    """Return `StepRow.data` and `StepRow.given_data`.
 
     Args:
         function: the step's function.
         arguments: its arguments, if any of them is not plain.
         opaque: the ids of objects that are opaque whatever their class.
     """
-    return digest_of(_Walk(opaque, _MAX_VALUES, opens_sets=True).text_of([function, *arguments]))
+    values = [function, *arguments]
+    walk = _Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=True)
+    digest = digest_of(walk.text_of(values))
+    if not walk.has_met_generated:
+        return digest, ""
+    return digest, digest_of(_Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=False).text_of(values))
 
 
 def function_digest(function: Any) -> str | None:
-    """Return quickly what `data_digest` does for a function without data or arguments. None: it may have data."""
+    """Return quickly `StepRow.data` for a function without data or arguments. None: it may have data."""
     if type(function) is not FunctionType or function.__dict__ or _is_nested(function):
         return None
     return _name_digest(function.__name__)
@@ -70,7 +78,9 @@ def _name_digest(name: str) -> str:
 
 
 class _Walk:
-    def __init__(self, opaque: Container[int], max_values: int, *, opens_sets: bool) -> None:
+    def __init__(self, opaque: Container[int], max_values: int, *, opens_sets: bool, with_generated: bool) -> None:
+        self.has_met_generated = False
+        self._with_generated = with_generated
         self._opaque = opaque
         self._max_values = max_values
         self._opens_sets = opens_sets
@@ -95,7 +105,8 @@ class _Walk:
             return None
         layout = layout_of(value)
         if layout is not None:
-            return _open_record(value, layout)
+            self.has_met_generated |= bool(layout.generated)
+            return _open_record(value, layout, () if self._with_generated else layout.generated)
         cls = type(value)
         for base in _SEQUENCES:
             if issubclass(cls, base):
@@ -119,7 +130,7 @@ class _Walk:
             entries = list(dict.items(value))
         else:
             entries = [(member,) for member in list(base.__iter__(value))]  # type: ignore[misc]
-        sorter = _Walk(self._opaque, _MAX_SORT_VALUES, opens_sets=False)
+        sorter = _Walk(self._opaque, _MAX_SORT_VALUES, opens_sets=False, with_generated=self._with_generated)
         entries.sort(key=lambda entry: sorter.text_of([entry[0]]))
         return text, _unnamed(part for entry in entries for part in entry)
 
@@ -158,13 +169,15 @@ def _open_sequence(value: object, base: Any) -> _Opened:
     return f"[{base.__len__(value)}]", _unnamed(items)
 
 
-def _open_record(record: object, layout: Layout) -> _Opened:
+def _open_record(record: object, layout: Layout, ignored: Container[str]) -> _Opened:
     """The name of its class does not count, so that the class may be renamed."""
     attributes = layout.attributes_of(record)
     parts = []
     for name, default in layout.defaults.items():
         value = attributes.get(name, default)
-        if value is not default and (default is MISSING or not _equals_default(value, default)):
+        if value is default or name in ignored:
+            continue
+        if default is MISSING or not _equals_default(value, default):
             parts.append((name, value))
     # The names show which record of a list has a field. Opaque fields must leave no trace, so only leaves are named.
     names = [name for name, value in parts if value is None or issubclass(type(value), _LEAVES)]

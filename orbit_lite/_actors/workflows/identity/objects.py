@@ -24,6 +24,7 @@ class Layout:
 
     Attributes:
         defaults: the constant default of each field, or MISSING; sorted by name.
+        generated: the fields whose default comes from a factory, such as `uuid4`.
         slots: the descriptors of the attributes that are not in `__dict__`.
         has_dict: its objects have a `__dict__`.
         has_copy_method: it defines `__copy__`.
@@ -31,6 +32,7 @@ class Layout:
     """
 
     defaults: dict[str, object]
+    generated: frozenset[str]
     slots: dict[str, MemberDescriptorType]
     has_dict: bool
     has_copy_method: bool
@@ -70,6 +72,7 @@ def _layout_of_class(cls: type) -> Layout | None:
         return None
 
     defaults = {}
+    generated = set()
     for field in sorted(fields, key=lambda field: field.name):
         if field.factory is None:
             defaults[field.name] = field.default
@@ -77,6 +80,7 @@ def _layout_of_class(cls: type) -> Layout | None:
             defaults[field.name] = field.factory()
         else:
             defaults[field.name] = MISSING
+            generated.add(field.name)
 
     members: dict[str, object] = {}
     for base in reversed(cls.__mro__):
@@ -86,4 +90,6 @@ def _layout_of_class(cls: type) -> Layout | None:
         for name, member in members.items()
         if type(member) is MemberDescriptorType and not name.startswith("__")
     }
-    return Layout(defaults, slots, "__dict__" in members, "__copy__" in members, "__del__" in members)
+    return Layout(
+        defaults, frozenset(generated), slots, "__dict__" in members, "__copy__" in members, "__del__" in members
+    )

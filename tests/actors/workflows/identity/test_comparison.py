@@ -34,6 +34,11 @@ class Parcel:
         return await world.send(self.item)
 
 
+@dataclass
+class Tracked(Parcel):
+    id: object = field(default_factory=uuid4)
+
+
 class World:
     """An outside service. It is opaque to the engine, and so are the settings that tests put into it."""
 
@@ -60,6 +65,8 @@ def decorated(function):
 #: Each returns the function and the arguments of a step that sends an item, without the item as a plain argument.
 WAYS = {
     "record": lambda world, item: (Parcel.send, Parcel(item), world),
+    "generated id": lambda world, item: (Parcel.send, Tracked(item), world),
+    "given id": lambda world, item: (lambda parcel: world.send(parcel.id), Tracked(0, id=item)),
     "method": lambda world, item: (Parcel(item).send, world),
     "keyword": lambda world, item: (partial(Parcel.send, self=Parcel(item), world=world),),
     "nested": lambda world, item: (lambda box: box["a"][0].send(world), {"a": [Parcel(item)]}),
@@ -209,17 +216,17 @@ async def test_resume_does_not_accept_another_order(node):
 
 
 @pytest.mark.parametrize("at_once", [False, True])
-@pytest.mark.parametrize("release", ["now", "0.3.0"])
+@pytest.mark.parametrize(("release", "cls"), [("now", Parcel), ("now", Tracked), ("0.3.0", Parcel)])
 @pytest.mark.parametrize("order", [*itertools.permutations("abc")])
 @virtual_time
-async def test_saved_steps_find_their_outcomes_in_any_order(node, monkeypatch, at_once, release, order):
+async def test_saved_steps_find_their_outcomes_in_any_order(node, monkeypatch, at_once, *, release, cls, order):
     def as_released(row):
         if row.kind == "step":
             row = replace(row, data="", program="", values=values_digest([Parcel("abc"[row.count - 1])], {}, ()))
         return write(row)
 
     async def flow(me):
-        steps = (me.context.step("send", Parcel.send, Parcel(item), world) for item in world.items)
+        steps = (me.context.step("send", Parcel.send, cls(item), world) for item in world.items)
         results = await asyncio.gather(*steps) if at_once else [await step for step in steps]
         await me.context.sleep(HOUR)
         return results
@@ -230,6 +237,9 @@ async def test_saved_steps_find_their_outcomes_in_any_order(node, monkeypatch, a
     world = World(items="abc")
     run = await node.start(flow)
     await asyncio.sleep(60)
+    world.items = "xyz"
+    [finding] = await findings_for(node)
+    assert ("release 0.3.0" in finding) == (release == "0.3.0")
     world.items = order
     assert (await run.result("1d"), world.sent) == ([*order], [*"abc"])
 
@@ -299,13 +309,14 @@ async def test_resume_accepts_nothing_for_code_that_was_deployed_after_the_pause
     assert world.sent == [1, 2, 3]
 
 
-@pytest.mark.parametrize("change", ["name used once", "opaque", "random"])
+@pytest.mark.parametrize("change", ["name used once", "opaque", "random", "generated"])
 @virtual_time
 async def test_other_data_that_tell_no_steps_apart_do_not_pause_after_a_deploy(node, change):
     async def flow(me):
         for number in range(3):
             name = f"send {number}" if change == "name used once" else "send"
-            data = {"opaque": World(key=world.key), "random": Parcel(uuid4())}.get(change, Parcel(world.key))
+            objects = {"opaque": World(key=world.key), "random": Parcel(uuid4()), "generated": Tracked(number)}
+            data = objects.get(change, Parcel(world.key))
             await me.context.step(name, world.count, data)
             await me.context.sleep(HOUR)
 
@@ -319,12 +330,33 @@ async def test_other_data_that_tell_no_steps_apart_do_not_pause_after_a_deploy(n
     assert world.sent == [0, 1, 2]
 
 
+@pytest.mark.parametrize("hours", [0, 5], ids=["waiting", "paused"])
 @virtual_time
-async def test_an_added_step_does_not_run_before_a_pause_for_other_data(node):
+async def test_a_cancelled_run_cleans_up_despite_other_data(node, hours):
+    async def flow(me):
+        try:
+            await loop_over_items(world)(me)
+        finally:
+            await me.context.step("release", world.send, "release")
+
+    world = World(items=[1, 2, 3])
+    run = await node.start(flow)
+    await asyncio.sleep(1.5 * HOUR)
+    world.items = [11, 12, 13]
+    await node.deploy()
+    await asyncio.sleep(hours * HOUR)
+    await run.cancel()
+    await asyncio.sleep(60)
+    assert (await run.status(), world.sent) == ("cancelled", [1, 2, "release"])
+
+
+@pytest.mark.parametrize("way", ["record", "generated id"])
+@virtual_time
+async def test_an_added_step_does_not_run_before_a_pause_for_other_data(node, way):
     async def flow(me):
         if world.items[0] > 10:
             await me.context.step("audit", world.send, "audit")
-        await loop_over_items(world)(me)
+        await loop_over_items(world, way)(me)
 
     world = World(items=[1, 2, 3])
     run = await node.start(flow)

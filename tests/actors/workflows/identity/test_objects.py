@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite._actors.workflows.identity.copies import deep_copy
-from orbit_lite._actors.workflows.identity.data import data_digest, function_digest
+from orbit_lite._actors.workflows.identity.data import data_digests, function_digest
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -48,7 +48,7 @@ def work():
 
 
 def digest(*arguments):
-    return data_digest(work, arguments, ())
+    return data_digests(work, arguments, ())[0]
 
 
 @pytest.mark.parametrize("way", ["argument", "list", "field", "closure", "keyword", "method", "task"])
