@@ -137,6 +137,7 @@ class Replay:
         self._newest: Request | None = None
         self._forgotten: Request | None = None
         self._may_queue = may_queue
+        self._may_have_slots = may_queue or bool(self._patches)
         self.calls = OwnCalls(instance, method)
         self.loop = WorkflowLoop(self)  # type: ignore[abstract]  # the other methods refuse
         code = call_with(method, (instance, *arguments), run.defaults)
@@ -204,6 +205,8 @@ class Replay:
 
     def call_workflow(self, declaration: object, body: Body) -> Awaitable[Any]:
         """Run the body of one of the actor's workflows, in a slot of its queue if it needs one."""
+        if not self._may_have_slots:
+            return body()
         if self.calls.is_main(declaration):
             return self.calls.run_main(body)
         method = self.calls.method_of(declaration)

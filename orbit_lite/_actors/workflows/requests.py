@@ -252,7 +252,7 @@ def _describe(request: Request, args: Sequence[Any], named: dict[str, Any], cont
         request.target = digest_of(str(callee.key.value))  # without its type, which an operator may rename
 
     has_objects = "Ellipsis" in plain
-    digest = None if has_objects else function_digest(function)
+    digest = None if has_objects else function_digest(function, context.recorder.host.instance)
     if digest is not None:
         request.data = digest
         return

@@ -184,9 +184,10 @@ class StepAttempt:
                 return None
             with activation.workflows.observer.attempt(activation.cell.reference, owner.run, self._request.name):
                 if step.place is Place.OUTSIDE:
-                    with suppress(_NotBegun):
+                    try:
                         return await self._outside(call, limit)
-                    return None
+                    except _NotBegun:
+                        return None
                 async with limit:
                     await self._in_cluster(limit)
         except (KeyboardInterrupt, GeneratorExit):

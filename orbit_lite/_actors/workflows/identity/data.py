@@ -65,9 +65,13 @@ def data_digests(function: Any, arguments: Iterable[object], opaque: Container[i
     return digest, digest_of(_Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=False).text_of(values))
 
 
-def function_digest(function: Any) -> str | None:
-    """Return quickly `StepRow.data` for a function without data or arguments. None: it may have data."""
-    if type(function) is not FunctionType or function.__dict__ or _is_nested(function):
+def function_digest(function: Any, actor: object) -> str | None:
+    """Return quickly `StepRow.data` for a step with only plain arguments. None: its function may have data."""
+    if type(function) is MethodType and function.__self__ is actor:
+        function = function.__func__
+    if type(function) is not FunctionType or function.__dict__:
+        return None
+    if function.__closure__ or function.__defaults__ or function.__kwdefaults__:
         return None
     return _name_digest(function.__name__)
 

@@ -226,4 +226,7 @@ def test_the_digest_stays_the_same_on_every_python_and_in_every_release():
     leaves = [None, True, 1, 1.5, "é", b"b", Decimal("1.0"), date(2030, 1, 2), PurePosixPath("a/b"), range(3), color]
     functions = [lambda default=1: color, partial(work, a=1), len, Box]
     assert digest(Box(leaves), {Sealed("a"), Sealed("b"), "c"}, functions) == "8bced9661a81"
-    assert function_digest(work) == digest()
+    assert function_digest(work, None) == digest()
+    actor = Box(1)
+    method = work.__get__(actor)
+    assert function_digest(method, actor) == data_digests(method, (), {id(actor)})[0]
