@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from orbit_lite.rpc.client.pool import EndpointStats as EndpointStats
     from orbit_lite.rpc.client.pool import PooledChannel as PooledChannel
     from orbit_lite.rpc.client.pool import PoolStats as PoolStats
+    from orbit_lite.rpc.client.pool_endpoint import ConnectionStats as ConnectionStats
     from orbit_lite.rpc.client.retry import RetryBudget as RetryBudget
     from orbit_lite.rpc.client.retry import RetryPolicy as RetryPolicy
     from orbit_lite.rpc.context import CallContext as CallContext
@@ -71,6 +72,7 @@ _lazy.offer(
         "orbit_lite.rpc.client.call": "ClientCall",
         "orbit_lite.rpc.client.channel": "Channel",
         "orbit_lite.rpc.client.pool": "ConnectionPool EndpointStats PooledChannel PoolStats",
+        "orbit_lite.rpc.client.pool_endpoint": "ConnectionStats",
         "orbit_lite.rpc.client.retry": "RetryBudget RetryPolicy",
         "orbit_lite.rpc.context": "CallContext Peer current_call current_deadline current_metadata deadline_scope",
         "orbit_lite.rpc.deadline": "Deadline",

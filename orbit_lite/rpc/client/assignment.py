@@ -51,6 +51,13 @@ class Slot:
     last_used: float
     calls: int = 0
     is_retiring: bool = False
+    opened_at: float = 0.0
+    created_at: float = 0.0
+    """The Unix time of `opened_at`. The pool keeps this field and the following ones for its statistics."""
+    requests: int = 0
+    errors: int = 0
+    latency: float | None = None
+    """Moving average in seconds; None before the first sample."""
 
 
 @dataclass(slots=True, eq=False)
@@ -175,13 +182,15 @@ class Assignment:
         """Note that a dial has begun or is scheduled."""
         self.dials += 1
 
-    def opened(self, connection: Connection, now: float, draw: float) -> None:
-        """Add the new connection of a successful dial. draw: random number in 0..1."""
+    def opened(self, connection: Connection, now: float, draw: float) -> Slot:
+        """Add the new connection of a successful dial, and return its slot. draw: random number in 0..1."""
         self.dials -= 1
         self._note_stability(now)
         retires = now + self.config.max_age * (1.0 + AGE_JITTER * (2.0 * draw - 1.0))
-        self.slots.append(Slot(connection, self.redial.opened(now, draw), retires, now))
+        slot = Slot(connection, self.redial.opened(now, draw), retires, last_used=now, opened_at=now)
+        self.slots.append(slot)
         self._grant(now)
+        return slot
 
     def dial_failed(self, now: float, draw: float) -> list[Waiter]:
         """Note a failed dial, which delays the next one. Return the waiters that fail with it. draw: random in 0..1."""

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from time import monotonic
 from typing import TYPE_CHECKING
 
@@ -37,12 +38,26 @@ from orbit_lite.telemetry.metrics import GRPC, CallStats, MethodStats, Sample
 if TYPE_CHECKING:
     from orbit_lite.rpc.client.balance.member import Member
 
-__all__ = ["EndpointStats", "PoolEndpoint"]
+__all__ = ["ConnectionStats", "EndpointStats", "PoolEndpoint"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
 #: Weight of a new sample in the moving average of latencies, as in Orbit-RS.
 EMA_WEIGHT = 0.1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConnectionStats:
+    """Statistics of one open connection. A call counts when it ends, and each attempt counts as a call."""
+
+    created_at: float
+    """When the connection was opened, in seconds of `time.time()`."""
+    last_used_at: float
+    """When it was last in use, in seconds of `time.time()`. While it has an open call, that is now."""
+    requests: int = 0
+    errors: int = 0
+    average_latency_ms: float = 0.0
+    """Moving average over successful unary calls, in milliseconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +73,19 @@ class EndpointStats:
     """Moving average over successful unary calls, in milliseconds."""
     dials: int = 0
     dial_failures: int = 0
+    connection_stats: tuple[ConnectionStats, ...] = field(default=(), compare=False)
+    """The open connections, oldest first. `==` ignores them."""
+
+
+def _stats_of(slot: Slot, now: float) -> ConnectionStats:
+    last_used = now if slot.calls else slot.last_used
+    return ConnectionStats(
+        created_at=slot.created_at,
+        last_used_at=slot.created_at + (last_used - slot.opened_at),
+        requests=slot.requests,
+        errors=slot.errors,
+        average_latency_ms=(slot.latency or 0.0) * 1000,
+    )
 
 
 #: Seconds that a call waits for a connection to a peer that was given up. If it is frozen, a dial takes much longer.
@@ -176,19 +204,26 @@ class PoolEndpoint:
     def ended(self, slot: Slot | None, status: Status | None, started: float, stats: MethodStats | None) -> None:
         """Give back a call's connection, and count it; see `Caller.call_ended`. stats: None for streams."""
         now = monotonic()
-        if slot is not None and self.assignment.ended(slot, now):
-            self.carry_out()
+        if slot is not None:
+            slot.requests += 1
+            if self.assignment.ended(slot, now):
+                self.carry_out()
         latency = now - started
         self._requests += 1
         if status is not OK:
             if status is not None:
                 self._errors += 1
+                if slot is not None:
+                    slot.errors += 1
                 if stats is not None:
                     stats.failed(status.name, latency)
         elif stats is not None:
             stats.latency.record(latency)
             old = self.latency
             self.latency = latency if old is None else old + EMA_WEIGHT * (latency - old)
+            if slot is not None:
+                old = slot.latency
+                slot.latency = latency if old is None else old + EMA_WEIGHT * (latency - old)
             if not self._budget.is_full:
                 self._budget.succeeded()
 
@@ -249,7 +284,8 @@ class PoolEndpoint:
             self._dial_has_failed(f"cannot connect: {type(error).__name__}", error)
         else:
             self._gone = ""
-            self.assignment.opened(connection, monotonic(), random.random())
+            slot = self.assignment.opened(connection, monotonic(), random.random())
+            slot.created_at = time.time()
             self._on_connected()
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
         self.carry_out()
@@ -323,6 +359,8 @@ class PoolEndpoint:
     @property
     def stats(self) -> EndpointStats:
         """Current statistics of the endpoint."""
+        now = monotonic()
+        open_slots = [slot for slot in self.assignment.slots if not slot.connection.has_left]
         return EndpointStats(
             endpoint=self.endpoint.url,
             connections=self.assignment.open_connections,
@@ -332,4 +370,5 @@ class PoolEndpoint:
             average_latency_ms=(self.latency or 0.0) * 1000,
             dials=self._dials,
             dial_failures=self._dial_failures,
+            connection_stats=tuple(_stats_of(slot, now) for slot in open_slots),
         )

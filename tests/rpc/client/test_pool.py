@@ -9,7 +9,7 @@ import time
 import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pytest
@@ -354,6 +354,55 @@ async def test_calls_count_and_their_latency_is_a_moving_average(loop: Any) -> N
     known = ends.pool._endpoint(ends.url)
     known.ended(None, Status.OK, time.monotonic() - first / 1000 - 1.0, known.calls.method(PATH))
     assert ends.pool.stats.average_latency_ms == pytest.approx(first + 100.0, rel=0.2)
+
+
+async def test_a_connection_has_its_times_and_counts_its_calls(loop: Any) -> None:
+    ends = await loop(echo)
+    before = time.time()
+    channel = await ends.pool.get_connection(ends.url)
+    [unused] = ends.pool.stats.endpoints[0].connection_stats
+    assert before <= unused.created_at <= time.time()
+    assert (unused.requests, unused.errors, unused.average_latency_ms) == (0, 0, 0.0)
+
+    await ends.ask("a")
+    await channel.unary_unary(PATH, StringValue("b"), StringValue)
+    with pytest.raises(NotFound):
+        await ends.ask("unknown")
+    [endpoint] = (await ends.pool.get_stats()).endpoints
+    [used] = endpoint.connection_stats
+    assert (used.requests, used.errors) == (3, 1)
+    assert used.average_latency_ms == endpoint.average_latency_ms > 0.0
+    assert used.created_at == unused.created_at
+    assert used.last_used_at > unused.last_used_at
+    assert ends.pool.stats.endpoints[0].connection_stats == (used,)
+    assert endpoint == replace(endpoint, connection_stats=())
+
+
+async def test_each_connection_counts_for_itself_until_it_is_closed(loop: Any) -> None:
+    has_begun = asyncio.Event()
+    may_end = asyncio.Event()
+
+    async def hold_one(stream: Any) -> None:
+        if not has_begun.is_set():
+            has_begun.set()
+            await may_end.wait()
+        await echo(stream)
+
+    ends = await loop(hold_one, streams=1, connections=2)
+    held = asyncio.create_task(ends.ask("held"))
+    await has_begun.wait()
+    with pytest.raises(NotFound):
+        await ends.ask("unknown")
+    busy, idle = ends.pool.stats.endpoints[0].connection_stats
+    assert (busy.requests, busy.errors) == (0, 0)
+    assert (idle.requests, idle.errors) == (1, 1)
+
+    await ends.pool.cleanup_idle_connections(0.0)
+    [still_busy] = ends.pool.stats.endpoints[0].connection_stats
+    assert still_busy.created_at == busy.created_at
+    assert still_busy.last_used_at > busy.last_used_at
+    may_end.set()
+    await held
 
 
 async def test_metrics_tell_method_status_and_server_of_unary_calls(loop: Any) -> None:
