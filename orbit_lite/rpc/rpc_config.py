@@ -1,7 +1,7 @@
 """Settings of the transport. Durations are seconds.
 
-`TransportConfig` has the fields and defaults of Orbit-RS. `RetryConfig`, `PoolConfig` and `ServerConfig` hold what is
-constant or missing in Orbit-RS.
+`TransportConfig` has the fields and defaults of Orbit-RS, and `attempt_timeout`. `RetryConfig`, `PoolConfig` and
+`ServerConfig` hold what is constant or missing in Orbit-RS.
 """
 
 from __future__ import annotations
@@ -88,6 +88,11 @@ class TransportConfig(Config):
 
     http2_adaptive_window: bool = flag(True)
     """Let receive windows follow the measured bandwidth-delay product, from 1 MiB a stream up to 16 MiB."""
+
+    attempt_timeout: float | None = seconds(None, 0.001, none="off")
+    """Time after which a pool cancels an attempt and retries the call; None = never. It applies only to transaction
+    messages and idempotent unary calls, and never to their last attempt. Actor calls, and methods that are hedged or
+    have a retryPolicy, ignore it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

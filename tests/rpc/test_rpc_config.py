@@ -24,6 +24,7 @@ def test_the_transport_has_the_defaults_of_orbit_rs() -> None:
         "retry_backoff_multiplier": 2.0,
         "tcp_keepalive": 10.0,
         "http2_adaptive_window": True,
+        "attempt_timeout": None,
     }
 
 
@@ -44,6 +45,8 @@ def test_what_is_optional_may_be_none() -> None:
         ({"request_timeout": float("nan")}, "request_timeout=nan"),
         ({"request_timeout": float("inf")}, "request_timeout=inf"),
         ({"request_timeout": "30 miles"}, "request_timeout='30 miles'"),
+        ({"attempt_timeout": 0}, "attempt_timeout=0: must be from 0.001 to "),
+        ({"attempt_timeout": float("nan")}, "attempt_timeout=nan"),
         ({"keep_alive_interval": 9.9}, "keep_alive_interval=9.9: must be from 10 to "),
         ({"keep_alive_timeout": 0.0}, "keep_alive_timeout=0.0"),
         ({"max_message_size": 0}, "max_message_size=0"),

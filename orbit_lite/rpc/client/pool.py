@@ -25,7 +25,7 @@ from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.pool_endpoint import EndpointStats, PoolEndpoint
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
-from orbit_lite.rpc.client.retry import RetryPolicy
+from orbit_lite.rpc.client.retry import RetryPolicy, note_execution
 from orbit_lite.rpc.context import Peer, deadline_scope
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
@@ -166,20 +166,31 @@ class ConnectionPool:
 
         method: `/package.Service/Method`; the methods in RetryConfig.idempotent_methods are idempotent as well.
         timeout: seconds for all attempts together; None = request_timeout. The current deadline applies as well.
+        idempotent: `attempt` may run twice. Then `attempt_timeout` limits the calls that one run of it makes.
 
-        Raises the last attempt's OrbitError with `attempt` set.
+        Raises the last attempt's OrbitError with `attempt` set. Its `executed` is NO only if that holds for all.
         """
         timeout = limit_of(timeout)
         known, avoid, failures = self._endpoint(endpoint), None, 0
-        with deadline_scope(Deadline.after(self.config.request_timeout if timeout is None else timeout)):
+        deadline = Deadline.after(self.config.request_timeout if timeout is None else timeout)
+        may_have_run = False
+        limit = None
+        with deadline_scope(deadline):
             while True:
                 channel = PooledChannel(known, avoid=avoid)
+                if known.config.attempt_timeout is not None:
+                    limit = known.attempt_limit(method, failures, deadline, idempotent=idempotent)
                 try:
-                    return await attempt(channel)
+                    if limit is None:
+                        return await attempt(channel)
+                    with deadline_scope(Deadline.after(limit)):
+                        return await attempt(channel)
                 except OrbitError as error:
                     failures += 1
                     error.at(peer=known.endpoint.url, method=method or None, attempt=failures)
-                    delay = known.retry_delay(error, method, failures, idempotent=idempotent)
+                    was_limited = limit is not None
+                    delay = known.retry_delay(error, method, failures, idempotent=idempotent, was_limited=was_limited)
+                    may_have_run = note_execution(error, may_have_run)
                     if delay is None:
                         raise
                 await asyncio.sleep(delay)

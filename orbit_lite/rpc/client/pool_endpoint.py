@@ -227,6 +227,21 @@ class PoolEndpoint:
             if not self._budget.is_full:
                 self._budget.succeeded()
 
+    def attempt_limit(
+        self, method: str, failures: int, deadline: Deadline, *, idempotent: bool = False
+    ) -> float | None:
+        """Return the seconds that a call's next attempt may take; None = until the deadline. See `retry_delay`."""
+        remaining = deadline.remaining()
+        outer = current_deadline()
+        if outer is not None:
+            remaining = min(remaining, outer.remaining())
+        return self._policy.attempt_limit(
+            failures=failures,
+            remaining=remaining,
+            idempotent=idempotent or method in self._policy.config.idempotent_methods,
+            budget=self._budget,
+        )
+
     def retry_delay(
         self,
         error: OrbitError,
@@ -235,10 +250,12 @@ class PoolEndpoint:
         deadline: Deadline | None = None,
         *,
         idempotent: bool = False,
+        was_limited: bool = False,
     ) -> float | None:
         """Return the seconds before a failed call is retried, or None if it has failed for good.
 
         failures: this call's failures so far. deadline: a deadline for all attempts, in addition to the current one.
+        was_limited: the attempt had an `attempt_limit`.
         """
         deadline = Deadline.min(deadline, current_deadline())
         delay = self._policy.delay(
@@ -248,6 +265,7 @@ class PoolEndpoint:
             idempotent=idempotent or method in self._policy.config.idempotent_methods,
             budget=self._budget,
             draw=random.random(),
+            was_limited=was_limited,
         )
         if delay is not None:
             log.warning("%s; next attempt in %.3f s", error, delay, extra={"code": error.orb_code})

@@ -14,6 +14,7 @@ from orbit_lite.errors import Executed, OrbitError, Status
 from orbit_lite.rpc.client._call_methods import CallMethods
 from orbit_lite.rpc.client.assignment import Slot
 from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
+from orbit_lite.rpc.client.retry import note_execution
 from orbit_lite.rpc.client.target import UnaryMethod
 from orbit_lite.rpc.client.unary import Sender, reply_of
 from orbit_lite.rpc.context import current_deadline
@@ -100,14 +101,21 @@ class PooledChannel(CallMethods):
     async def _ask_again(
         self, sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata
     ) -> Any:
-        """Return the reply like `reply_of`, and retry calls that certainly did not run."""
+        """Return the reply like `reply_of`, and retry calls that certainly did not run or are idempotent."""
         failures, ask, at = 0, reply_of, time.monotonic() + timeout
+        may_have_run = False
+        limit = None
         while True:
+            if self._endpoint.config.attempt_timeout is not None:
+                limit = self._endpoint.attempt_limit(unary.path, failures, Deadline(at))
             try:
-                return await ask(sender, unary, request, timeout, metadata)
+                return await ask(sender, unary, request, limit or timeout, metadata)
             except OrbitError as error:
                 failures += 1
-                delay = self._endpoint.retry_delay(error, unary.path, failures, Deadline(at))
+                delay = self._endpoint.retry_delay(
+                    error, unary.path, failures, Deadline(at), was_limited=limit is not None
+                )
+                may_have_run = note_execution(error, may_have_run)
                 if delay is None:
                     error.at(attempt=failures if failures > 1 else None)
                     raise

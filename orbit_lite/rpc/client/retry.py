@@ -3,6 +3,8 @@
 *Whether* depends on `executed`: a call that certainly did not run may always be retried. One that may have run is
 retried only if running it twice does no harm. *When* is exponential backoff with full jitter, never past the deadline,
 which covers all attempts. A budget per endpoint keeps retries from multiplying the load on a failing server.
+
+`attempt_timeout` limits an attempt only if a retry can follow it, so that this limit alone never fails a call.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from dataclasses import dataclass, replace
 
 from orbit_lite import _compat
 from orbit_lite.backoff import FAILOVER, Backoff
-from orbit_lite.errors import Executed, OrbitError, TimeoutError
+from orbit_lite.errors import ConnectError, Executed, OrbitError, Status, TimeoutError
 from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import RpcError
 from orbit_lite.rpc.wire.metadata import PUSHBACK_METADATA
@@ -94,6 +96,25 @@ class RetryPolicy:
             return False
         return error.executed is Executed.NO or idempotent
 
+    def attempt_limit(self, *, failures: int, remaining: float, idempotent: bool, budget: RetryBudget) -> float | None:
+        """Return the seconds that the next attempt may take, or None if it has all the time that remains.
+
+        Args:
+            failures: number of attempts so far, all failed, from 0.
+            remaining: seconds until the deadline.
+        """
+        limit = self.transport.attempt_timeout
+        if limit is None or not idempotent:
+            return None
+        if Status.DEADLINE_EXCEEDED not in self.config.retryable_codes:
+            return None
+        if failures >= self.transport.retry_attempts or not budget.allows:
+            return None
+        longest_wait = self.backoff.after(failures + 1, 1.0)
+        if limit + longest_wait >= remaining:
+            return None
+        return limit
+
     def delay(
         self,
         error: OrbitError,
@@ -103,11 +124,13 @@ class RetryPolicy:
         idempotent: bool,
         budget: RetryBudget,
         draw: float,
+        was_limited: bool = False,
     ) -> float | None:
         """Return the seconds to wait before the next attempt, or None if the call has failed for good.
 
         failures: number of attempts so far, all failed, from 1. remaining: seconds until the deadline. draw: random
-        number in 0..1. Charges the failure to the budget if it might be retried.
+        number in 0..1. was_limited: the attempt had an `attempt_limit`. Charges the failure to the budget if it might
+        be retried.
         """
         if not self.may_repeat(error, idempotent=idempotent):
             return None
@@ -117,7 +140,10 @@ class RetryPolicy:
             return None
         if isinstance(error, TimeoutError) and remaining is not None and remaining <= 0.0:
             return None
-        if not budget.allows:
+        # The budget allowed this retry when the attempt got its limit. Other calls may have spent the tokens since.
+        # A short limit also causes a ConnectError, if the next dial begins after it.
+        is_granted = was_limited and isinstance(error, TimeoutError | ConnectError)
+        if not is_granted and not budget.allows:
             return None
         wait = pushback_of(error)
         if wait is None:
@@ -129,6 +155,17 @@ class RetryPolicy:
     @_compat.deprecated("use .backoff.after(failures, 1.0)")
     def bound(self, failures: int) -> float:
         return self.backoff.after(failures, 1.0)
+
+
+def note_execution(error: OrbitError, may_have_run: bool) -> bool:
+    """Make an attempt's `executed` describe the whole call. Return whether any attempt may have run.
+
+    Args:
+        may_have_run: the result for the attempt before; False for the first one.
+    """
+    if error.executed is Executed.NO and may_have_run:
+        error.executed = Executed.MAYBE
+    return error.executed is not Executed.NO
 
 
 def pushback_of(error: OrbitError) -> float | None:

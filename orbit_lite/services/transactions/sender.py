@@ -96,7 +96,8 @@ class BroadcastResult:
 class GrpcTransactionMessageSender:
     """Sends messages as node `node_id`; `node_resolver` finds their targets.
 
-    pool: a shared pool, which its owner closes; None = a pool of its own, made from `config` and `retry`.
+    pool: a shared pool, which its owner closes; None = a pool of its own, made from `config` and `retry`. The
+    settings of the pool decide about retries, `attempt_timeout` among them.
     """
 
     def __init__(
@@ -183,8 +184,9 @@ class GrpcTransactionMessageSender:
         try:
             endpoint = await _in_time(self._resolver.resolve_node(node), node)
             proto = TransactionMessageConverter.to_proto(message)
+            final_deadline = current_deadline()
 
-            async def attempt(channel: PooledChannel) -> BroadcastMessageResponse:
+            async def attempt(channel: PooledChannel) -> list[Delivery]:
                 request = BroadcastMessageRequest(
                     NodeIdConverter.to_text(self.node_id),
                     [TransactionTargetConverter.to_proto(target) for target in targets],
@@ -192,12 +194,15 @@ class GrpcTransactionMessageSender:
                     _remaining_ms(),
                 )
                 stub = TransactionServiceStub(channel)
-                return await stub.broadcast_transaction_message(request)
+                answer = await stub.broadcast_transaction_message(request)
+                deliveries = _attribute(node, targets, answer, endpoint)
+                if current_deadline() != final_deadline:  # `attempt_timeout` limits this attempt
+                    _raise_timeout(deliveries)
+                return deliveries
 
-            answer = await self._pool.call(endpoint, attempt, method=BROADCAST, timeout=timeout, idempotent=True)
+            return await self._pool.call(endpoint, attempt, method=BROADCAST, timeout=timeout, idempotent=True)
         except OrbitError as error:
             return [Delivery(target, node, error) for target in targets]
-        return _attribute(node, targets, answer, endpoint)
 
     async def start_background_tasks(self) -> None:
         """Clean up idle connections from time to time, until `close`."""
@@ -249,6 +254,13 @@ def _refusal(text: str, endpoint: str, method: str) -> OrbitError:
     error.message = f"Transaction message failed: {error.message or 'no reason given'}"
     error.args = (error.message,)
     return error
+
+
+def _raise_timeout(deliveries: Sequence[Delivery]) -> None:
+    """Raise the error of a target that the node did not serve in time, so that the pool retries the broadcast."""
+    for delivery in deliveries:
+        if isinstance(delivery.error, TimeoutError) and delivery.error.retryable:
+            raise delivery.error
 
 
 def _attribute(

@@ -206,3 +206,24 @@ def test_actor_calls_back_off_as_the_settings_say_but_never_spin(
     transport: TransportConfig, config: RetryConfig, backoff: Backoff | None
 ) -> None:
     assert RetryPolicy(transport, config).failover == backoff
+
+
+# ---------------------------------------------------------------- the limit of an attempt
+
+
+@pytest.mark.parametrize(("remaining", "limit"), [(0.5, None), (1.05, None), (1.2, 1.0)])
+def test_an_attempt_has_a_limit_only_if_there_is_time_for_a_retry(remaining: float, limit: float | None) -> None:
+    policy = RetryPolicy(TransportConfig(attempt_timeout=1.0, retry_backoff_initial=0.1), RetryConfig())
+    budget = RetryBudget(policy.config)
+    assert policy.attempt_limit(failures=0, remaining=remaining, idempotent=True, budget=budget) == limit
+
+
+@pytest.mark.parametrize(
+    ("error", "is_retried"),
+    [(rpc_error(Status.DEADLINE_EXCEEDED, "late"), True), (ConnectError("later"), True), (Unavailable("no"), False)],
+)
+def test_only_what_a_limit_can_cause_is_retried_without_budget(error: OrbitError, is_retried: bool) -> None:
+    policy = RetryPolicy(TransportConfig(attempt_timeout=1.0), RetryConfig(budget_tokens=1.0))
+    budget = RetryBudget(policy.config)
+    delay = policy.delay(error, failures=1, remaining=9.0, idempotent=True, budget=budget, draw=1.0, was_limited=True)
+    assert (delay is not None) is is_retried

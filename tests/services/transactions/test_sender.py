@@ -41,6 +41,7 @@ from orbit_lite.rpc import (
     Server,
     TransportConfig,
     Unavailable,
+    current_deadline,
 )
 from orbit_lite.services import GrpcTransactionMessageSender, OrbitTransactionService
 from orbit_proto.orbit.transactions import (
@@ -498,3 +499,51 @@ async def test_a_shared_pool_is_left_open(directory: Directory, host: Host) -> N
         await sender.close()
         assert not pool.is_closed
         assert (await pool.get_stats()).total_connections == 1
+
+
+# ------------------------------------------------------------ attempt_timeout
+
+
+class SlowParticipant(Participant):
+    """Needs more time for B than any attempt has, except the last one."""
+
+    async def handle(self, target: AddressableReference, message: TransactionMessage, *, sender: NodeId) -> None:
+        deadline = current_deadline()
+        if target == B and (deadline is None or deadline.remaining() < 1.0):
+            await asyncio.Event().wait()
+        await super().handle(target, message, sender=sender)
+
+
+@pytest.mark.parametrize("targets", [[B], [A, B, C]])
+async def test_a_message_whose_handler_outlasts_an_attempt_is_sent_again_and_handled_once(
+    directory: Directory, serve: Any, targets: list[AddressableReference]
+) -> None:
+    node = NodeId("n1")
+    participant = SlowParticipant()
+    service = OrbitTransactionService(node)
+    service.register("Account", participant)
+    directory.urls[node] = f"http://127.0.0.1:{(await serve(service)).port}"
+    directory.hosts = dict.fromkeys(targets, node)
+    config = TransportConfig(request_timeout=1000, attempt_timeout=0.02, retry_attempts=2, retry_backoff_initial=0.0)
+    async with GrpcTransactionMessageSender(SELF, directory, config) as sender:
+        if len(targets) == 1:
+            await sender.send_message(B, MESSAGE)
+        else:
+            (await sender.broadcast_message(targets, MESSAGE)).raise_for_failures()
+        assert (await sender.get_stats()).total_requests == 3
+    handled = [target for target, _, _ in participant.handled]
+    assert sorted(handled, key=str) == targets
+
+
+@pytest.mark.parametrize(("attempt_timeout", "attempts"), [(None, 1), (100.0, 3)])
+async def test_a_target_that_times_out_in_the_last_attempt_fails_alone(
+    directory: Directory, host: Host, attempt_timeout: float | None, attempts: int
+) -> None:
+    peer = await host("n1", failing(f"{B}: {TimeoutError('too slow').description}"), A, B)
+    config = TransportConfig(
+        request_timeout=1000, attempt_timeout=attempt_timeout, retry_attempts=2, retry_backoff_initial=0.0
+    )
+    async with GrpcTransactionMessageSender(SELF, directory, config) as sender:
+        result = await sender.broadcast_message([A, B], MESSAGE)
+    assert [delivery.target for delivery in result.failed] == [B]
+    assert len(peer.requests) == attempts

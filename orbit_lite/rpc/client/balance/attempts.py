@@ -29,6 +29,17 @@ class Retries:
         self._budget = budget
         self._idempotent = idempotent
         self._refusals = self._failures = self._backoffs = 0
+        self._was_limited = False
+
+    def attempt_limit(self, remaining: float) -> float | None:
+        """Return the seconds that the next attempt of a unary call may take; None = all that remain."""
+        if self._rule is not None:  # a retryPolicy has no limit for an attempt (gRFC A6)
+            return None
+        limit = self._policy.attempt_limit(
+            failures=self._failures, remaining=remaining, idempotent=self._idempotent, budget=self._budget
+        )
+        self._was_limited = limit is not None
+        return limit
 
     def delay(
         self, error: OrbitError, *, remaining: float, has_other: bool, is_committed: bool, draw: float
@@ -60,6 +71,7 @@ class Retries:
                 idempotent=self._idempotent,
                 budget=self._budget,
                 draw=draw,
+                was_limited=self._was_limited,
             )
         wait = self._by_rule(rule, error, draw)
         return wait if 0.0 <= wait < remaining and not is_committed else None

@@ -6,18 +6,21 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from math import inf
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
-from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.errors import OrbitError
 from orbit_lite.rpc.client.balance.attempts import Hedges, Retries
 from orbit_lite.rpc.client.balance.group import EndpointGroup
 from orbit_lite.rpc.client.balance.hedging import hedge
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.rules import Hedging, MethodRules
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
-from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
+from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy, note_execution
+from orbit_lite.rpc.context import deadline_scope
+from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.wire.metadata import ATTEMPTS_METADATA, Metadata
 from orbit_lite.telemetry.tracing import moment, span
 
@@ -96,10 +99,8 @@ class Course:
     def failed(self, error: OrbitError, channel: PooledChannel | None) -> float | None:
         """Return the seconds before the next attempt, or None: raise the error. channel: None = none was picked."""
         plan = self.plan
-        if self._retries is None:
-            self._retries = Retries(plan.policy, plan.rules.retry, plan.budget, idempotent=plan.is_idempotent)
         others = (one for one in plan.group.members.values() if one not in self._tried and not one.problem)
-        delay = self._retries.delay(
+        delay = self._get_retries().delay(
             error,
             remaining=self.deadline - monotonic(),
             has_other=channel is not None and any(others),
@@ -112,12 +113,22 @@ class Course:
             log.info("%s; next attempt in %.3f s", error, delay, extra={"code": error.orb_code})
         return delay
 
+    def _get_retries(self) -> Retries:
+        """Return the call's failures. They are created on first use, since most calls have none."""
+        if self._retries is None:
+            plan = self.plan
+            self._retries = Retries(plan.policy, plan.rules.retry, plan.budget, idempotent=plan.is_idempotent)
+        return self._retries
+
+    async def _run_limited(self, attempt: Callable[[PooledChannel], Awaitable[T]], channel: PooledChannel) -> T:
+        """Run one attempt of a unary call, within `attempt_timeout` if that applies."""
+        limit = self._get_retries().attempt_limit(self.deadline - monotonic())
+        with deadline_scope(None if limit is None else Deadline.after(limit)):
+            return await attempt(channel)
+
     def _complete(self, error: OrbitError) -> None:
         """Make an attempt's error describe the whole call: an earlier attempt may have run."""
-        if error.executed is not Executed.NO:
-            self._may_have_run = True
-        elif self._may_have_run:
-            error.executed = Executed.MAYBE
+        self._may_have_run = note_execution(error, self._may_have_run)
         error.at(method=self.plan.path, attempt=len(self._tried) if len(self._tried) > 1 else None)
 
     async def hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
@@ -136,6 +147,8 @@ class Course:
     def unary(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Return the result of a unary call: hedged if its rules say so, else retried."""
         hedging = self.plan.rules.hedging
+        if self.plan.is_idempotent and hedging is None and self.plan.policy.transport.attempt_timeout is not None:
+            attempt = partial(self._run_limited, attempt)
         work = self.run(attempt) if hedging is None else self.hedge(hedging, attempt)
         return self._in_span(work) if self.plan.is_traced and moment() is not None else work
 
