@@ -16,6 +16,7 @@ from weakref import ref
 
 from orbit_lite._runtime.finalizers import AVOIDS_FINALIZERS, without_finalizer
 from orbit_lite._runtime.internals import task_references
+from orbit_lite._runtime.nesting import may_nest
 from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 
 _IS_POSSIBLE = FAST and (sys.version_info >= (3, 12) or IS_KNOWN_PYTHON)
@@ -26,6 +27,8 @@ _ASYNCIO_GLOBALS = vars(asyncio.tasks)
 
 def may_start_now(loop: asyncio.AbstractEventLoop) -> bool:
     """Return whether `start_now` may be used: it must neither pass over a hook for tasks nor interrupt another task."""
+    if may_nest(loop):
+        return False
     if AVOIDS_FINALIZERS and _is_patched(asyncio.Task.__init__):
         return False
     return _IS_POSSIBLE and loop.get_task_factory() in _PLAIN and asyncio.current_task(loop) is None

@@ -45,6 +45,8 @@ def task_references() -> set[ref[asyncio.Task[Any]]]:
 #: The attribute in which a running loop has the id of its thread. To read it is faster than `get_running_loop`, which
 #: makes a system call on Python 3.11. uvloop lacks it, so give `getattr` a default.
 THREAD_ID = "_thread_id"
+#: The attribute that nest_asyncio gives the class of a loop that it has patched.
+NEST_MARK = "_nest_patched"
 
 # ---------------------------------------------------------------- futures and loops of our own
 

@@ -17,6 +17,7 @@ from typing import Any, cast
 
 from orbit_lite._runtime.futures import settle
 from orbit_lite._runtime.internals import FutureLike
+from orbit_lite._runtime.nesting import may_nest
 from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 
 __all__ = ["Wakeup", "fire_all"]
@@ -44,8 +45,13 @@ class Wakeup(FutureLike):
         self._cancelled: asyncio.CancelledError | None = None
 
     def fire(self, _: object = None) -> None:
-        """Continue the task now; do nothing if it already continues. Call this only where no task runs."""
-        if not self.is_done:
+        """Continue the task now, or soon if it `may_nest`. Call this only where no task runs.
+
+        Do nothing if the task already continues.
+        """
+        if may_nest(self.loop):
+            self.fire_soon()
+        elif not self.is_done:
             self.is_done = True
             if self._context is not None:
                 self._context.run(self._callback, _FINISHED)  # type: ignore[arg-type]  # both are set together

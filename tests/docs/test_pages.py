@@ -62,6 +62,7 @@ NEEDS = {
     "from fastapi": "fastapi",
     "from flask": "flask",
     "pytest -q test_web.py": "fastapi",
+    "python -m nested": "nest_asyncio",  # -m gives it a process of its own, since it patches asyncio for good
     "from opentelemetry": "opentelemetry",
     "from prometheus_client": "prometheus_client",
 }

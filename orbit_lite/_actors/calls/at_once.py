@@ -17,6 +17,7 @@ from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind, lease_over, method_failed
 from orbit_lite._actors.calls.mailbox import IDLE
+from orbit_lite._runtime.nesting import may_nest
 from orbit_lite._values.arguments import render_json
 from orbit_lite.errors import Executed, InternalError
 from orbit_lite.fast import FAST
@@ -56,6 +57,7 @@ class AtOnce:
             or len(text) > _SHORT
             or _get_call() is not None
             or not cell.may_run()
+            or may_nest(cell.loop)  # a method could then wait without `await`
         ):
             return None
         began = monotonic()

@@ -1,0 +1,25 @@
+"""Know whether a task may run its event loop again, as nest_asyncio allows in notebooks.
+
+The law: on such a loop, each step of a task is a callback of its own. No task runs inside one of our callbacks.
+
+A nested run goes on while the callback around it is suspended. asyncio cannot enter that callback again, so its socket
+is not read. The tasks that the callback has yet to wake do not run either. A nested run that needs one of them hangs.
+
+`wakeup` and `eager` are the only modules that run tasks inside callbacks, and both ask `may_nest` each time. So must
+any code that takes a function without `await` for one that lets nothing else run.
+"""
+
+from __future__ import annotations
+
+from asyncio import AbstractEventLoop, BaseEventLoop
+from sys import modules
+
+from orbit_lite._runtime.internals import NEST_MARK
+
+
+def may_nest(loop: AbstractEventLoop) -> bool:
+    """Return whether code that runs on this loop may run it again."""
+    # The import counts, too: a task may call `apply` and run the loop in one step, when it is too late to ask.
+    if "nest_asyncio" in modules:
+        return isinstance(loop, BaseEventLoop)  # it refuses other loops, such as uvloop
+    return hasattr(loop, NEST_MARK)  # copies of nest_asyncio under other names leave its mark
