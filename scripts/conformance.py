@@ -3,10 +3,11 @@
 
 scripts/conformance.py [WORD …]     words go to the runner, which comes with the package protoc-runner
 
-They run twice: on the classes that our plugin generates, and on those of a DescriptorPool. The runner starts this file
-again as its testee, and sends requests over pipes: a length in four little-endian bytes, then a ConformanceRequest. The
-ConformanceResponse goes back in the same form. Exit status: 1 when a test fails or a known failure passes, 3 when the
-runner does not start. It needs glibc 2.38; on older systems, micromamba installs one into .cache/.
+They run on both styles of the classes that our plugin generates, and on those of a DescriptorPool. The runner starts
+this file again as its testee, and sends requests over pipes: a length in four little-endian bytes, then a
+ConformanceRequest. The ConformanceResponse goes back in the same form. Exit status: 1 when a test fails or a known
+failure passes, 3 when the runner does not start. It needs glibc 2.38; on older systems, micromamba installs one into
+.cache/.
 
 Source: protobuf/conformance/conformance.proto.
 """
@@ -42,19 +43,15 @@ UNAVAILABLE = 3  # exit status when the runner does not start
 
 #: Known failures. Extensions are unknown fields, which JSON does not show.
 OF_EXTENSIONS = ("Recommended.*.JsonInput.FieldNameExtension.Validator",)
-#: A datetime or timedelta has no nanoseconds, and cannot be invalid.
+#: A datetime or timedelta cannot be invalid, so writing it as JSON does not fail.
 OF_TIMES = (
-    *(f"Recommended.*.JsonInput.{kind}Has9FractionalDigits.Validator" for kind in ("Duration", "Timestamp")),
-    *(f"Required.*.JsonInput.Duration{case}Value.*" for case in ("Max", "Min")),
-    *(f"Required.*.JsonInput.Timestamp{case}Value.*" for case in ("Max", "Repeated")),
-    *(f"Required.*.JsonInput.Timestamp{case}AfterEpochlValue.*" for case in ("Little", "Nano")),
-    *(f"Required.*.JsonInput.Timestamp{case}BeforeEpochValue.*" for case in ("Little", "Nano")),
     *(f"Required.*.DurationProtoNanos{case}.JsonOutput" for case in ("TooLarge", "TooSmall")),
     *(f"Required.*.DurationProtoNanos{case}.JsonOutput" for case in ("WrongSign", "WrongSignNegativeSecs")),
     *(f"Required.*.TimestampProtoInput{case}.JsonOutput" for case in ("TooLarge", "TooSmall")),
     *(f"Required.*.TimestampProto{case}.JsonOutput" for case in ("NanoTooLarge", "NegativeNanos")),
 )
-KNOWN_FAILURES = {"generated": OF_EXTENSIONS + OF_TIMES, "pool": OF_EXTENSIONS}
+#: By the kind of classes: a style of generated ones, or those of a DescriptorPool.
+KNOWN_FAILURES = {"default": OF_EXTENSIONS + OF_TIMES, "none": OF_EXTENSIONS + OF_TIMES, "pool": OF_EXTENSIONS}
 
 
 def main(words: list[str]) -> int:
@@ -71,9 +68,10 @@ def main(words: list[str]) -> int:
         package.mkdir()
         plugin = f"--plugin={Path(sys.executable).with_name('protoc-gen-orbit-lite')}", f"--orbit-lite_out={package}"
         include = f"-I{protoc.get_include_protos_path()}"
-        subprocess.run([protoc.get_protoc_path(), include, *plugin, *PROTOS], check=True)
         for kind, known in KNOWN_FAILURES.items():
             print(f"classes: {kind}", flush=True)
+            style = f"--orbit-lite_opt=unset={'none' if kind == 'none' else 'default'}"
+            subprocess.run([protoc.get_protoc_path(), include, *plugin, style, *PROTOS], check=True)
             testee.write_text(f'#!/bin/sh\nexec "{sys.executable}" "{HERE}" --testee {kind} "{package}"\n')
             testee.chmod(0o700)
             failures.write_text("\n".join(known))

@@ -62,7 +62,8 @@ def message_class(scope: Scope, full_name: str, message: pb.DescriptorProto) -> 
             warnings.append(block(f"if self.is_set({name!r})", [f"{runtime}.deprecated('{cls}.{name}')"]))
     if warnings:
         body = ["\n".join(body).rstrip(), "", block("def __post_init__(self) -> None", warnings)]
-    return block(f"@{runtime}.message({full_name!r})\nclass {cls}({runtime}.Message)", body)
+    base = "NullableMessage" if scope.schema.nullable else "Message"
+    return block(f"@{runtime}.message({full_name!r})\nclass {cls}({runtime}.{base})", body)
 
 
 def _field(scope: Scope, message: str, field: pb.FieldDescriptorProto, name: str, attributes: Container[str]) -> str:
@@ -71,7 +72,10 @@ def _field(scope: Scope, message: str, field: pb.FieldDescriptorProto, name: str
 
     meta, type_name = described(scope.schema.pool, message, field)
     key, kind = meta.map_types or (None, meta.proto_type)
-    has_default = meta.optional and not get(field, "proto3_optional", False)
+    is_nullable = scope.schema.nullable
+    has_default = meta.optional and not get(field, "proto3_optional", False) and not is_nullable
+    if is_nullable and not is_repeated(field) and (meta.group or kind == "message"):
+        meta = dataclasses.replace(meta, optional=True)
     meta = dataclasses.replace(
         meta,
         wraps=_WRAPPED.get(type_name),
@@ -83,12 +87,19 @@ def _field(scope: Scope, message: str, field: pb.FieldDescriptorProto, name: str
         hint = f"{scope.module('datetime')}.{_TIMES[type_name]}"
     else:
         hint = scope.type(type_name) if kind in ("enum", "message") and not meta.wraps else scalar(meta.wraps or kind)
+    empty = None  # the source of the dataclass's default, for a field without presence
     if key:
-        hint = f"{scope.builtin('dict', attributes)}[{scalar(key)}, {hint}]"
+        empty = scope.builtin("dict", attributes)
+        hint = f"{empty}[{scalar(key)}, {hint}]"
     elif is_repeated(field):
-        hint = f"{scope.builtin('list', attributes)}[{hint}]"
+        empty = scope.builtin("list", attributes)
+        hint = f"{empty}[{hint}]"
     elif meta.wraps or (meta.optional and not has_default):
         hint += " | None"
+    elif kind == "enum":
+        empty = f"lambda: {hint}.try_value(0)"
+    elif kind != "message":
+        empty = repr(SCALARS[kind].default)
     if type_name:  # `from __future__ import annotations` would hide a subpackage of that name
         hint = repr(hint)
     arguments = [str(meta.number), repr(meta.proto_type)]
@@ -97,6 +108,8 @@ def _field(scope: Scope, message: str, field: pb.FieldDescriptorProto, name: str
             arguments.append(f"{item.name}={scalar('float')}('{value}')")
         elif value != item.default:
             arguments.append(f"{item.name}={value!a}")
+    if is_nullable and empty is not None:
+        arguments.append(f"empty={empty}")
     head, newline, rest = listed(f"{name}: {hint} = {scope.runtime}.field(", arguments).partition("\n")
     return head + _HIDES * (name in ("load", "dump")) + newline + rest
 

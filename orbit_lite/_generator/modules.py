@@ -28,9 +28,9 @@ _WRITERS: dict[type, Callable[[Scope, str, Any], str]] = {
 }
 
 
-def files_of(descriptors: Sequence[bytes], sources: Sequence[str] = ()) -> dict[Path, bytes]:
+def files_of(descriptors: Sequence[bytes], sources: Sequence[str] = (), *, nullable: bool = False) -> dict[Path, bytes]:
     """Return the files by their path in the output folder. The arguments and errors are those of `Schema`."""
-    schema = Schema(descriptors, sources)
+    schema = Schema(descriptors, sources, nullable=nullable)
     files = {Path(DESCRIPTORS): schema.descriptor_set}
     for package in schema.packages.values():
         for folder in Path(*package.path).parents:

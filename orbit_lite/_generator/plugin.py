@@ -46,9 +46,10 @@ def main() -> None:
     response = _Response("", _PROTO3_OPTIONAL | _EDITIONS, EDITION_PROTO2, EDITION_2023)
     try:
         request = decode(_Request, sys.stdin.buffer.read())
-        if request.parameter:
-            raise ConfigurationError(f"the plugin has no options, and got {quote(request.parameter)!r}")
-        response.file = [_File(path.as_posix(), content) for path, content in files_of(request.proto_file).items()]
+        if request.parameter not in ("", "unset=default", "unset=none"):
+            raise ConfigurationError(f"the plugin's only option is unset=none, and it got {quote(request.parameter)!r}")
+        files = files_of(request.proto_file, nullable=request.parameter == "unset=none")
+        response.file = [_File(path.as_posix(), content) for path, content in files.items()]
     except OrbitError as error:
         response.error = str(error)
     sys.stdout.buffer.write(encode(response))

@@ -36,11 +36,11 @@ class Generated:
     warnings: tuple[str, ...]
 
 
-def generate(sources: Sequence[str], *, include: Sequence[Path]) -> Generated:
-    """Compile .proto files and everything that they import, except the well-known types of betterproto.
+def generate(sources: Sequence[str], *, include: Sequence[Path], nullable: bool = False) -> Generated:
+    """Compile .proto files and everything that they import, except the well-known types of the library.
 
-    sources: paths of files in a folder of `include`, or their names as in an import. Raises ToolsMissing, IoError if a
-    file does not exist, and ParseError with protoc's lines `file:line:column: …`.
+    sources: paths of files in a folder of `include`, or their names as in an import. nullable: see `Schema`.
+    Raises ToolsMissing, IoError if a file does not exist, and ParseError with protoc's lines `file:line:column: …`.
     """
     protoc = _find_protoc()
     found = [_find(source, include) for source in sources]
@@ -58,15 +58,15 @@ def generate(sources: Sequence[str], *, include: Sequence[Path]) -> Generated:
         said = [quote(line, 1000) for line in done.stderr.splitlines()]
         if done.returncode:
             raise ParseError("\n".join(said) or f"protoc ended with status {done.returncode} and said nothing")
-        return Generated(from_descriptor_set(output).files, tuple(said))
+        return Generated(from_descriptor_set(output, nullable=nullable).files, tuple(said))
 
 
-def from_descriptor_set(path: Path, sources: Sequence[str] = ()) -> Generated:
+def from_descriptor_set(path: Path, sources: Sequence[str] = (), *, nullable: bool = False) -> Generated:
     """Generate the files of a FileDescriptorSet, or only `sources` and their imports. Raises an OrbitError."""
     try:
         if not (descriptors := decode(FileSet, path.read_bytes()).file):
             raise ParseError(f"{quote(str(path))!r} describes no files")
-        return Generated(files_of(descriptors, sources), ())
+        return Generated(files_of(descriptors, sources, nullable=nullable), ())
     except OSError as error:
         raise IoError(f"cannot read {quote(str(path))!r}: {error.strerror}") from error
     except DecodeError as error:

@@ -16,7 +16,7 @@ from orbit_lite.codec.declarations import declared, get, is_map_entry
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError, DescriptorPool, FileSet
 from orbit_lite.errors import quote
 
-#: Types whose classes come with betterproto. Its others of google.protobuf lack presence and names, so we write them.
+#: Types whose classes come with the library. The other types of google.protobuf are generated.
 PROVIDED = frozenset({*WELL_KNOWN, "google.protobuf.NullValue"})
 EDITION_PROTO2, EDITION_2023 = 998, 1000
 
@@ -67,9 +67,11 @@ class Schema:
     """The packages of some serialized FileDescriptorProtos. Raises DecodeError and DescriptorError.
 
     sources: the files to take, with all that they import; none for all files.
+    nullable: the classes read None for an unset field with presence.
     """
 
-    def __init__(self, files: Sequence[bytes], sources: Sequence[str]) -> None:
+    def __init__(self, files: Sequence[bytes], sources: Sequence[str], *, nullable: bool = False) -> None:
+        self.nullable = nullable
         self.pool = DescriptorPool()
         self.packages: dict[str, Package] = {}
         self.comments: dict[str, str] = {}

@@ -37,7 +37,8 @@ class Scope:
     def type(self, full_name: str) -> str:
         """Return the name of a message's or an enum's class. It may be evaluated only after the import."""
         if full_name in PROVIDED:
-            return f"{self.module('betterproto.lib.google.protobuf')}.{full_name.rpartition('.')[2]}"
+            module = "orbit_lite.codec.well_known" if self.schema.nullable else "orbit_lite.codec.well_known.default"
+            return f"{self.module(module)}.{full_name.rpartition('.')[2]}"
         home = self.schema.packages[self.schema.pool.file_for_symbol(full_name).package]
         if (cls := home.classes.get(full_name)) is None:
             raise DescriptorError(f"{full_name} is used as a type, but is neither a message nor an enum")

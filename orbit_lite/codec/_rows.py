@@ -12,8 +12,8 @@ from itertools import repeat, starmap
 from textwrap import indent
 
 from orbit_lite.codec.plan import FieldPlan, Label, MessagePlan
-from orbit_lite.codec.scalars import SCALARS, is_negative_zero
-from orbit_lite.codec.wire import INNER, LEN, ONE_BYTE, Fault, head_table, tag_of, varint
+from orbit_lite.codec.scalars import SCALARS
+from orbit_lite.codec.wire import INNER, LEN, ONE_BYTE, SECOND, THIRD, Fault, head_table, tag_of, varint
 from orbit_lite.fast import FAST
 
 _ENABLED = FAST and sys.implementation.name == "cpython"  # PyPy's JIT compiler inlines the ordinary functions
@@ -82,7 +82,7 @@ def rows_reader_source(plan: MessagePlan, number: int, decode: object) -> tuple[
     tag, tests = tag_of(number, LEN), []
     names = {"fresh": starmap(object.__new__, repeat((plan.cls,))), "decode": decode}
     names["errors"] = (Fault, IndexError, UnicodeDecodeError, struct.error)
-    names |= {name: [byte - 1 << shift for byte in range(256)] for name, shift in (("second", 7), ("third", 14))}
+    names |= {"second": SECOND, "third": THIRD}
     for i, field in enumerate(one for one in plan.fields if one.number < 16):
         scalar = SCALARS[field.kind]
         names |= {f"n{i}": field.name, f"r{i}": scalar.layout.unpack_from if scalar.layout else scalar.reader}
@@ -104,7 +104,7 @@ def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, o
     """Return the source of `write(rows, out)` and its free names. It appends to `out` and returns True, if it can."""
     tag = tag_of(number, LEN)
     names: dict[str, object] = {"c": plan.cls, "h": head_table(tag), "t": varint(tag), "varint": varint}
-    names |= {"inner": INNER, "last": ONE_BYTE, "is_negative_zero": is_negative_zero}
+    names |= {"inner": INNER, "last": ONE_BYTE}
     names["errors"] = (TypeError, AttributeError, struct.error)
     # `join` takes 80 bytes for each part, so few parts at a time stay in the processor's cache.
     lines = ["if (at := len(o)) > 200: out.append(b''.join(o)); o = []; at = 0", "o.append(None)", "s = 0"]
@@ -129,8 +129,17 @@ def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, o
         put = f"o.append(t{i}); o.append(b := w{i}(v)); s += {size} + len(b)"
         if scalar.layout:
             put = f"o.append(t{i}); o.append(w{i}(v)); s += {size + scalar.layout.size}"
-        present = "v or is_negative_zero(v)" if field.kind in ("float", "double") else "v"
-        lines.append("if v is not None:" if field.label is Label.EXPLICIT else f"if {present}:")
+        names[f"z{i}"] = getattr(plan.cls, field.name)
+        names[f"zero{i}"] = scalar.write(scalar.default)
+        if field.label is Label.EXPLICIT:
+            lines.append("if v is not None:")
+        elif scalar.layout:  # -0.0 is sent, and a tiny double is rounded to the default of a float
+            lines.append(f"if (b := w{i}(v)) != zero{i}:")
+            put = f"o.append(t{i}); o.append(b); s += {size + scalar.layout.size}"
+        else:
+            lines.append("if v:")
         lines += [f"  {'el' * bool(at)}if {case}" for at, case in enumerate([*cases, f"True: {put}"])]
+        if field.label is Label.IMPLICIT and not scalar.layout:
+            lines.append(f"elif v is not z{i}: w{i}(v)")  # raises for a false value of a wrong type
     lines += ["if u := m._unknown_fields: o.append(u); s += len(u)", "o[at] = h[s] if s < 128 else t + varint(s)"]
     return _WRITE.format(row=indent("\n".join(lines), " " * 6)), names

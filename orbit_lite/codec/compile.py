@@ -15,18 +15,19 @@ import functools
 import sys
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
+from textwrap import indent
 from types import ModuleType
 from typing import Any
 
 import betterproto
 
+from orbit_lite.codec._given import list_to_keep
 from orbit_lite.codec._rows import rows_reader_source, rows_writer_source
 from orbit_lite.codec.decoder import decoder_source, tuple_source
 from orbit_lite.codec.encoder import encoder_source
-from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, is_sent, plan_of, raw_state
+from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
-from orbit_lite.codec.wire import notes_of
 
 __all__ = ["Codec", "codec_of", "constructor_of"]
 
@@ -40,34 +41,20 @@ class Codec:
 
     def __init__(self, cls: type[betterproto.Message]) -> None:
         self.cls = cls
-        self._required = [field for field in plan_of(cls).fields if field.required]
+        plan_of(cls)  # raises for a class that is no message
 
     @functools.cached_property
     def encode(self) -> Encoder:
-        write: Encoder = _compiled("encode", *encoder_source(plan_of(self.cls)))
-
-        def write_complete(message: object) -> bytes:
-            if not self._is_complete(message):
-                raise ValueError("a required field is not set")
-            return write(message)
-
-        return write_complete if self._required else write
+        return _compiled("encode", *encoder_source(plan_of(self.cls)))
 
     @functools.cached_property
     def decode(self) -> Reader:
-        read = _compiled("decode", *decoder_source(plan_of(self.cls)))
+        return _compiled("decode", *decoder_source(plan_of(self.cls)))
 
-        def read_and_note(buffer: bytes, *arguments: object) -> object:
-            message = read(buffer, *arguments)
-            if not self._is_complete(message):
-                notes_of(buffer).incomplete = True
-            return message
-
-        return read_and_note if self._required else read
-
-    def _is_complete(self, message: object) -> bool:
-        state = raw_state(message)
-        return all(is_sent(field, state.get(field.name)) for field in self._required)
+    @functools.cached_property
+    def store(self) -> Callable[..., None]:
+        """The constructor of a lean class, without its call of `__post_init__`."""
+        return constructor_of(self.cls, plan_of(self.cls), hook=False)
 
 
 def codec_of(cls: type[betterproto.Message]) -> Codec:
@@ -143,8 +130,7 @@ def _entry_reader(field: FieldPlan) -> Reader:
     default = field.cls.try_value(0) if field.kind == "enum" and field.cls else None
     if field.kind in SCALARS and field.kind != "enum":
         default = SCALARS[field.kind].default
-    read = _compiled("decode", *tuple_source(parts, (SCALARS[parts[0].kind].default, default)))
-    return lambda buffer, pos, end, depth, _: read(buffer, pos, end, depth)
+    return _compiled("decode", *tuple_source(parts, (SCALARS[parts[0].kind].default, default)))
 
 
 @functools.cache
@@ -163,14 +149,18 @@ _read_pair = _compiled("decode", *tuple_source((_part("seconds", 1, "int64"), _p
 
 
 def _read_timestamp(buffer: bytes, pos: int, end: int, depth: int, value: datetime | None) -> datetime:
-    so_far = (0, 0) if value is None else split_timestamp(value)
-    seconds, nanos = _read_pair(buffer, pos, end, depth, *so_far)
+    if value is None:
+        seconds, nanos = _read_pair(buffer, pos, end, depth)
+    else:
+        seconds, nanos = _read_pair(buffer, pos, end, depth, *split_timestamp(value))
     return join_timestamp(seconds, nanos, pos)
 
 
 def _read_duration(buffer: bytes, pos: int, end: int, depth: int, value: timedelta | None) -> timedelta:
-    so_far = (0, 0) if value is None else split_duration(value)
-    seconds, nanos = _read_pair(buffer, pos, end, depth, *so_far)
+    if value is None:
+        seconds, nanos = _read_pair(buffer, pos, end, depth)
+    else:
+        seconds, nanos = _read_pair(buffer, pos, end, depth, *split_duration(value))
     return join_duration(seconds, nanos, pos)
 
 
@@ -180,25 +170,48 @@ def constructor_source(plan: MessagePlan, names: Sequence[str], *, hook: bool) -
     hook: call `__post_init__` at the end.
     """
     fields = {field.name: field for field in plan.fields}
-    free: dict[str, object] = {"unset": UNSET}
+    free: dict[str, object] = {"unset": UNSET, "list_to_keep": list_to_keep, "second_member": _second_member}
     free |= {f"k{group}": oneof for group, oneof in enumerate(plan.oneofs)}
-    lines = ["pass" if plan.flat else "d = self.__dict__"]
-    if plan.oneofs:
-        lines.append(" = ".join(f"g{group}" for group in range(len(plan.oneofs))) + " = None")
-    absences = ["None" if plan.unset[name] is None else "unset" for name in names]
-    for index, (name, absent) in enumerate(zip(names, absences, strict=True)):
+    lines = ["pass" if plan.hookless else "d = self.__dict__"]
+    lines += [f"g{group} = None" for group in range(len(plan.oneofs))]
+    arguments = ["self", "/"]
+    for index, name in enumerate(names):
         free[f"n{index}"] = name
-        put = f"self.attr{index} = a{index}" if plan.flat else f"d[n{index}] = a{index}"
-        is_given = f"a{index} is not {absent}"
-        if (oneof := fields[name].oneof) is not None:
-            if hasattr(plan.cls, "_full_name"):  # betterproto's classes send nothing for `Vote(yes=1, no=None)`
-                is_given += f" and a{index} is not None"
-            put += f"; g{plan.oneofs.index(oneof)} = n{index}"
-        lines.append(f"if {is_given}: {put}")
+        arguments.append(f"a{index}={'None' if plan.unset[name] is None else 'unset'}")
+        lines.append(_store_argument(index, fields[name], plan))
     if plan.oneofs:
         chosen = ", ".join(f"k{group}: g{group}" for group in range(len(plan.oneofs)))
         lines.append(f"d['_group_current'] = {{{chosen}}}")
+    if plan.nullable:  # for `dataclasses.replace`, see generated.py
+        arguments += ["*", "_unknown_fields=b''"]
+        lines.append("if _unknown_fields: self._unknown_fields = bytes(_unknown_fields)")
     if hook:
         lines.append("self.__post_init__()")
-    arguments = "".join(f", a{index}={absent}" for index, absent in enumerate(absences))
-    return f"def construct(self, /{arguments}):\n" + "".join(f"  {line}\n" for line in lines), free
+    return f"def construct({', '.join(arguments)}):\n" + indent("\n".join(lines), "  "), free
+
+
+def _store_argument(i: int, field: FieldPlan, plan: MessagePlan) -> str:
+    """Return code that stores the argument `a{i}` if it was given."""
+    is_optional = plan.unset[field.name] is None
+    absences = ["None", "unset"] if is_optional else ["unset"]
+    # In other fields, released programs read back the None that they gave. The encoder skips it.
+    if not is_optional and (plan.nullable or (field.oneof is not None and hasattr(plan.cls, "_full_name"))):
+        absences.append("None")
+    value = f"a{i} if type(a{i}) is list else list_to_keep(a{i})" if field.label is Label.REPEATED else f"a{i}"
+    lines = [f"self.attr{i} = {value}" if plan.hookless else f"d[n{i}] = {value}"]
+    if field.oneof is not None:
+        chosen = f"g{plan.oneofs.index(field.oneof)}"
+        if plan.nullable:  # other classes keep both members, as betterproto's do, and send the last
+            lines.append(f"if {chosen} is not None: raise second_member(self, {chosen}, n{i})")
+        lines.append(f"{chosen} = n{i}")
+    is_given = " and ".join(f"a{i} is not {absence}" for absence in absences)
+    return f"if {is_given}:\n" + indent("\n".join(lines), "  ")
+
+
+def _second_member(message: Any, first: str, second: str) -> ValueError:
+    """Return the error for two members of a oneof. `dataclasses.replace` does not tell which of them is the new one."""
+    oneof = message._orbit_fields[first].oneof
+    return ValueError(
+        f"{type(message).__name__} takes one member of its oneof {oneof!r}, and got {first} and {second}. "
+        "Pass None for the other member."
+    )

@@ -7,30 +7,36 @@ after each field whether the value reached past it. depth: how many levels may s
 The function tests for the fields in the order of their numbers, in which nearly all peers write them, and each test
 continues with the next one. So a message in order costs one comparison per field of the class, not a chain of them per
 received field. A tag that matches no test reaches the end of the loop: if the field is known, it came out of order and
-the tests start again from the top; if it is unknown, it is kept.
+the tests start again from the top; if it is unknown, it is kept. The tests for fields 1 to 15 look only at a tag's
+first byte, and the rest of a longer tag is read after them.
+
+The code for one field is kept short. CPython 3.11 compares integers more slowly if the jump behind the test is long.
 
 Strings and bytes are sliced; sub-messages are read in place. A known field with the wrong wire type counts as unknown,
 but repeated numbers may come packed or unpacked. A number that a closed enum does not name counts as unknown, too.
 
-Only generated identifiers and integers enter the source. Names from a schema are bound to identifiers by `names`.
+Only generated identifiers and integers enter the source. Names from a schema are bound to identifiers by `names`. The
+fields of a hookless class are stored as attributes, `m.attr0`, and those of other classes in the `__dict__`, `d[n0]`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import partial
+from collections.abc import Callable, Sequence
 from textwrap import indent
 from typing import Any
 
+from orbit_lite.codec._given import entries_to_send, list_to_keep
 from orbit_lite.codec._rows import LEAST_ROWS, may_have_rows
 from orbit_lite.codec.faults import READ_ERRORS, locate
-from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, raw_state
-from orbit_lite.codec.scalars import SCALARS, unzigzag
+from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, converted, is_sent, raw_state
+from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import (
     GROUP_START,
     LEN,
+    SECOND,
     VARINT,
     Fault,
+    notes_of,
     overrun,
     read_group,
     read_length,
@@ -44,15 +50,9 @@ from orbit_lite.codec.wire import (
 __all__ = ["decoder_source", "tuple_source"]
 
 #: Fields that share one test of whether the tag can be among them; this bounds the cost of a tag out of order.
-_GROUP = 12
+_GROUP = 6
 
-_NEXT = """\
-if pos >= end:
-  if pos > end: raise overrun(pos, end)
-  if rest: keep(d, rest)
-  return m
-tag = buf[pos]
-pos += 1"""
+_TAG = "tag = buf[pos]\npos += 1"
 
 _LENGTH = """\
 n = buf[pos]
@@ -67,11 +67,17 @@ _BOUNDED = f"{_LENGTH}\nif stop > end: raise overrun(stop, end)"
 _LONG_TAG = """\
 if tag > 127:
   start = pos - 1
-  tag, pos = read_tag(buf, pos, tag)"""
+  if pos < end and buf[pos] < 128: tag += second[buf[pos]]; pos += 1
+  else: tag, pos = read_tag(buf, pos, tag)"""
+
+#: The highest field number whose tag has one byte.
+_SHORT_TAGS = 15
 
 
-_KEEP = "if not rest: rest = []\nrest.append({})"
-_UNKNOWN = "pos = skip(buf, pos, end, tag, depth)\n" + _KEEP.format("buf[start:pos]")
+# `rest` is None as long as the message is new and its fields came in order: no field can have a value yet. After that,
+# it is the list of the unknown fields.
+_LEAVE_ORDER = "if rest is None: rest = []"
+_UNKNOWN = "pos = skip(buf, pos, end, tag, depth)\nrest.append(buf[start:pos])"
 
 _CHECK_DEPTH = "if depth < 0: raise Fault('nested deeper than the limit', pos, between=True)"
 
@@ -87,61 +93,106 @@ _FOLDED = {
 _START = f"""\
 {_CHECK_DEPTH}
 if m is None:
-  m = new()
-  d = state(m)
-  NEW
+  m = new(cls)
+{{new}}
+  rest = None
 else:
-  d = state(m)
-  d['_serialized_on_wire'] = True
-  OLD
-if pos >= end: return m
-rest = ()
-tag = 0"""
-_CHOICES = "d['_group_current'] = g = choices.copy()", "g = d['_group_current']"
+{{merged}}
+  rest = []
+if pos >= end: return {{empty}}"""
 
 
 def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
     """Return the source of `decode(buf, pos, end, depth, m=None)` and the values of its free names.
 
     Where the value is a FieldPlan, the caller must replace it by the function that reads one value of that field, or
-    one entry of that map. It takes the arguments of `decode`, with the value so far as `m`.
+    one entry of that map. It takes the arguments of `decode`, with the value so far as `m`; an entry has none.
     """
     names = _COMMON | {
         "blank": dict(plan.blank),
-        "choices": dict.fromkeys(plan.oneofs),
-        "new": partial(object.__new__, plan.cls),
+        "cls": plan.cls,
+        "finish": _finisher(plan),
         "known": frozenset(tag for field in plan.fields for tag in _tags(field)),
         "labels": {tag: field.name for field in plan.fields for tag in _tags(field)},
+        "no_choice": dict.fromkeys(plan.oneofs),
+        "plan": plan,
     }
-    names |= {f"k{index}": oneof for index, oneof in enumerate(plan.oneofs)}
-    wide = bool(plan.fields) and plan.fields[-1].number > 15
-    following = f"{_NEXT}\n{_LONG_TAG}" if wide else _NEXT
-    tests = []
+    next_tag = f"{_TAG}\n{_LONG_TAG}"
+    short_tests: list[tuple[int, str]] = []
+    long_tests: list[tuple[int, str]] = []
+    other_tests = []  # of numbers that came packed although they are declared unpacked, or the other way round
     for index, field in enumerate(plan.fields):
         names[f"n{index}"] = field.name
         if field.kind not in SCALARS or field.label is Label.MAP:
             names[f"f{index}"] = field
-        tests.append(_field(index, field, plan, following, names))
-    if len(tests) > _GROUP:
-        tests = [
-            f"if tag < {tag_of(plan.fields[:at][-1].number + 1, 0)}:\n" + _inside("\n".join(tests[at - _GROUP : at]))
-            for at in range(_GROUP, len(tests) + _GROUP, _GROUP)
-        ]
+        tag, *other_tags = _tags(field)
+        is_short = field.number <= _SHORT_TAGS
+        test = _field(index, tag, plan, _TAG if is_short else next_tag, names)
+        (short_tests if is_short else long_tests).append((tag, test))
+        other_tests += [_field(index, other, plan, next_tag, names) for other in other_tags]
     # No test matched the tag: it is out of order or unknown.
-    if wide:
-        rest = "if tag in known: continue\nif tag == buf[pos - 1]: start = pos - 1"
-    else:
-        rest = f"if tag in known: continue\nstart = pos - 1\n{_LONG_TAG}\n  if tag in known: continue"
+    unmatched = [
+        _LEAVE_ORDER,
+        *other_tests,
+        "if tag in known:\n  if tag > 127: tag = buf[start]; pos = start + 1\n  continue",
+        "if tag == buf[pos - 1]: start = pos - 1",
+    ]
     if numbers := getattr(plan.cls, "_utf8_extensions", ()):
         names["texts"] = {tag_of(number, LEN) for number in numbers}
-        rest += "\nif tag in texts:\n" + _inside(f"x = pos\n{_BOUNDED}\nbuf[pos:stop].decode()\npos = x")
-    loop = "\n".join([*tests, rest, _UNKNOWN, following])
-    first = "tag = buf[pos]\npos += 1" + (f"\n{_LONG_TAG}" if wide else "")
-    # A class without oneofs never writes to `_group_current`, so its messages share one empty dict.
-    fresh, merged = _CHOICES if plan.oneofs else ("", "")
-    start = _START.replace("state(m)", "m.__dict__") if plan.lean else _START
-    start = start.replace("NEW", fresh if plan.lean else f"d |= blank\n  {fresh}").replace("OLD", merged)
-    return _function("m=None", start, f"{first}\nwhile True:\n{_inside(loop)}", "d"), names
+        unmatched.append("if tag in texts:\n" + _inside(f"x = pos\n{_BOUNDED}\nbuf[pos:stop].decode()\npos = x"))
+    loop = [
+        *_grouped(short_tests),
+        _LONG_TAG,
+        *_grouped(long_tests),
+        *unmatched,
+        _UNKNOWN,
+        "if pos >= end: break",
+        _TAG,
+    ]
+    complete = "".join(f" and {_has(index, plan)}" for index, field in enumerate(plan.fields) if field.required)
+    ending = f"if pos == end and rest is None{complete}: return m\nreturn finish(m, buf, pos, end, rest)"
+    body = f"{_TAG}\nwhile True:\n" + _inside("\n".join(loop)) + f"\n{ending}"
+    return _function("m=None", _start(plan), body, "state(m)"), names
+
+
+def _grouped(tests: Sequence[tuple[int, str]]) -> list[str]:
+    """Return the tests, which come with their tags. Many tests stand in groups that a higher tag skips at once."""
+    if len(tests) <= _GROUP + 1:
+        return [code for _, code in tests]
+    groups = []
+    for start in range(0, len(tests), _GROUP):
+        group = tests[start : start + _GROUP]
+        codes = "\n".join(code for _, code in group)
+        groups.append(f"if tag > {group[-1][0]}: pass\nelse:\n{_inside(codes)}")
+    return groups
+
+
+def _start(plan: MessagePlan) -> str:
+    """Return code that makes the message `m`, or prepares the given one. It returns if there are no bytes."""
+    new = []
+    if not plan.lean:
+        new = ["d = state(m)", "d |= blank"]
+        if plan.oneofs:  # other classes never write to `_group_current`, so their messages share one empty dict
+            new.append("d['_group_current'] = no_choice.copy()")
+    elif not plan.hookless:
+        new = ["d = m.__dict__"]
+    merged = ["if type(m) is not cls: m = converted(m, cls)", "d = state(m)"]
+    if not plan.nullable:
+        merged.append("d['_serialized_on_wire'] = True")
+    empty = "finish(m, buf, end, end, rest)" if any(field.required for field in plan.fields) else "m"
+    return _START.format(new=_inside("\n".join(new)), merged=_inside("\n".join(merged)), empty=empty)
+
+
+def _place(i: int, plan: MessagePlan) -> str:
+    """Return the target of an assignment to a field."""
+    return f"m.attr{i}" if plan.hookless else f"d[n{i}]"
+
+
+def _has(i: int, plan: MessagePlan) -> str:
+    """Return a test of whether a new message has received a field with presence."""
+    if plan.hookless:
+        return f"m.attr{i} is not None"
+    return f"n{i} in d" if plan.lean else f"d[n{i}] is not None and d[n{i}] is not unset"
 
 
 def tuple_source(parts: Sequence[FieldPlan], defaults: Sequence[object]) -> tuple[str, dict[str, object]]:
@@ -150,7 +201,7 @@ def tuple_source(parts: Sequence[FieldPlan], defaults: Sequence[object]) -> tupl
     These are map entries, wrappers, Timestamps and Durations. The arguments are the values so far; the function returns
     all values as a tuple and drops unknown fields. A sub-message starts as None and is always created by the end.
     """
-    names: dict[str, object] = _COMMON | {"labels": {_tags(part)[0]: part.name for part in parts}, "nothing": {}}
+    names: dict[str, object] = _COMMON | {"labels": {_tags(part)[0]: part.name for part in parts}}
     tests, arguments, ending = [], [], ""
     for i, part in enumerate(parts):
         names[f"z{i}0"] = defaults[i]
@@ -166,7 +217,7 @@ def tuple_source(parts: Sequence[FieldPlan], defaults: Sequence[object]) -> tupl
     body = "tag = buf[pos]\npos += 1\nif tag > 127: tag, pos = read_tag(buf, pos, tag)\n" + "el".join(tests)
     result = ", ".join(f"a{i}" for i in range(len(parts)))
     loop = f"while pos < end:\n{_inside(body)}\nif pos > end: raise overrun(pos, end)\n{ending}return {result},"
-    return _function(", ".join(arguments), f"{_CHECK_DEPTH}\ntag = 0", loop, "nothing"), names
+    return _function(", ".join(arguments), f"{_CHECK_DEPTH}\ntag = 0", loop, "{}"), names
 
 
 def _function(arguments: str, start: str, body: str, state: str) -> str:
@@ -194,30 +245,38 @@ def _tags(field: FieldPlan) -> list[int]:
     return [packed, single] if field.packed else [single, packed]
 
 
-def _field(i: int, field: FieldPlan, plan: MessagePlan, following: str, names: dict[str, object]) -> str:
-    """Return code that tests for the field's tags and reads its value."""
-    first, *others = _tags(field)
+def _field(i: int, tag: int, plan: MessagePlan, next_tag: str, names: dict[str, object]) -> str:
+    """Return code that tests for one tag of a field, reads the value, and then runs `next_tag` or leaves the loop."""
+    field = plan.fields[i]
     if field.label is Label.MAP:
         store = _if_named(i, field, "items[k] = v", names)
-        read = _nested(field, f"k, v = f{i}(buf, pos, stop, depth - 1, None)\n{store}")
-        return _several(i, first, read, following, plan)
+        read = _nested(field, f"k, v = f{i}(buf, pos, stop, depth - 1)\n{store}")
+        return _several(i, tag, read, next_tag, plan)
     if field.label is Label.REPEATED:
-        reads = [(tag, _append(i, field, tag, names)) for tag in (first, *others)]
-        return "\n".join(_several(i, tag, read, following, plan) for tag, read in reads)
-    choose = ""
-    if field.oneof is not None:
-        gone = "d.pop(x, None)" if plan.lean else "d[x] = unset"
-        group = f"k{plan.oneofs.index(field.oneof)}"
-        choose = f"\nx = g[{group}]\nif x != n{i}:\n  if x is not None: {gone}\n  g[{group}] = n{i}"
+        return _several(i, tag, _append(i, field, tag, names), next_tag, plan)
+    place = _place(i, plan)
+    choose = _choose(i, field, plan, names)
     if field.closed:
-        store = _if_named(i, field, f"d[n{i}] = v{choose}", names)
+        store = _if_named(i, field, f"{place} = v{choose}", names)
         read = f"{_scalar(i, field.kind, field.cls, names, into='v')}\n{store}"
     elif field.kind in SCALARS:
-        read = _scalar(i, field.kind, field.cls, names, into=f"d[n{i}]") + choose
+        read = _scalar(i, field.kind, field.cls, names, into=place) + choose
     else:
-        so_far = f"v = d[n{i}] if n{i} in d else None" if plan.lean else f"v = d[n{i}]\nif v is unset: v = None"
-        read = _nested(field, f"{so_far}\nd[n{i}] = f{i}(buf, pos, stop, depth - 1, v)") + choose
-    return f"if tag == {first}:\n{_inside(read)}\n{_inside(following)}"
+        so_far = f"None if rest is None else value_so_far(m, n{i})"
+        read = _nested(field, f"{place} = f{i}(buf, pos, stop, depth - 1, {so_far})") + choose
+    return f"if tag == {tag}:\n{_inside(read)}\n  if pos >= end: break\n{_inside(next_tag)}"
+
+
+def _choose(i: int, field: FieldPlan, plan: MessagePlan, names: dict[str, object]) -> str:
+    """Return lines that make the field the chosen member of its oneof, if it has one."""
+    if field.oneof is None:
+        return ""
+    names[f"k{i}"] = field.oneof
+    if not plan.lean:
+        return f"\nchoose(plan, d, k{i}, n{i})"
+    # Messages share these dicts, since a lean message replaces its `_group_current` and never changes it.
+    names[f"g{i}"] = dict.fromkeys(plan.oneofs) | {field.oneof: field.name}
+    return f"\nif '_group_current' in d: choose(plan, d, k{i}, n{i})\nelse: d['_group_current'] = g{i}"
 
 
 def _nested(field: FieldPlan, read: str) -> str:
@@ -234,16 +293,19 @@ def _if_named(i: int, field: FieldPlan, store: str, names: dict[str, object]) ->
     is_map = field.label is Label.MAP
     names[f"t{i}"] = varint(tag_of(field.number, LEN if is_map else VARINT))
     unknown = f"t{i} + varint(n) + buf[pos:stop]" if is_map else f"t{i} + varint(v & 0xFFFF_FFFF_FFFF_FFFF)"
-    return f"if v.name is None:\n{_inside(_KEEP.format(unknown))}\nelse:\n{_inside(store)}"
+    return f"if v.name is None:\n  {_LEAVE_ORDER}\n  rest.append({unknown})\nelse:\n{_inside(store)}"
 
 
-def _several(i: int, tag: int, read: str, following: str, plan: MessagePlan) -> str:
+def _several(i: int, tag: int, read: str, next_tag: str, plan: MessagePlan) -> str:
     """Return code that tests for the tag of a repeated field or map, and loops as long as the tag repeats."""
-    empty = "{}" if plan.fields[i].label is Label.MAP else "[]"
-    loop = f"{read}\n{following}\nif tag != {tag}: break"
-    so_far = f"d[n{i}] if n{i} in d else unset" if plan.lean else f"d[n{i}]"
-    start = f"items = {so_far}\nif items is unset: items = d[n{i}] = {empty}\nwhile True:"
-    return f"if tag == {tag}:\n{_inside(start)}\n{_inside(_inside(loop))}"
+    if plan.fields[i].label is Label.MAP:
+        items = f"{{}} if rest is None else dict_so_far(m, n{i})"
+    else:
+        items = f"[] if rest is None else list_so_far(m, n{i})"
+    loop = f"{read}\nif pos >= end: break\n{next_tag}\nif tag != {tag}: break"
+    # The tag is still the field's if the loop has ended with the message.
+    code = f"items = {_place(i, plan)} = {items}\nwhile True:\n{_inside(loop)}\nif tag == {tag}: break"
+    return f"if tag == {tag}:\n{_inside(code)}"
 
 
 def _append(i: int, field: FieldPlan, tag: int, names: dict[str, object]) -> str:
@@ -261,14 +323,12 @@ def _append(i: int, field: FieldPlan, tag: int, names: dict[str, object]) -> str
         return f"{_scalar(i, field.kind, field.cls, names, into='v')}\n{store}"
     names[f"p{i}"] = scalar.unpack
     values = f"p{i}(buf, pos, stop)"
-    if scalar.zigzag:
-        values = f"map(unzigzag, {values})"
-    elif field.kind == "bool":
+    if field.kind == "bool":
         values = f"map(bool, {values})"
     elif field.kind == "enum":
         names[f"q{i}"] = field.cls.try_value  # type: ignore[union-attr]  # an enum field has a class
         values = f"map(q{i}, {values})"
-    return _nested(field, f"for v in {values}:\n{_inside(store)}" if field.closed else f"items.extend({values})")
+    return _nested(field, f"for v in {values}:\n{_inside(store)}" if field.closed else f"items += {values}")
 
 
 def _scalar(i: int, kind: str, cls: type[Any] | None, names: dict[str, object], *, into: str) -> str:
@@ -277,13 +337,15 @@ def _scalar(i: int, kind: str, cls: type[Any] | None, names: dict[str, object], 
     if kind == "string":
         return f"{_LENGTH}\n{into} = buf[pos:stop].decode()\npos = stop"
     if kind == "lax_string":
-        return f"{_LENGTH}\n{into} = buf[pos:stop].decode('utf-8', 'surrogateescape')\npos = stop"
+        strict = f"try: {into} = buf[pos:stop].decode()"
+        lax = f"except UnicodeDecodeError: {into} = buf[pos:stop].decode('utf-8', 'surrogateescape')"
+        return f"{_LENGTH}\n{strict}\n{lax}\npos = stop"
     if kind == "bytes":
         return f"{_LENGTH}\n{into} = buf[pos:stop]\npos = stop"
     if scalar.layout is not None:
         names[f"r{i}"] = scalar.layout.unpack_from
         return f"({into},) = r{i}(buf, pos)\npos += {scalar.layout.size}"
-    read = "v = buf[pos]\npos += 1\nif v < 128: pass\nelif buf[pos] < 128: v += buf[pos] * 128 - 128; pos += 1"
+    read = "v = buf[pos]\npos += 1\nif v < 128: pass\nelif (x := buf[pos]) < 128: v += second[x]; pos += 1"
     read += "\nelse:\n  v, pos = read_uint64(buf, pos, v)"
     if kind in _FOLDED:
         largest, folded = _FOLDED[kind]
@@ -293,37 +355,88 @@ def _scalar(i: int, kind: str, cls: type[Any] | None, names: dict[str, object], 
     if kind == "bool":
         return f"{read}\n{into} = v != 0"
     if kind == "enum":
-        names |= {f"y{i}": cls._value_map_.get, f"z{i}": cls.try_value}  # type: ignore[union-attr]  # see above
-        return f"{read}\nx = y{i}(v)\n{into} = z{i}(v) if x is None else x"
+        names |= {f"y{i}": cls._value_map_, f"z{i}": cls.try_value}  # type: ignore[union-attr]  # see above
+        return f"{read}\n{into} = y{i}[v] if v in y{i} else z{i}(v)"
     return f"{read}\n{into} = v" if into != "v" else read
 
 
-def _keep(state: dict[str, Any], parts: list[bytes]) -> None:
-    """Add to a message's unknown fields.
+def _value_so_far(message: object, name: str) -> object:
+    value = raw_state(message).get(name)
+    return None if value is UNSET else value
 
-    They become a bytearray on the second call, when further occurrences of the field are merged. With bytes, a peer
-    could make us copy megabytes for each of very many occurrences.
-    """
-    before = state.get("_unknown_fields", b"")
-    if before and type(before) is not bytearray:
-        before = bytearray(before)
-    before += b"".join(parts)
-    state["_unknown_fields"] = before
+
+def _list_so_far(message: object, name: str) -> object:
+    value = _value_so_far(message, name)
+    return [] if value is None else list_to_keep(value)
+
+
+def _dict_so_far(message: object, name: str) -> object:
+    value = _value_so_far(message, name)
+    if isinstance(value, dict):
+        return value
+    return {} if value is None else dict(entries_to_send(value))
+
+
+def _choose_member(plan: MessagePlan, state: dict[str, Any], oneof: str, name: str) -> None:
+    """Record which member of a oneof is set, and clear the member that was set before."""
+    choices = state["_group_current"]
+    before = choices[oneof]
+    if before == name:
+        return
+    state["_group_current"] = choices | {oneof: name}
+    if before is None:
+        return
+    if plan.lean:
+        state.pop(before, None)
+    else:
+        state[before] = UNSET
+
+
+def _finisher(plan: MessagePlan) -> Callable[..., object]:
+    """Return the function that ends a message which is cut off, has unknown fields, or may lack required ones."""
+    required = [field for field in plan.fields if field.required]
+
+    def finish(message: Any, buffer: bytes, pos: int, end: int, unknown: list[bytes] | None) -> object:
+        if pos > end:
+            raise overrun(pos, end)
+        if unknown:
+            kept = message._unknown_fields if plan.lean else raw_state(message)["_unknown_fields"]
+            # They become a bytearray when further occurrences of the field are merged. With bytes, a peer could make
+            # us copy megabytes for each of very many occurrences.
+            if kept and type(kept) is not bytearray:
+                kept = bytearray(kept)
+            kept += b"".join(unknown)
+            if plan.hookless:
+                message._unknown_fields = kept
+            else:
+                raw_state(message)["_unknown_fields"] = kept
+        for field in required:
+            value = getattr(message, field.name) if plan.nullable else raw_state(message).get(field.name)
+            if not is_sent(field, value):
+                notes_of(buffer).incomplete = True
+        return message
+
+    return finish
 
 
 _COMMON: dict[str, object] = {
     "Fault": Fault,
+    "choose": _choose_member,
+    "converted": converted,
+    "dict_so_far": _dict_so_far,
     "errors": READ_ERRORS,
-    "keep": _keep,
+    "list_so_far": _list_so_far,
     "locate": locate,
+    "new": object.__new__,
     "overrun": overrun,
     "read_group": read_group,
     "read_length": read_length,
     "read_tag": read_tag,
     "read_uint64": read_uint64,
+    "second": SECOND,
     "skip": skip,
     "state": raw_state,
     "unset": UNSET,
-    "unzigzag": unzigzag,
+    "value_so_far": _value_so_far,
     "varint": varint,
 }

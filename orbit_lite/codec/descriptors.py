@@ -6,8 +6,8 @@
     request = from_json(pool.message(method.input_type), {})
 
 The classes derive from betterproto.Message and use the same codec as generated ones. Unlike in those, well-known types
-are messages of their own (a Timestamp keeps its nanoseconds), enum members keep their full names, and each scalar with
-presence is None while it is not set.
+are messages of their own, enum members keep their full names, and each scalar with presence is None while it is not
+set.
 
 A class is built on first request. Extensions stay unknown fields.
 """

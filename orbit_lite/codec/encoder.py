@@ -14,17 +14,24 @@ sub-messages first, so it knows their sizes when it writes the lengths. It write
 
 Known fields are written in the order of their numbers, then the unknown ones as they were received.
 
-Only generated identifiers and integers enter the source. Names from a schema are bound to identifiers by `names`.
+The source handles a value only if it has exactly the field's type. Every other value goes to an ordinary function of
+this module, which writes it or raises. So no value is skipped because it happens to be false.
+
+Only generated identifiers and integers enter the source. Names from a schema are bound to identifiers by `names`. For
+field `i`, these are `n{i}` (its name), `t{i}` (its tag), `h{i}` (its `head_table`), `c{i}` (its class), `e{i}` (the
+encoder of that class) and `w{i}` (its ordinary function). `v` is the value, and `o` the list of parts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime, timedelta
 from functools import partial
 from itertools import groupby
 from textwrap import indent
-from typing import Any
+from typing import Any, NamedTuple
 
+from orbit_lite.codec._given import entries_to_send, list_to_send
 from orbit_lite.codec._rows import LEAST_ROWS, may_have_rows
 from orbit_lite.codec.plan import (
     READ_DURATION,
@@ -33,57 +40,70 @@ from orbit_lite.codec.plan import (
     FieldPlan,
     Label,
     MessagePlan,
-    is_sent,
+    converted,
+    has_content,
+    plan_of,
     raw_state,
 )
-from orbit_lite.codec.scalars import SCALARS, is_negative_zero
-from orbit_lite.codec.values import write_duration, write_timestamp
+from orbit_lite.codec.scalars import SCALARS
+from orbit_lite.codec.values import NanoDatetime, NanoTimedelta, write_duration, write_timestamp
 from orbit_lite.codec.wire import GROUP_END, GROUP_START, LEN, head_table, tag_of, varint
 
 __all__ = ["encoder_source", "wrapper_writer"]
+
+Names = dict[str, object]
+Writer = Callable[[Any], bytes]
 
 #: Fields up to this number use tables of the tag and the following byte (5 KB each); the others concatenate.
 _TABLED = 127
 
 #: Kinds whose positive numbers are plain varints, and the largest of them.
-_WHOLE = {"int32": 2**31 - 1, "int64": 2**63 - 1, "uint32": 2**32 - 1, "uint64": 2**64 - 1, "enum": 2**31 - 1}
-#: Tests whether the value `v` is set, and whether it is not empty. True: the class's hook keeps UNSET out.
-_PRESENT = {False: "v is not unset and v is not None", True: "v is not None"}
-_FILLED = {False: "v and v is not unset", True: "v"}
+_WHOLE = {"int32": 2**31 - 1, "int64": 2**63 - 1, "uint32": 2**32 - 1, "uint64": 2**64 - 1}
+
+#: With more members than this, it is faster to look up the chosen member of a oneof than to test for each.
+_FEW_MEMBERS = 6
 
 
-def encoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
+class _Time(NamedTuple):
+    """Timestamps or Durations. only_read: what an unset field reads as."""
+
+    write: Writer
+    classes: tuple[type, ...]
+    only_read: object
+
+
+_TIMES = {
+    "timestamp": _Time(write_timestamp, (datetime, NanoDatetime), READ_TIMESTAMP),
+    "duration": _Time(write_duration, (timedelta, NanoTimedelta), READ_DURATION),
+}
+
+_MISSING = "raise ValueError('a required field is not set')"
+
+
+# ---------------------------------------------------------------- source
+
+
+def encoder_source(plan: MessagePlan) -> tuple[str, Names]:
     """Return the source of `encode(m)` and the values of its free names.
 
     Where the value is a FieldPlan, the caller must replace it by the function that writes that field's sub-message.
     """
-    names: dict[str, object] = {
-        "as_list": _as_list,
-        "expect": _expect,
-        "is_negative_zero": is_negative_zero,
-        "read_duration": READ_DURATION,
-        "read_timestamp": READ_TIMESTAMP,
+    names: Names = {
+        "converted": converted,
+        "entries_of": _entries_of,
+        "has_content": has_content,
+        "items_of": _items_of,
         "state": raw_state,
-        "unset": UNSET,
         "varint": varint,
-        "write_duration": write_duration,
-        "write_timestamp": write_timestamp,
     }
+    names |= {f"k{index}": oneof for index, oneof in enumerate(plan.oneofs)}
     lines = ["d = m.__dict__" if plan.lean else "d = state(m)", "o = []"]
-    for index, oneof in enumerate(plan.oneofs):
-        names[f"k{index}"] = oneof
-        lines.append(f"g{index} = d['_group_current'][k{index}]")
-    numbered = enumerate(plan.fields)
-    for oneof, run in groupby(numbered, key=lambda item: item[1].oneof):
-        fields = [(index, field, _put(index, field, names)) for index, field in run]
+    for oneof, run in groupby(enumerate(plan.fields), key=lambda item: item[1].oneof):
         if oneof is None:
-            lines += [_field(index, field, put, plan) for index, field, put in fields]
+            lines += [_field(i, field, plan, names) for i, field in run]
         else:
-            lines.append(_oneof(plan.oneofs.index(oneof), fields, lean=plan.lean))
-    if plan.lean:
-        lines.append("if '_unknown_fields' in d: o.append(d['_unknown_fields'])")
-    else:
-        lines += ["u = d['_unknown_fields']", "if u: o.append(u)"]
+            lines.append(_oneof(plan.oneofs.index(oneof), list(run), plan, names))
+    lines.append("if '_unknown_fields' in d: o.append(d['_unknown_fields'])")
     lines.append("return b''.join(o)")
     return "def encode(m):\n" + _inside("\n".join(lines)), names
 
@@ -92,55 +112,121 @@ def _inside(text: str) -> str:
     return indent(text, "  ")
 
 
-def _field(i: int, field: FieldPlan, put: str, plan: MessagePlan) -> str:
+def _field(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
     """Return code that writes a field outside oneofs if it is present."""
-    read = f"v = d[n{i}]\nif {_condition(field, lean=plan.lean and not plan.flat)}:\n{_inside(_write(i, field, put))}"
-    return f"if n{i} in d:\n{_inside(read)}" if plan.lean else read
+    code = _write(i, field, names)
+    if not plan.lean:
+        return code
+    code = f"if n{i} in d:\n{_inside(code)}"
+    return f"{code}\nelse: {_MISSING}" if field.required else code
 
 
-def _condition(field: FieldPlan, *, lean: bool) -> str:
-    if field.label in (Label.MAP, Label.REPEATED):
-        return _FILLED[lean]
-    if field.label is Label.IMPLICIT:
-        if field.kind in ("float", "double"):
-            return f"{_PRESENT[lean]} and (v or is_negative_zero(v))"
-        if field.kind in ("timestamp", "duration"):
-            return f"{_PRESENT[lean]} and v is not read_{field.kind}"
-        if field.kind in SCALARS:
-            return _FILLED[lean]
-    return _PRESENT[lean]
-
-
-def _write(i: int, field: FieldPlan, put: str) -> str:
-    if field.label is Label.MAP:
-        return f"for k, v in v.items():\n{_inside(put)}"
-    if field.label is Label.REPEATED:
-        if not field.packed:
-            put = f"for v in v:\n{_inside(put)}"
-        if may_have_rows(field):
-            put = f"if len(v) < {LEAST_ROWS} or not rows{i} or not rows{i}(v, o):\n{_inside(put)}"
-        return f"if type(v) is not list: v = as_list(v)\n{put}"
-    return put
-
-
-def _oneof(group: int, members: Iterable[tuple[int, FieldPlan, str]], *, lean: bool) -> str:
+def _oneof(group: int, members: Sequence[tuple[int, FieldPlan]], plan: MessagePlan, names: Names) -> str:
     """Return code that writes whichever of these adjacent members is set."""
-    branches = [
-        f"if g{group} == n{i}:\n  v = d[n{i}]\n  if {_PRESENT[lean]}:\n{_inside(_inside(put))}" for i, _, put in members
-    ]
-    return f"if g{group} is not None:\n" + _inside("\nel".join(branches))
+    branches = [(i, _write(i, field, names)) for i, field in members]
+    chosen = f"d['_group_current'][k{group}]"
+    if len(members) <= _FEW_MEMBERS:
+        code = f"x = {chosen}\n" + "\nel".join(f"if x == n{i}:\n{_inside(branch)}" for i, branch in branches)
+    else:
+        index = f"index{members[0][0]}"
+        elsewhere = dict.fromkeys([None, *(field.name for field in plan.fields)], -1)
+        names[index] = elsewhere | {field.name: i for i, field in members}
+        code = f"x = {index}[{chosen}]\nif x >= 0:\n{_inside(_choose(branches))}"
+    return f"if '_group_current' in d:\n{_inside(code)}"
 
 
-def _put(i: int, field: FieldPlan, names: dict[str, object]) -> str:
-    """Return code that writes the value `v` (the entry `k`, `v` of a map) without testing for presence."""
-    put = _put_value(i, field, names)
-    if field.closed:  # the class raises for a number that it does not name
-        names[f"c{i}"] = field.cls
-        return f"for x in v: c{i}(x)\n{put}" if field.packed else f"c{i}(v)\n{put}"
-    if field.kind == "message" and field.label is Label.IMPLICIT and (field.delimited or _has_required(field.cls)):
-        names[f"s{i}"] = partial(is_sent, field)  # a sub-message that was only read must not be checked
-        return f"if s{i}(v):\n{_inside(put)}"
-    return put
+def _choose(branches: Sequence[tuple[int, str]]) -> str:
+    """Return code that runs the branch whose number is `x`. The numbers ascend."""
+    if len(branches) == 1:
+        return branches[0][1]
+    middle = len(branches) // 2
+    lower = _choose(branches[:middle])
+    upper = _choose(branches[middle:])
+    return f"if x < {branches[middle][0]}:\n{_inside(lower)}\nelse:\n{_inside(upper)}"
+
+
+def _write(i: int, field: FieldPlan, names: Names) -> str:
+    """Return code that reads the field from `d` and writes it, unless its value means that it is not set."""
+    tag = _tag(field)
+    names.update({f"n{i}": field.name, f"t{i}": varint(tag), f"c{i}": field.cls})
+    if field.number <= _TABLED:
+        names[f"h{i}"] = head_table(tag)
+    if field.kind == "message":
+        names[f"e{i}"] = field
+    if field.label is Label.MAP:
+        code = f"for k, v in v.items() if type(v) is dict else entries_of(v):\n{_inside(_entry(i, field, names))}"
+    elif field.label is Label.REPEATED:
+        code = f"if type(v) is not list: v = items_of(m, n{i})\n{_items(i, field, names)}"
+    elif field.kind == "message":
+        code = _sub_message(i, field, names)
+    else:
+        code = _value(i, field, names)
+    return f"v = d[n{i}]\n{code}"
+
+
+def _tag(field: FieldPlan) -> int:
+    scalar = SCALARS.get(field.kind)
+    if field.delimited:
+        return tag_of(field.number, GROUP_START)
+    if scalar is None or field.packed or field.label is Label.MAP:
+        return tag_of(field.number, LEN)
+    return tag_of(field.number, scalar.wire_type)
+
+
+def _body(i: int, field: FieldPlan, names: Names) -> str:
+    """Return code that writes the bytes `b` behind their tag and length, or between the tags of a group."""
+    if field.delimited:
+        names[f"u{i}"] = varint(tag_of(field.number, GROUP_END))
+        return f"o.append(t{i})\no.append(b)\no.append(u{i})"
+    if field.number > _TABLED:
+        return f"o.append(t{i} + varint(len(b)))\no.append(b)"
+    return f"if (n := len(b)) < 128: o.append(h{i}[n])\nelse: o.append(t{i} + varint(n))\no.append(b)"
+
+
+def _items(i: int, field: FieldPlan, names: Names) -> str:
+    """Return code that writes the list `v`."""
+    if field.packed:
+        names[f"w{i}"] = _packer(field)
+        return f"if v:\n  b = w{i}(v)\n{_inside(_body(i, field, names))}"
+    if field.kind != "message":
+        return f"for v in v:\n{_inside(_value(i, field, names))}"
+    item = f"b = e{i}(v if type(v) is c{i} else converted(v, c{i}))\n{_body(i, field, names)}"
+    loop = f"for v in v:\n{_inside(item)}"
+    if not may_have_rows(field):
+        return loop
+    names[f"rows{i}"] = field
+    return f"if not rows{i} or len(v) < {LEAST_ROWS} or not rows{i}(v, o):\n{_inside(loop)}"
+
+
+def _entry(i: int, field: FieldPlan, names: Names) -> str:
+    """Return code that writes the entry `k`, `v` of a map: always both fields, as in protobuf's own runtimes."""
+    key = SCALARS[field.key or ""]
+    scalar = SCALARS.get(field.kind)
+    names[f"key_tag{i}"] = varint(tag_of(1, key.wire_type))
+    names[f"value_tag{i}"] = varint(tag_of(2, LEN if scalar is None else scalar.wire_type))
+    names[f"key{i}"] = key.write
+    start = f"key_tag{i} + key{i}(k) + value_tag{i}"
+    if field.kind == "message":
+        code = f"b = e{i}(v if type(v) is c{i} else converted(v, c{i}))\nb = {start} + varint(len(b)) + b"
+    else:
+        names[f"w{i}"] = value_writer(field)
+        code = f"b = {start} + w{i}(v)"
+    return f"{code}\n{_body(i, field, names)}"
+
+
+def _sub_message(i: int, field: FieldPlan, names: Names) -> str:
+    """Return code that writes the single sub-message `v` if it is present."""
+    names[f"w{i}"] = partial(_message_or_none, field)
+    body = _body(i, field, names)
+    if field.label is not Label.IMPLICIT:
+        code = f"b = e{i}(v)\n{body}"
+    elif field.required or _has_required(field.cls):  # a sub-message that was only read must not be checked
+        code = f"if v._serialized_on_wire or has_content(v):\n  b = e{i}(v)\n{_inside(body)}"
+        if field.required:
+            code += f"\nelse: {_MISSING}"
+    else:
+        code = f"b = e{i}(v)\nif b or v._serialized_on_wire:\n{_inside(body)}"
+    return f"if type(v) is c{i} or (v := w{i}(v)) is not None:\n{_inside(code)}"
 
 
 def _has_required(cls: Any) -> bool:
@@ -148,74 +234,82 @@ def _has_required(cls: Any) -> bool:
     return any(getattr(one.metadata.get("betterproto"), "required", False) for one in cls.__dataclass_fields__.values())
 
 
-def _put_value(i: int, field: FieldPlan, names: dict[str, object]) -> str:
-    scalar = SCALARS.get(field.kind)
-    wire_type = LEN if scalar is None or field.packed or field.label is Label.MAP else scalar.wire_type
-    tag = tag_of(field.number, GROUP_START if field.delimited else wire_type)
-    names |= {f"n{i}": field.name, f"t{i}": varint(tag)}
-    tabled = field.number <= _TABLED
-    if tabled:
-        names[f"h{i}"] = head_table(tag)
-    if field.kind == "message":
-        names |= {f"c{i}": field.cls, f"e{i}": field, f"rows{i}": field}
-    elif field.kind == "wrapper":
-        names[f"e{i}"] = wrapper_writer(field.wrapped)
-    elif scalar is not None:
-        names[f"w{i}"] = scalar.pack if field.packed else scalar.write
-    head = f"h{i}[n] if n < 128 else t{i} + varint(n)" if tabled else f"t{i} + varint(n)"
-    body = f"n = len(b)\no.append({head})\no.append(b)"
-    if field.delimited:
-        names[f"u{i}"] = varint(tag_of(field.number, GROUP_END))
-        body = f"o += t{i}, b, u{i}"
-    if field.label is Label.MAP:
-        return _put_entry(i, field, names) + body
-    if field.packed:
-        return f"b = w{i}(v)\n{body}"
-    if field.kind == "message":
-        if field.label is Label.IMPLICIT and not field.delimited:
-            empty = f"elif v._serialized_on_wire: o.append(t{i} + b'\\0')"
-            body = f"if b:\n{_inside(body)}\n{empty}"
-        return f"if type(v) is not c{i}: expect(v, c{i})\nb = e{i}(v)\n{body}"
-    if field.kind in ("timestamp", "duration"):
-        return f"b = write_{field.kind}(v)\n{body}"
-    if field.kind == "wrapper":
-        return f"b = e{i}(v)\n{body}"
-    if field.kind == "string":
-        return f"b = v.encode()\n{body}"
-    if field.kind == "bytes":
-        return f"if type(v) is bytes:\n  b = v\n{_inside(body)}\nelse: o += t{i}, w{i}(v)"
-    if not tabled:
-        return f"o.append(t{i} + w{i}(v))"
-    if field.kind in _WHOLE:
-        return (
-            f"o.append(h{i}[v] if 0 <= v < 128 else t{i} + (varint(v) if 0 < v <= {_WHOLE[field.kind]} else w{i}(v)))"
-        )
-    if scalar is not None and scalar.zigzag:
-        return f"x = v + v if v >= 0 else -v - v - 1\no.append(h{i}[x] if x < 128 else t{i} + w{i}(v))"
-    if field.kind == "bool":
-        return f"o.append(h{i}[1] if v is True else t{i} + w{i}(v))"
-    return f"o.append(t{i} + w{i}(v))"
+def _value(i: int, field: FieldPlan, names: Names) -> str:
+    """Return code that writes `v`, which is no message: the usual values itself, and all others by `w{i}`."""
+    names[f"w{i}"] = _field_writer(field)
+    otherwise = f"o.append(w{i}(v))"
+    usual = _usual_value(i, field, names) if field.number <= _TABLED else None
+    if usual is None:
+        return otherwise
+    test, code = usual
+    return f"if {test}:\n{_inside(code)}\nelse: {otherwise}"
 
 
-def _put_entry(i: int, field: FieldPlan, names: dict[str, object]) -> str:
-    """Return code that sets `b` to the body of a map entry: always both fields, as in protobuf's own runtimes."""
-    key = SCALARS[field.key or ""]
-    names |= {f"kt{i}": varint(tag_of(1, key.wire_type)), f"kw{i}": key.write}
-    scalar = SCALARS.get(field.kind)
-    names[f"vt{i}"] = varint(tag_of(2, LEN if scalar is None else scalar.wire_type))
-    start = f"b = kt{i} + kw{i}(k) + vt{i} + "
-    if scalar is not None:
-        return f"{start}w{i}(v)\n"
-    if field.kind == "message":
-        write = f"if type(v) is not c{i}: expect(v, c{i})\nx = e{i}(v)\n"
-    elif field.kind == "wrapper":
-        write = f"x = e{i}(v)\n"
+def _usual_value(i: int, field: FieldPlan, names: Names) -> tuple[str, str] | None:
+    """Return a test for the usual values of a field, and code that writes such a value unless it is omitted."""
+    omits_default = field.label is Label.IMPLICIT
+    kind = field.kind
+    if kind == "enum":
+        write = _field_writer(field)
+        names[f"members{i}"] = {member: write(member) for member in field.cls}  # type: ignore[union-attr]  # an enum
+        return f"(type(v) is c{i} or type(v) is int) and v in members{i}", f"o.append(members{i}[v])"
+    if kind in _TIMES:
+        time = _TIMES[kind]
+        names.update({f"write{i}": time.write, f"classes{i}": time.classes, f"only_read{i}": time.only_read})
+        return f"type(v) in classes{i} and v is not only_read{i}", f"b = write{i}(v)\n{_body(i, field, names)}"
+    if kind == "wrapper":
+        return None
+    scalar = SCALARS[kind]
+    if kind in _WHOLE:
+        number = f"t{i} + varint(v) if 0 < v <= {_WHOLE[kind]} else w{i}(v)"
+        code = f"o.append(h{i}[v] if 0 <= v < 128 else {number})"
+    elif scalar.zigzag:
+        code = f"x = v + v if v >= 0 else -v - v - 1\no.append(h{i}[x] if x < 128 else w{i}(v))"
+    elif kind == "bool":
+        code = f"o.append(h{i}[v])"
+    elif kind == "bytes":
+        code = f"b = v\n{_body(i, field, names)}"
+    elif kind == "string":
+        code = f"b = v.encode()\n{_body(i, field, names)}"
+    elif kind == "lax_string":
+        encode = "try: b = v.encode()\nexcept UnicodeEncodeError: b = v.encode('utf-8', 'surrogateescape')"
+        code = f"{encode}\n{_body(i, field, names)}"
+    elif kind == "float" and omits_default:  # a tiny double is rounded to the default
+        names[f"pack{i}"] = scalar.write
+        return "type(v) is float", f"b = pack{i}(v)\nif b != b'\\0\\0\\0\\0': o.append(t{i} + b)"
     else:
-        write = f"x = write_{field.kind}(v)\n"
-    return f"{write}{start}varint(len(x)) + x\n"
+        names[f"pack{i}"] = scalar.write
+        code = f"o.append(t{i} + pack{i}(v))"
+    test = f"type(v) is {type(scalar.default).__name__}"
+    if not omits_default:
+        return test, code
+    if kind == "double":  # -0.0 is false, and is written
+        return f"{test} and v", code
+    return test, f"if v:\n{_inside(code)}"
 
 
-def wrapper_writer(kind: str | None) -> Callable[[Any], bytes]:
+# ---------------------------------------------------------------- ordinary functions, for all values
+
+
+def value_writer(field: FieldPlan) -> Writer:
+    """Return a function from one value of a field, which is no message, to the bytes that follow its tag."""
+    if field.closed:
+        return partial(_write_member, field.cls)
+    if field.kind in SCALARS:
+        return SCALARS[field.kind].write
+    write_body = _TIMES[field.kind].write if field.kind in _TIMES else wrapper_writer(field.wrapped)
+    if field.delimited:
+        group_end = varint(tag_of(field.number, GROUP_END))
+        return lambda value: write_body(value) + group_end
+
+    def write(value: object) -> bytes:
+        body = write_body(value)
+        return varint(len(body)) + body
+
+    return write
+
+
+def wrapper_writer(kind: str | None) -> Writer:
     """Return a writer of wrapper bodies for scalars of this kind, such as google.protobuf.Int32Value for int32."""
     scalar = SCALARS[kind or ""]
     tag = varint(tag_of(1, scalar.wire_type))
@@ -228,14 +322,63 @@ def wrapper_writer(kind: str | None) -> Callable[[Any], bytes]:
     return write
 
 
-def _as_list(value: object) -> list[object]:
-    """Return a repeated field's value as a list. Raises TypeError for text and bytes, which are iterable too."""
-    if isinstance(value, str | bytes | bytearray | memoryview) or not isinstance(value, Iterable):
-        raise TypeError(f"expected a list, found {type(value).__name__}")
-    return list(value)
+def _write_member(closed_enum: Any, value: object) -> bytes:
+    written = SCALARS["enum"].write(value)
+    closed_enum(value)  # raises for a number that it does not name
+    return written
 
 
-def _expect(value: object, cls: type[Any]) -> None:
-    """Raise TypeError unless the value is a `cls`. A subclass passes: it has at least the same fields."""
-    if not isinstance(value, cls):
-        raise TypeError(f"expected {cls.__name__}, found {type(value).__name__}")
+def _field_writer(field: FieldPlan) -> Writer:
+    """Return a function from a value to its tag and bytes. It returns nothing for a value that is not sent."""
+    tag = varint(_tag(field))
+    write = value_writer(field)
+    if field.label is Label.REPEATED:
+        return lambda value: tag + write(value)
+    is_implicit = field.label is Label.IMPLICIT
+    scalar = SCALARS.get(field.kind)
+    omitted = scalar.write(scalar.default) if is_implicit and scalar is not None else None
+    only_read = _TIMES[field.kind].only_read if is_implicit and field.kind in _TIMES else None
+
+    def write_if_set(value: object) -> bytes:
+        if value is None or value is UNSET or value is only_read:
+            _check_optional(field)
+            return b""
+        written = write(value)
+        return b"" if written == omitted else tag + written
+
+    return write_if_set
+
+
+def _packer(field: FieldPlan) -> Writer:
+    if field.closed:
+        write = value_writer(field)
+        return lambda values: b"".join(map(write, values))
+    return SCALARS[field.kind].pack
+
+
+def _check_optional(field: FieldPlan) -> None:
+    if field.required:
+        raise ValueError("a required field is not set")
+
+
+def _message_or_none(field: FieldPlan, value: object) -> object:
+    if value is None or value is UNSET:
+        _check_optional(field)
+        return None
+    return converted(value, field.cls)  # type: ignore[arg-type]  # a message field has a class
+
+
+def _items_of(message: Any, name: str) -> list[object]:
+    """Return the items of a repeated field that holds no list."""
+    state = raw_state(message)
+    value = state[name]
+    if value is None or value is UNSET:
+        return []
+    if isinstance(value, Iterator) and not plan_of(type(message)).lean:
+        # betterproto's own classes keep an iterator as it was given, and would be empty when they are sent again.
+        value = state[name] = list(value)
+    return list_to_send(value)
+
+
+def _entries_of(value: object) -> object:
+    return () if value is None or value is UNSET else entries_to_send(value)

@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import betterproto
 
-from orbit_lite.codec.encoder import wrapper_writer
+from orbit_lite.codec._given import entries_to_send, list_to_send
+from orbit_lite.codec.encoder import value_writer
 from orbit_lite.codec.errors import EncodeError
-from orbit_lite.codec.plan import FieldPlan, Label, field_states, is_sent, plan_of
+from orbit_lite.codec.plan import WRITE_ERRORS, FieldPlan, Label, converted, field_states, is_sent, plan_of
 from orbit_lite.codec.scalars import SCALARS
-from orbit_lite.codec.values import write_duration, write_timestamp
 from orbit_lite.codec.wire import Fault
 
 __all__ = ["READ_ERRORS", "WRITE_ERRORS", "explain", "locate"]
 
 #: Errors that the reading functions raise for broken bytes.
 READ_ERRORS = (Fault, IndexError, UnicodeDecodeError, struct.error)
-
-#: Errors that the writing functions raise for a wrong type or range. KeyError: the instance was not initialised.
-WRITE_ERRORS = (TypeError, ValueError, AttributeError, OverflowError, KeyError, struct.error)
 
 
 def locate(error: Exception, labels: Mapping[int, str], state: Mapping[str, object], tag: int, pos: int) -> Fault:
@@ -81,12 +78,10 @@ def culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
 def _values(field: FieldPlan, value: Any) -> Iterator[tuple[str, object]]:
     """Yield each single value of a field, after the suffix that its place adds to the path."""
     if field.label is Label.REPEATED:
-        if isinstance(value, str | bytes | bytearray | memoryview):
-            raise TypeError(f"expected a list, found {type(value).__name__}")
-        for position, item in enumerate(value):
+        for position, item in enumerate(list_to_send(value)):
             yield f"[{position}]", item
     elif field.label is Label.MAP:
-        for key, item in value.items():
+        for key, item in entries_to_send(value):
             SCALARS[field.key or ""].write(key)
             yield f"[{key!r}]", item
     else:
@@ -96,22 +91,10 @@ def _values(field: FieldPlan, value: Any) -> Iterator[tuple[str, object]]:
 def _check(field: FieldPlan, value: Any) -> tuple[str, Exception] | None:
     """Return the path inside a single value and the error there, or None when it can be written."""
     try:
-        if field.closed and field.cls is not None:
-            field.cls(value)
-        if field.kind != "message":
-            _writer(field)(value)
+        if field.kind != "message" or field.cls is None:
+            value_writer(field)(value)
             return None
-        if field.cls is None or not isinstance(value, field.cls):
-            return "", TypeError(f"expected {getattr(field.cls, '__name__', None)}, found {type(value).__name__}")
+        found = culprit(converted(value, field.cls))
     except WRITE_ERRORS as error:
         return "", error
-    found = culprit(value)
     return found and (f".{found[0]}" if found[0] else "", found[1])
-
-
-def _writer(field: FieldPlan) -> Callable[[Any], bytes]:
-    if field.kind == "wrapper":
-        return wrapper_writer(field.wrapped)
-    if field.kind in SCALARS:
-        return SCALARS[field.kind].write
-    return write_timestamp if field.kind == "timestamp" else write_duration

@@ -3,19 +3,37 @@
 from __future__ import annotations
 
 import dataclasses
+import importlib
 import warnings
 from abc import ABC
 from collections.abc import AsyncIterable, Callable, Collection, Mapping
-from typing import Any, TypeVar, dataclass_transform
+from typing import Any, ClassVar, TypeVar, dataclass_transform
 
+from orbit_lite.codec._nullable import NullableMessage
 from orbit_lite.codec.message import Message
 from orbit_lite.codec.plan import CLASSES, UNSET, DescribedField
 from orbit_lite.codec.stub import ServiceStub
 
-__all__ = ["Message", "MetadataLike", "ServiceBase", "ServiceStub", "deprecated", "enum", "field", "message"]
+__all__ = [
+    "Message",
+    "MetadataLike",
+    "NullableMessage",
+    "ServiceBase",
+    "ServiceStub",
+    "deprecated",
+    "enum",
+    "field",
+    "message",
+]
 
 T = TypeVar("T")
 MetadataLike = Mapping[str, str | bytes] | Collection[tuple[str, str | bytes]]
+
+#: `dataclasses.replace` passes every entry of `__dataclass_fields__` on to the constructor. `fields` and `asdict` show
+#: only the entries that `dataclass` has made. So this entry keeps a message's unknown fields, and is no field itself.
+_UNKNOWN_FIELDS: Any = dataclasses.field(default=b"")
+_UNKNOWN_FIELDS.name = "_unknown_fields"
+_UNKNOWN_FIELDS.type = ClassVar[bytes]
 
 
 @dataclass_transform(eq_default=False)
@@ -27,32 +45,83 @@ def message(full_name: str) -> Callable[[type[T]], type[T]]:
         # Most of a dataclass's time to import goes into its `__init__`, and into a docstring from the signature.
         cls.__doc__ = cls.__doc__ or full_name
         CLASSES[full_name] = cls
-        return dataclasses.dataclass(init=False, eq=False, repr=False)(cls)
+        dataclasses.dataclass(init=False, eq=False, repr=False)(cls)
+        if NullableMessage in cls.__mro__:
+            cls.__dataclass_fields__[_UNKNOWN_FIELDS.name] = _UNKNOWN_FIELDS
+        return cls
 
     return declare
 
 
-def field(number: int, kind: str, **options: Any) -> Any:
-    """Declare a field, as betterproto's functions do. options: those of `DescribedField`."""
-    metadata = DescribedField(number, kind, **options)
-    return dataclasses.field(default=None if metadata.optional else UNSET, metadata={"betterproto": metadata})
+def field(number: int, kind: str, *, empty: Any = UNSET, **options: Any) -> Any:
+    """Declare a field, as betterproto's functions do.
+
+    Args:
+        empty: the dataclass's default for a field without presence, or a function that returns it.
+        options: those of `DescribedField`.
+    """
+    described = DescribedField(number, kind, **options)
+    metadata = {"betterproto": described}
+    if callable(empty):
+        return dataclasses.field(default_factory=empty, metadata=metadata)
+    return dataclasses.field(default=None if described.optional else empty, metadata=metadata)
 
 
 def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int] = {}) -> Callable[[type[T]], type[T]]:
-    """Tell an enum its names in the .proto file.
+    """Tell an enum its names in the .proto file, and let it work with pickle and pydantic.
+
+    The methods are added here and not by a base class, so that the modules of earlier releases get them too.
 
     names: those that differ, by member. former: what betterproto's generator called a number, as saved JSON may.
     """
 
     def declare(cls: Any) -> Any:
         members = cls._member_map_
-        readable = {name: cls(number) for name, number in former.items()} | members
-        readable |= {proto_name: members[name] for name, proto_name in names.items()}
-        for attribute, value in (("_full_name", full_name), ("_proto_names", names), ("_by_json_name", readable)):
+        by_name = {name: cls(number) for name, number in former.items()} | members
+        by_name |= {proto_name: members[name] for name, proto_name in names.items()}
+        additions = {
+            "_full_name": full_name,
+            "_proto_names": names,
+            "_by_json_name": by_name,
+            "from_string": classmethod(_from_string),
+            "__reduce_ex__": _reduce,
+            "__get_pydantic_core_schema__": classmethod(_pydantic_schema),
+        }
+        for attribute, value in additions.items():
             type.__setattr__(cls, attribute, value)  # its metaclass refuses assignments
+        type(cls).__getitem__ = _member_named  # betterproto makes a metaclass for each enum
         return cls
 
     return declare
+
+
+def _member_named(cls: Any, name: str) -> Any:
+    # Python's names go first: in JSON, one of them may belong to another member.
+    return cls._member_map_[name] if name in cls._member_map_ else cls._by_json_name[name]
+
+
+def _from_string(cls: Any, name: str) -> Any:
+    """Return the member with this name in Python or in the .proto file. Raises ValueError."""
+    try:
+        return _member_named(cls, name)
+    except KeyError:
+        raise ValueError(f"Unknown value {name} for enum {cls.__name__}") from None
+
+
+def _reduce(member: Any, _protocol: int) -> tuple[Any, ...]:
+    return type(member).try_value, (int(member),)
+
+
+def _pydantic_schema(cls: Any, _source: object, _handler: object) -> Any:
+    """Tell pydantic to read a name or any number, also one without a name, and to write the number."""
+    schemas = importlib.import_module("pydantic_core.core_schema")  # only pydantic calls this
+    number = schemas.int_schema(ge=-(2**31), le=2**31 - 1)
+    name = schemas.literal_schema(list(cls._by_json_name))
+    return schemas.no_info_after_validator_function(
+        lambda value: cls.from_string(value) if isinstance(value, str) else cls.try_value(int(value)),
+        schemas.union_schema([number, name]),
+        serialization=schemas.plain_serializer_function_ser_schema(int, return_schema=schemas.int_schema()),
+    )
 
 
 def deprecated(name: str) -> None:

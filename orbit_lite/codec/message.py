@@ -8,7 +8,8 @@ Here an unset field is not in the instance's `__dict__`, and reading it falls ba
 - for a member of a oneof: AttributeError, as in betterproto.
 
 `__init__` is compiled once per class and writes the `__dict__` directly. Assignment uses a hook, because it must clear
-the other members of a oneof; flat classes (see MessagePlan) need none.
+the other members of a oneof; flat classes (see MessagePlan) need none. Messages may share one `_group_current`, so it
+is replaced and never changed.
 
 Presence: a sub-message is present, and is sent even when empty, once it was constructed, decoded, assigned to or
 changed. A sub-message that a read created is not present until it is assigned or changed; `_serialized_on_wire`, which
@@ -18,13 +19,16 @@ betterproto.serialized_on_wire returns, is False only for these. betterproto its
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar, get_type_hints
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, get_type_hints
 
 import betterproto
 
+from orbit_lite.codec._given import list_to_keep
 from orbit_lite.codec.binary import decode, decode_into, encode
-from orbit_lite.codec.compile import constructor_of
+from orbit_lite.codec.compile import codec_of, constructor_of
 from orbit_lite.codec.plan import (
     READ_DURATION,
     READ_TIMESTAMP,
@@ -37,13 +41,16 @@ from orbit_lite.codec.plan import (
     raw_state,
 )
 from orbit_lite.codec.scalars import SCALARS
+from orbit_lite.codec.values import extra_nanoseconds
 
 if TYPE_CHECKING:
-    from orbit_lite.codec._json.dicts import Dicts
+    from orbit_lite.codec._json.dicts import DictReader, DictWriter
 
 __all__ = ["Message"]
 
 M = TypeVar("M", bound="Message")
+
+_REPEATED = Label.REPEATED  # Python 3.11 is slow to find a member in its enum
 
 
 class _MadeOnRead:
@@ -58,7 +65,8 @@ class _MadeOnRead:
     def __get__(self, message: object, owner: type[Any]) -> object:
         if message is None:
             return UNSET
-        value = raw_state(message)[self._name] = self._make()
+        value = self._make()
+        object.__setattr__(message, self._name, value)  # unlike a write to `__dict__`, this keeps later reads fast
         return value
 
 
@@ -96,8 +104,12 @@ class Message(betterproto.Message):
     # Defaults; an instance's `__dict__` overrides them.
     _serialized_on_wire = True
     _unknown_fields = b""
-    _group_current = {}  # noqa: RUF012  # for classes without a oneof; never written to
-    _orbit_oneofs = {}  # type: ignore[var-annotated]  # noqa: RUF012  # member → (its oneof, the other members)
+    _group_current = {}  # noqa: RUF012  # never written to
+
+    # From the plan. Annotations would show in `get_type_hints`, beside those of the fields.
+    _orbit_fields = cast(Mapping[str, FieldPlan], {})  # by name
+    _orbit_members = cast(Mapping[str, Sequence[str]], {})  # the names of each oneof's members
+    _orbit_times = cast(Sequence[str], ())  # the names of the fields that hold Timestamps or Durations
 
     # Without a Python hook, CPython reads attributes without a call.
     __getattribute__ = object.__getattribute__
@@ -106,20 +118,25 @@ class Message(betterproto.Message):
         super().__init_subclass__(**keywords)
         if "__init__" not in vars(cls):  # dataclass keeps an existing one
             cls.__init__ = _first_init(cls)  # type: ignore[method-assign]
+        cls.__replace__ = cls.__replace__  # type: ignore[method-assign]  # dataclass keeps this one, too
+        if "__post_init__" in vars(cls):
+            cls.__post_init__ = _after_storing(cls.__post_init__)  # type: ignore[method-assign,assignment]
 
     @classmethod
     def _orbit_prepare(cls, plan: MessagePlan) -> None:
         """Set up the class from its plan. Called once, before the first use of an instance."""
         for field in plan.fields:
-            setattr(cls, field.name, _attribute(field))
-        cls._orbit_oneofs = {
-            field.name: (field.oneof, [one.name for one in plan.fields if one.oneof == field.oneof and one != field])
-            for field in plan.fields
-            if field.oneof is not None
+            setattr(cls, field.name, _attribute(field, plan))
+        cls._group_current = dict.fromkeys(plan.oneofs)  # type: ignore[assignment]  # betterproto stores None there too
+        cls._orbit_fields = {field.name: field for field in plan.fields}
+        cls._orbit_members = {
+            oneof: [field.name for field in plan.fields if field.oneof == oneof] for oneof in plan.oneofs
         }
-        if cls.__setattr__ in (Message.__setattr__, object.__setattr__):  # not a subclass's own
-            cls.__setattr__ = (object if plan.flat else Message).__setattr__  # type: ignore[method-assign,assignment]
-        if plan.flat:
+        cls._orbit_times = [field.name for field in plan.fields if field.kind in ("timestamp", "duration")]
+        ours: tuple[object, ...] = (Message._orbit_assign, cls._orbit_assign, object.__setattr__)
+        if cls.__setattr__ in ours:  # a subclass's own hook stays
+            cls.__setattr__ = object.__setattr__ if plan.hookless else cls._orbit_assign  # type: ignore[method-assign,assignment]
+        if plan.flat and not plan.nullable:
             cls._serialized_on_wire = _Touched()  # type: ignore[assignment]
         if getattr(vars(cls).get("__init__"), "_orbit_first", False):
             cls.__init__ = constructor_of(cls, plan, hook=cls.__post_init__ is not Message.__post_init__)  # type: ignore[method-assign]
@@ -132,27 +149,51 @@ class Message(betterproto.Message):
         return cls._orbit_hints  # type: ignore[attr-defined,no-any-return]
 
     def __post_init__(self) -> None:
-        """Do nothing; subclasses may extend it, as betterproto's plugin does for deprecated fields."""
+        """Store the fields as the constructor does. Subclasses may extend this.
 
-    def __setattr__(self, name: str, value: Any) -> None:
+        pydantic and msgspec call no constructor. They write each field or its default, and then call this method.
+        """
         state = raw_state(self)
-        if name in self._orbit_oneofs:
-            oneof, others = self._orbit_oneofs[name]
-            for other in others:
-                state.pop(other, None)
-            state["_group_current"][oneof] = None if value is UNSET else name
+        given = {field.name: state.pop(field.name) for field in plan_of(type(self)).fields if field.name in state}
+        codec_of(type(self)).store(self, **given)
+
+    def _orbit_assign(self, name: str, value: Any) -> None:
+        state = raw_state(self)
         if name != "_serialized_on_wire":
             state.pop("_serialized_on_wire", None)
-            if isinstance(value, betterproto.Message) and not value._serialized_on_wire:
-                value._serialized_on_wire = True
-        if value is UNSET or (value is None and plan_of(type(self)).unset.get(name, UNSET) is None):
-            state.pop(name, None)
-        else:
+        field = self._orbit_fields.get(name)
+        if field is None:
             state[name] = value
+            return
+        if field.oneof is not None:
+            self._orbit_choose(field.oneof, name, value)
+        if value is UNSET or (value is None and plan_of(type(self)).unset[name] is None):
+            state.pop(name, None)
+            return
+        if field.label is _REPEATED:
+            value = list_to_keep(value)
+        elif field.kind == "message" and not getattr(value, "_serialized_on_wire", True):
+            value._serialized_on_wire = True
+        state[name] = value
+
+    __setattr__ = _orbit_assign  # type: ignore[assignment]
+
+    def _orbit_choose(self, oneof: str, name: str, value: object) -> None:
+        """Update a oneof for an assignment to one of its members. A member that is cleared leaves the others alone."""
+        state = raw_state(self)
+        is_cleared = value is None or value is UNSET
+        if not is_cleared:
+            for member in self._orbit_members[oneof]:
+                state.pop(member, None)
+            state["_group_current"] = self._group_current | {oneof: name}
+        else:
+            chosen = self._group_current[oneof]
+            state["_group_current"] = self._group_current | {oneof: None if chosen == name else chosen}
 
     def __raw_get(self, name: str) -> Any:
-        # betterproto's ==, bool, repr and is_set read fields only through this method, by its mangled name.
-        return raw_state(self).get(name, plan_of(type(self)).unset[name])
+        # betterproto's == reads fields only through this method, by its mangled name.
+        value = raw_state(self).get(name)
+        return plan_of(type(self)).unset[name] if value is None or value is UNSET else value
 
     def _get_field_default(self, field_name: str) -> Any:
         # betterproto's methods show present sub-messages even when they are empty; a default must not look present.
@@ -162,11 +203,31 @@ class Message(betterproto.Message):
         return default
 
     def __eq__(self, other: object) -> bool:
-        if type(self) is type(other) and raw_state(self) == raw_state(other):
-            return True
-        if type(other) is type(self) and hasattr(self, "_full_name") and self._group_current != other._group_current:
-            return False  # for betterproto and the classes of its generator, `Vote(yes=Yes())` equals `Vote(no=No())`
-        return super().__eq__(other)  # defaults, NaN and unknown fields
+        if type(self) is not type(other):
+            return NotImplemented
+        if raw_state(self) != raw_state(other):
+            # For betterproto and the classes of its generator, `Vote(yes=Yes())` equals `Vote(no=No())`.
+            if hasattr(self, "_full_name") and self._group_current != other._group_current:
+                return False
+            if not super().__eq__(other):  # defaults, NaN and unknown fields
+                return False
+        return not self._orbit_times or self._orbit_nanoseconds() == other._orbit_nanoseconds()
+
+    def _orbit_nanoseconds(self) -> dict[tuple[str, object], int]:
+        """Return the digits below the microsecond of all times that have some. Times compare without these digits."""
+        found: dict[tuple[str, object], int] = {}
+        for name in self._orbit_times:
+            value = raw_state(self).get(name)
+            if isinstance(value, Mapping):
+                times = dict(value)
+            else:
+                times = dict(enumerate(value if isinstance(value, list | tuple) else [value]))
+            found |= {(name, place): extra_nanoseconds(time) for place, time in times.items()}
+        return {place: nanoseconds for place, nanoseconds in found.items() if nanoseconds}
+
+    def __bool__(self) -> bool:
+        fields = self._orbit_fields
+        return any(_is_not_default(fields[name], value) for name, value in raw_state(self).items() if name in fields)
 
     __hash__ = None  # type: ignore[assignment]  # as betterproto's
 
@@ -178,10 +239,23 @@ class Message(betterproto.Message):
         return f"{type(self).__name__}({', '.join(shown)})"
 
     def __copy__(self: M, _: object = None) -> M:
-        return _with_state(self, dict(raw_state(self)))
+        return _with_state(self, raw_state(self))
 
     def __deepcopy__(self: M, memo: dict[int, Any] | None = None) -> M:
+        memo = {} if memo is None else memo
+        if id(UNSET) not in memo:  # these mean "not set" by their identity
+            memo |= {id(marker): marker for marker in (UNSET, READ_TIMESTAMP, READ_DURATION)}
         return _with_state(self, copy.deepcopy(raw_state(self), memo))
+
+    def __replace__(self, /, **changes: Any) -> Self:
+        """Return a copy with these fields assigned, for `copy.replace`. All other fields keep their presence."""
+        made = copy.copy(self)
+        for name, value in changes.items():
+            if name not in self._orbit_fields:
+                raise TypeError(f"{type(self).__name__} has no field {name!r}")
+            setattr(made, name, value)
+        made.__post_init__()
+        return made
 
     def __bytes__(self) -> bytes:
         return encode(self)
@@ -201,30 +275,33 @@ class Message(betterproto.Message):
 
     def is_set(self, name: str) -> bool:
         """Return whether the field was given a value. A sub-message that was only read was not."""
-        value = raw_state(self).get(name)
-        if isinstance(value, betterproto.Message) and not value._serialized_on_wire:
-            return any(is_sent(field, value) for field in plan_of(type(self)).fields if field.name == name)
-        return value is not UNSET and super().is_set(name)
+        field = self._orbit_fields[name]
+        value = self.__dict__.get(name)
+        if value is None or value is UNSET or value is READ_TIMESTAMP or value is READ_DURATION:
+            return False
+        if field.kind != "message" or getattr(value, "_serialized_on_wire", True):
+            return True
+        return is_sent(field, value)
 
     def to_dict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> dict[str, Any]:
         """Return the fields as values that `json.dumps` turns into protobuf's JSON."""
         if not hasattr(self, "_full_name"):  # the class does not know the names of its .proto file
             return super().to_dict(casing, include_default_values)
-        return _dicts(type(self), python=False).write(self, casing, include_default_values)
+        return _dict_writer(type(self), casing, defaults=include_default_values, python=False).write(self)
 
     @classmethod
     def _from_dict_init(cls, mapping: Mapping[str, Any]) -> Mapping[str, Any]:
         if not hasattr(cls, "_full_name"):
             return super()._from_dict_init(mapping)
-        return _dicts(cls, python=False).read(cls, mapping)
+        return _dict_reader(cls, python=False).read(cls, mapping)
 
     def to_pydict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> dict[str, Any]:
         """Return the fields with their Python values, and sub-messages as dicts."""
-        return _dicts(type(self), python=True).write(self, casing, include_default_values)
+        return _dict_writer(type(self), casing, defaults=include_default_values, python=True).write(self)
 
     def from_pydict(self: M, value: Mapping[str, Any]) -> M:
         """Merge what `to_pydict` returns into this message. Raises ValueError."""
-        _dicts(type(self), python=True).merge(self, value)
+        _dict_reader(type(self), python=True).merge(self, value)
         return self
 
     def dump(self, stream: Any, delimit: bool = False) -> None:
@@ -242,24 +319,54 @@ class Message(betterproto.Message):
         return self.parse(data)
 
 
-def _dicts(cls: type, *, python: bool) -> Dicts:
-    from orbit_lite.codec._json.dicts import Dicts  # noqa: PLC0415  # few programs need it
+def _dict_writer(cls: type, casing: Any, *, defaults: bool, python: bool) -> DictWriter:
+    from orbit_lite.codec._json.dicts import DictWriter  # noqa: PLC0415  # few programs need it
 
-    return Dicts(cls, python=python)
+    return DictWriter(cls, casing, defaults=defaults, python=python)
 
 
-def _with_state(message: M, state: dict[str, Any]) -> M:
+def _dict_reader(cls: type, *, python: bool) -> DictReader:
+    from orbit_lite.codec._json.dicts import DictReader  # noqa: PLC0415  # see above
+
+    return DictReader(cls, python=python)
+
+
+def _with_state(message: M, state: Mapping[str, Any]) -> M:
     made: M = object.__new__(type(message))
-    if "_group_current" in state:
-        state["_group_current"] = dict(state["_group_current"])
     raw_state(made).update(state)
+    if "_unknown_fields" in state:  # the decoder extends a bytearray in place
+        raw_state(made)["_unknown_fields"] = bytes(state["_unknown_fields"])
     return made
 
 
-def _attribute(field: FieldPlan) -> object:
+def _is_not_default(field: FieldPlan, value: Any) -> bool:
+    """Return whether a stored value makes its message true, by betterproto's rules."""
+    if value is None or value is UNSET:
+        return False
+    if field.label is Label.EXPLICIT or (field.kind == "wrapper" and field.label in (Label.IMPLICIT, Label.ONEOF)):
+        return True
+    if isinstance(value, datetime):
+        return value != READ_TIMESTAMP or extra_nanoseconds(value) != 0
+    if value or extra_nanoseconds(value):
+        return True
+    return field.kind == "message" and hasattr(value, "_full_name") and any(value._group_current.values())
+
+
+def _after_storing(post_init: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Return a subclass's `__post_init__`, which then sees stored fields even if it does not call `super()`."""
+
+    @functools.wraps(post_init)
+    def store_and_call(message: Message) -> None:
+        Message.__post_init__(message)
+        post_init(message)
+
+    return store_and_call
+
+
+def _attribute(field: FieldPlan, plan: MessagePlan) -> object:
     """Return the class attribute that stands in for an unset field."""
     if field.oneof is not None:
-        return _Member(field.name, field.oneof)
+        return None if plan.nullable else _Member(field.name, field.oneof)
     if field.label is Label.REPEATED:
         return _MadeOnRead(field.name, list)
     if field.label is Label.MAP:

@@ -10,6 +10,7 @@ betterproto's metadata has no place for some options of a .proto file (`[packed 
 from __future__ import annotations
 
 import enum
+import struct
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields, replace
@@ -18,7 +19,8 @@ from typing import Any
 
 import betterproto
 
-from orbit_lite.codec.scalars import SCALARS, is_negative_zero
+from orbit_lite.codec._given import entries_to_send, list_to_send
+from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import LEN
 
 __all__ = [
@@ -52,6 +54,9 @@ READ_DURATION = _ReadDuration(0)
 
 #: The generated message classes that this process has imported, by their full names.
 CLASSES: dict[str, type[betterproto.Message]] = {}
+
+#: Errors that the writing functions raise for a wrong type or range. KeyError: the instance was not initialised.
+WRITE_ERRORS = (TypeError, ValueError, AttributeError, OverflowError, KeyError, struct.error)
 
 PACKABLE = frozenset(kind for kind, scalar in SCALARS.items() if scalar.wire_type != LEN)
 
@@ -115,9 +120,11 @@ class MessagePlan:
 
     fields: sorted by number. oneofs: their names. blank: the `__dict__` of a message without content.
     lean: the class derives from codec.Message, whose `__dict__` omits unset fields.
-    flat: a generated class with only single scalars, none with a oneof, a default or a check. It has no hook for
-    assignments, so Python stores its fields as fast as a plain object's, and an assigned UNSET too. The classes of
-    orbit_proto are never flat: programs get them by upgrading, and may rely on the hook to clear a field.
+    nullable: the class derives from NullableMessage, whose unset fields with presence read as None.
+    hookless: the class has no hook for assignments, so Python stores and reads its fields as fast as a plain object's.
+    These are the flat classes, and the generated nullable classes without a oneof.
+    flat: a generated class with only single scalars, none with a oneof, a default or a check. The library's own classes
+    are never flat: programs get them by upgrading, and may rely on the hook to clear a field.
     unset: the values that `field_states` returns for unset fields.
     """
 
@@ -128,6 +135,8 @@ class MessagePlan:
     lean: bool
     unset: Mapping[str, object]
     flat: bool = False
+    nullable: bool = False
+    hookless: bool = False
 
     def new(self) -> tuple[Any, dict[str, Any]]:
         """Return a message without content, and its `__dict__`, 20 times as fast as betterproto's constructor.
@@ -167,26 +176,73 @@ def field_states(message: betterproto.Message) -> Mapping[str, Any]:
 
 
 def is_sent(field: FieldPlan, value: Any) -> bool:
-    """Return whether the encoder writes a field that has this value in `field_states`."""
+    """Return whether the encoder writes a field that has this value in `field_states`, or else refuses the value."""
     if value is UNSET or value is None:
         return False
-    if field.label in (Label.REPEATED, Label.MAP):
-        return bool(value)
-    if field.label is not Label.IMPLICIT:
+    label = field.label
+    if label is not Label.IMPLICIT and label is not Label.REPEATED and label is not Label.MAP:
         return True
-    if field.kind in SCALARS:
-        return bool(value) or is_negative_zero(value)
-    if isinstance(value, betterproto.Message) and not value._serialized_on_wire:
-        state = field_states(value)
-        return any(is_sent(inner, state[inner.name]) for inner in plan_of(type(value)).fields)
-    return value is not READ_TIMESTAMP and value is not READ_DURATION
+    if label is Label.IMPLICIT and field.kind == "message":
+        return field.cls not in type(value).__mro__ or value._serialized_on_wire or has_content(value)
+    if label is Label.IMPLICIT and field.kind not in SCALARS:
+        return value is not READ_TIMESTAMP and value is not READ_DURATION
+    try:
+        return not _is_empty(field, value)
+    except WRITE_ERRORS:
+        return True
+
+
+def _is_empty(field: FieldPlan, value: Any) -> bool:
+    """Return whether a list or map has no items, or a scalar is written as its default is."""
+    if field.label is Label.REPEATED:
+        return not (value if type(value) is list else list_to_send(value))
+    if field.label is Label.MAP:
+        return not any(True for _ in entries_to_send(value))
+    scalar = SCALARS[field.kind]
+    if type(value) is type(scalar.default) and scalar.layout is None:
+        return not value
+    return scalar.write(value) == scalar.write(scalar.default)
+
+
+def has_content(message: betterproto.Message) -> bool:
+    """Return whether the encoder writes any of the message's known fields."""
+    state = raw_state(message)
+    return any(is_sent(field, state[field.name]) for field in plan_of(type(message)).fields if field.name in state)
+
+
+def converted(value: Any, cls: type[betterproto.Message]) -> Any:
+    """Return the value as a message that the functions of `cls` can read. Raises TypeError unless it is a `cls`.
+
+    A subclass has at least the same fields. A well-known type has several classes, which store their fields in
+    different ways; its message is then copied, without its sub-messages.
+    """
+    if not isinstance(value, cls):
+        raise TypeError(f"expected {cls.__name__}, found {type(value).__name__}")
+    plan = plan_of(cls)
+    if cls in type(value).__mro__ and plan_of(type(value)).lean == plan.lean:
+        return value
+    given = field_states(value)
+    message, state = plan.new()
+    for field in plan.fields:
+        is_chosen = field.oneof is None or given["_group_current"][field.oneof] == field.name
+        if is_chosen and is_sent(field, given[field.name]):
+            state[field.name] = given[field.name]
+    state["_group_current"] = dict(given["_group_current"])
+    state["_unknown_fields"] = given["_unknown_fields"]
+    if plan.lean:
+        message.__post_init__()
+    else:
+        state["_serialized_on_wire"] = given["_serialized_on_wire"]
+    return message
 
 
 def _plan(cls: type[betterproto.Message]) -> MessagePlan:
     metadata = getattr(cls, "_betterproto", None)
     if not isinstance(metadata, betterproto.ProtoClassMetadata):
         raise TypeError(f"{cls!r} is not a betterproto message class")
-    if metadata.meta_by_field_name.keys() != {item.name for item in fields(cls)}:  # type: ignore[arg-type]  # a dataclass
+    is_generated = "_full_name" in vars(cls)
+    names = {item.name for item in fields(cls)}  # type: ignore[arg-type]  # a dataclass
+    if metadata.meta_by_field_name.keys() != names or (is_generated and "_betterproto_meta" not in vars(cls)):
         # A subclass with fields of its own: betterproto would use its parent's metadata.
         cls._betterproto_meta = metadata = betterproto.ProtoClassMetadata(cls)
     declared = [_field(cls, metadata, name, meta) for name, meta in metadata.meta_by_field_name.items()]
@@ -202,9 +258,20 @@ def _plan(cls: type[betterproto.Message]) -> MessagePlan:
     _mark_read_defaults(metadata, planned)
     lean = hasattr(cls, "_orbit_prepare")
     blank = {} if lean else unset | common
-    is_ours = cls.__module__.startswith("orbit_proto.")
-    flat = lean and not is_ours and "_full_name" in vars(cls) and all(map(_is_flat, planned))
-    return MessagePlan(cls=cls, fields=planned, oneofs=oneofs, blank=blank, lean=lean, unset=unset | common, flat=flat)
+    is_ours = cls.__module__.startswith(("orbit_proto.", "orbit_lite."))
+    flat = lean and is_generated and not is_ours and all(map(_is_flat, planned))
+    nullable = getattr(cls, "_orbit_nullable", False)
+    return MessagePlan(
+        cls=cls,
+        fields=planned,
+        oneofs=oneofs,
+        blank=blank,
+        lean=lean,
+        unset=unset | common,
+        flat=flat,
+        nullable=nullable,
+        hookless=flat or (nullable and is_generated and not oneofs),
+    )
 
 
 def _is_flat(field: FieldPlan) -> bool:
@@ -236,7 +303,7 @@ def _field(
         (key, kind), item, label = meta.map_types, metadata.cls_by_field[f"{name}.value"], Label.MAP
     elif metadata.default_gen[name] is list:
         label = Label.REPEATED
-    elif meta.group and (not meta.optional or len(metadata.oneof_field_by_group[meta.group]) > 1):
+    elif meta.group and _is_in_oneof(meta, metadata):
         label = Label.ONEOF
     elif meta.optional:
         label = Label.EXPLICIT  # a oneof of its own in older output of betterproto's plugin
@@ -262,6 +329,15 @@ def _field(
         required=options.required,
         delimited=options.delimited,
         closed=options.closed,
+    )
+
+
+def _is_in_oneof(meta: betterproto.FieldMetadata, metadata: betterproto.ProtoClassMetadata) -> bool:
+    """Return whether the field's group is a oneof of the .proto file."""
+    return (
+        isinstance(meta, DescribedField)
+        or not meta.optional
+        or len(metadata.oneof_field_by_group[meta.group or ""]) > 1
     )
 
 

@@ -7,16 +7,23 @@ decoder.py generate fast paths for the common cases; this module covers all case
 
 from __future__ import annotations
 
+import functools
 import math
+import operator
 import struct
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from orbit_lite.codec._given import is_numpy
 from orbit_lite.codec.wire import (
     FIXED32,
     FIXED64,
+    INNER,
     LEN,
+    ONE_BYTE,
+    SECOND,
     VARINT,
     Fault,
     overrun,
@@ -42,30 +49,30 @@ class Scalar:
     reader: Reader | None = None
     layout: struct.Struct | None = None
     zigzag: bool = False
+    unchanged_bits: int = 28
+    """A varint of up to this many bits, a multiple of 7, is in the range of the kind and has no sign bit."""
 
     def pack(self, values: Sequence[Any]) -> bytes:
         """Return the body of a packed field."""
         if self.layout is not None:
             return struct.pack(f"<{len(values)}{self.layout.format[1:]}", *values)
-        if self.default is not False and not self.zigzag:
-            try:
-                body = bytes(values)
-            except (ValueError, TypeError):
-                pass
-            else:
-                if body.isascii():  # numbers below 128 are their own encoding
-                    return body
-        return b"".join(map(self.write, values))
+        if self.default is False:
+            return b"".join(map(self.write, values))
+        return _pack_varints(values, self)
 
     def unpack(self, buffer: bytes, pos: int, end: int) -> Iterable[Any]:
-        """Return the values in the body of a packed field. The caller converts zigzag numbers, bools and enums."""
+        """Return the values in the body of a packed field. The caller converts bools and enums."""
         body = buffer[pos:end]
         if self.layout is not None:
             if len(body) % self.layout.size:
                 raise Fault(f"{len(body)} bytes of packed values of {self.layout.size} bytes each", pos)
             return struct.unpack(f"<{len(body) // self.layout.size}{self.layout.format[1:]}", body)
-        # Numbers below 128 are their own encoding.
-        return body if body.isascii() else self._unpack_varints(buffer, pos, end)
+        values: Iterable[int] | None = body  # numbers below 128 are their own encoding
+        if not body.isascii():
+            values = _unpack_short_varints(body, self.unchanged_bits)
+        if values is None:
+            values = self._unpack_varints(buffer, pos, end)
+        return [value >> 1 ^ -(value & 1) for value in values] if self.zigzag else values
 
     def _unpack_varints(self, buffer: bytes, pos: int, end: int) -> list[int]:
         values = []
@@ -80,6 +87,75 @@ class Scalar:
         return values
 
 
+def _unpack_short_varints(body: bytes, most_bits: int) -> list[int] | None:
+    """Return the varints in `body`, or None if one has more than `most_bits` or is cut off."""
+    values = []
+    rest = iter(body)
+    try:
+        for first in rest:
+            if first < 128:
+                values.append(first)
+                continue
+            byte = next(rest)
+            value = first + SECOND[byte]
+            shift = 14
+            while byte > 127:
+                if shift == most_bits:
+                    return None
+                byte = next(rest)
+                value += byte - 1 << shift  # see `wire.SECOND`
+                shift += 7
+            values.append(value)
+    except StopIteration:
+        return None
+    return values
+
+
+def _pack_by_table(values: Sequence[Any], scalar: Scalar) -> bytes:
+    """Return the varints of integers. On CPython, a look-up costs less than the arithmetic for a single byte."""
+    write = scalar.write
+    table = _short_varints(scalar.zigzag)
+    if scalar.zigzag:
+        return b"".join([table[value] if -8192 <= value < 8192 else write(value) for value in values])
+    if len(values) > 8:
+        try:
+            body = bytes(values)
+        except ValueError:
+            pass
+        else:
+            if body.isascii():  # numbers below 128 are their own encoding
+                return body
+    return b"".join([table[value] if 0 <= value < 16384 else write(value) for value in values])
+
+
+@functools.cache
+def _short_varints(zigzag: bool) -> Sequence[bytes]:
+    """Return the varints of one or two bytes by their number (0.7 MB). Negative numbers count from the table's end."""
+    if zigzag:
+        unsigned = _short_varints(False)
+        return [*unsigned[::2], *unsigned[::-2]]
+    return [*ONE_BYTE, *(low + high for high in ONE_BYTE[1:] for low in INNER)]
+
+
+def _pack_by_loop(values: Sequence[Any], scalar: Scalar) -> bytes:
+    """Return the varints of integers. PyPy compiles this loop, and is slow to join many short parts."""
+    body = bytearray()
+    limit = 1 << scalar.unchanged_bits - 1
+    for value in values:
+        if type(value) is not int or not (-limit if scalar.zigzag else 0) <= value < limit:
+            body += scalar.write(value)
+            continue
+        bits = value << 1 ^ value >> 63 if scalar.zigzag else value
+        while bits > 127:
+            body.append(bits & 127 | 128)
+            bits >>= 7
+        body.append(bits)
+    return bytes(body)
+
+
+_pack_varints = _pack_by_loop if sys.implementation.name == "pypy" else _pack_by_table
+
+
 def is_negative_zero(value: float) -> bool:
     """Return whether the value is -0.0, which protobuf does not treat as the default."""
     return value == 0 and math.copysign(1, value) < 0
@@ -92,9 +168,13 @@ def unzigzag(value: int) -> int:
 
 def _integer(kind: str, low: int, high: int) -> Callable[[Any], bytes]:
     def write(value: int) -> bytes:
-        if not low <= value <= high:
-            raise ValueError(f"{value} is outside the range of {kind}")
-        return varint(value & 0xFFFF_FFFF_FFFF_FFFF)
+        if type(value) is not int:
+            value = operator.index(value)  # numpy's integers would overflow below
+        if 0 <= value <= high:
+            return varint(value)
+        if low <= value < 0:
+            return varint(value & 0xFFFF_FFFF_FFFF_FFFF)
+        raise ValueError(f"{value} is outside the range of {kind}")
 
     return write
 
@@ -103,6 +183,8 @@ def _zigzag(kind: str, bits: int) -> Callable[[Any], bytes]:
     limit = 1 << bits - 1
 
     def write(value: int) -> bytes:
+        if type(value) is not int:
+            value = operator.index(value)
         if not -limit <= value < limit:
             raise ValueError(f"{value} is outside the range of {kind}")
         return varint(value << 1 if value >= 0 else ~(value << 1))
@@ -110,26 +192,33 @@ def _zigzag(kind: str, bits: int) -> Callable[[Any], bytes]:
     return write
 
 
-def _bool(value: int) -> bytes:
-    if not isinstance(value, int):
+def _bool(value: Any) -> bytes:
+    if not isinstance(value, int) and not is_numpy(value, "bool_") and not is_numpy(value, "integer"):
         raise TypeError(f"expected a bool, found {type(value).__name__}")
     return b"\1" if value else b"\0"
 
 
 def _string(value: str) -> bytes:
     body = value.encode()
-    return varint(len(body)) + body
+    size = len(body)
+    return (ONE_BYTE[size] if size < 128 else varint(size)) + body
 
 
 def _lax_string(value: str) -> bytes:
-    return _bytes(value.encode(errors="surrogateescape"))
+    body = value.encode("utf-8", "surrogateescape")
+    return varint(len(body)) + body
 
 
 def _bytes(value: bytes | bytearray | memoryview) -> bytes:
-    if not isinstance(value, bytes | bytearray | memoryview):
+    if not isinstance(value, (bytes, bytearray, memoryview)):
         raise TypeError(f"expected bytes, found {type(value).__name__}")
     body = bytes(value)
     return varint(len(body)) + body
+
+
+def _varint_kind(write: Callable[[Any], bytes], reader: Reader, bits: int, *, zigzag: bool = False) -> Scalar:
+    unchanged_bits = 28 if bits == 32 else 56
+    return Scalar(wire_type=VARINT, default=0, write=write, reader=reader, zigzag=zigzag, unchanged_bits=unchanged_bits)
 
 
 def _fixed(code: str, default: object) -> Scalar:
@@ -140,14 +229,14 @@ def _fixed(code: str, default: object) -> Scalar:
 _INT32 = _integer("int32", -(2**31), 2**31 - 1)
 
 SCALARS: Final[dict[str, Scalar]] = {
-    "int32": Scalar(wire_type=VARINT, default=0, write=_INT32, reader=read_int32),
-    "int64": Scalar(wire_type=VARINT, default=0, write=_integer("int64", -(2**63), 2**63 - 1), reader=read_int64),
-    "uint32": Scalar(wire_type=VARINT, default=0, write=_integer("uint32", 0, 2**32 - 1), reader=read_uint32),
-    "uint64": Scalar(wire_type=VARINT, default=0, write=_integer("uint64", 0, 2**64 - 1), reader=read_uint64),
-    "sint32": Scalar(wire_type=VARINT, default=0, write=_zigzag("sint32", 32), reader=read_uint32, zigzag=True),
-    "sint64": Scalar(wire_type=VARINT, default=0, write=_zigzag("sint64", 64), reader=read_uint64, zigzag=True),
+    "int32": _varint_kind(_INT32, read_int32, 32),
+    "int64": _varint_kind(_integer("int64", -(2**63), 2**63 - 1), read_int64, 64),
+    "uint32": _varint_kind(_integer("uint32", 0, 2**32 - 1), read_uint32, 32),
+    "uint64": _varint_kind(_integer("uint64", 0, 2**64 - 1), read_uint64, 64),
+    "sint32": _varint_kind(_zigzag("sint32", 32), read_uint32, 32, zigzag=True),
+    "sint64": _varint_kind(_zigzag("sint64", 64), read_uint64, 64, zigzag=True),
     "bool": Scalar(wire_type=VARINT, default=False, write=_bool, reader=read_uint64),
-    "enum": Scalar(wire_type=VARINT, default=0, write=_INT32, reader=read_int32),
+    "enum": _varint_kind(_INT32, read_int32, 32),
     "fixed32": _fixed("I", 0),
     "fixed64": _fixed("Q", 0),
     "sfixed32": _fixed("i", 0),

@@ -1,35 +1,119 @@
 """The well-known types that betterproto shows as Python values: Timestamp, Duration and the wrappers.
 
-datetime and timedelta count microseconds. Smaller fractions are cut off: towards the past for Timestamps, towards zero
-for Durations, as in google.protobuf's own conversions. Values that they cannot hold, such as years outside 1 to 9999,
-are errors, since any substitute would be wrong.
+A time with digits below the microsecond becomes a subclass of datetime or timedelta that keeps them. The subclasses
+compare, hash and compute in microseconds, as their bases do. So programs that expect a plain time keep working, and a
+time that is saved as text reads back equal.
+
+Values that these classes cannot hold, such as years outside 1 to 9999, are errors, since any substitute would be wrong.
 
 Source: https://protobuf.dev/reference/protobuf/google.protobuf/.
 """
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Any, Self, SupportsIndex
 
-from orbit_lite.codec.scalars import SCALARS
-from orbit_lite.codec.wire import Fault
+from orbit_lite.codec.wire import Fault, varint
 
 __all__ = ["join_duration", "join_timestamp", "split_duration", "split_timestamp", "write_duration", "write_timestamp"]
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_MICROSECOND = timedelta(microseconds=1)
-_MILLION = 1_000_000
+_BILLION = 1_000_000_000
+_SECONDS_A_DAY = 86_400
+_64_BITS = 0xFFFF_FFFF_FFFF_FFFF
 
-_int64 = SCALARS["int64"].write
-_int32 = SCALARS["int32"].write
+
+class NanoDatetime(datetime):
+    """A Timestamp with digits below the microsecond.
+
+    Copies, pickles and `astimezone` keep these digits. Comparisons, arithmetic and `replace` ignore them.
+    """
+
+    _nanosecond = 0
+
+    @property
+    def nanosecond(self) -> int:
+        """The nanoseconds after `microsecond`, from 0 to 999."""
+        return self._nanosecond
+
+    @classmethod
+    def from_nanoseconds(cls, nanoseconds: int) -> Self:
+        """Return the time in UTC for nanoseconds since 1970, such as those of `time.time_ns()`."""
+        microseconds, nanosecond = divmod(nanoseconds, 1000)
+        moment = cls(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=microseconds)
+        moment._nanosecond = nanosecond
+        return moment
+
+    def astimezone(self, tz: tzinfo | None = None) -> datetime:  # type: ignore[override]
+        return with_nanosecond(super().astimezone(tz), self._nanosecond)
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
+        return (*super().__reduce_ex__(protocol)[:2], vars(self))
+
+    def __repr__(self) -> str:
+        return f"<NanoDatetime {self.isoformat(timespec='microseconds')} and {self._nanosecond} ns>"
+
+
+class NanoTimedelta(timedelta):
+    """A Duration with digits below the microsecond.
+
+    Copies and pickles keep these digits. Comparisons and arithmetic ignore them.
+    """
+
+    _nanoseconds = 0
+
+    @property
+    def nanoseconds(self) -> int:
+        """The nanoseconds beyond the whole microseconds, from -999 to 999, with the sign of the duration."""
+        return self._nanoseconds
+
+    @classmethod
+    def from_nanoseconds(cls, nanoseconds: int) -> Self:
+        """Return the duration of this many nanoseconds."""
+        sign = -1 if nanoseconds < 0 else 1
+        microseconds, rest = divmod(abs(nanoseconds), 1000)
+        duration = cls(microseconds=sign * microseconds)
+        duration._nanoseconds = sign * rest
+        return duration
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return (*super().__reduce__()[:2], vars(self))
+
+    def __repr__(self) -> str:
+        return f"<NanoTimedelta {self} and {self._nanoseconds} ns>"
+
+
+def extra_nanoseconds(value: object) -> int:
+    """Return what a time has beyond its microseconds, and 0 for all other values."""
+    if isinstance(value, NanoDatetime):
+        return value.nanosecond
+    return value.nanoseconds if isinstance(value, NanoTimedelta) else 0
+
+
+def with_nanosecond(moment: datetime, nanosecond: int) -> datetime:
+    """Return the time with these nanoseconds after its microsecond, or the time itself for none."""
+    if not nanosecond:
+        return moment
+    precise = NanoDatetime.combine(moment.date(), moment.timetz())
+    precise._nanosecond = nanosecond
+    return precise
+
+
+_NANO_EPOCH = NanoDatetime(1970, 1, 1, tzinfo=UTC)
 
 
 def join_timestamp(seconds: int, nanos: int, offset: int) -> datetime:
     """Return a Timestamp's two fields as a datetime in UTC. offset: where the value ends, for the error."""
     try:
-        return EPOCH + timedelta(seconds=seconds, microseconds=nanos // 1000)
+        since_epoch = timedelta(0, seconds, nanos // 1000)
+        if not nanos % 1000:
+            return EPOCH + since_epoch
+        moment = _NANO_EPOCH + since_epoch
     except OverflowError:
         raise Fault(f"{seconds} s since 1970 is outside the years 1 to 9999", offset) from None
+    moment._nanosecond = nanos % 1000
+    return moment
 
 
 def split_timestamp(value: datetime) -> tuple[int, int]:
@@ -38,15 +122,19 @@ def split_timestamp(value: datetime) -> tuple[int, int]:
         raise TypeError(f"expected a datetime, found {type(value).__name__}")
     if value.tzinfo is None:
         raise ValueError("a datetime without time zone does not say which moment it means")
-    seconds, micros = divmod((value - EPOCH) // _MICROSECOND, _MILLION)
-    return seconds, micros * 1000
+    since_epoch = value - EPOCH
+    nanos = since_epoch.microseconds * 1000
+    if isinstance(value, NanoDatetime):
+        nanos += value._nanosecond
+    return since_epoch.days * _SECONDS_A_DAY + since_epoch.seconds, nanos
 
 
 def join_duration(seconds: int, nanos: int, offset: int) -> timedelta:
     """Return a Duration's two fields as a timedelta. offset: where the value ends, for the error."""
-    micros = nanos // 1000 if nanos >= 0 else -(-nanos // 1000)
     try:
-        return timedelta(seconds=seconds, microseconds=micros)
+        if not nanos % 1000:
+            return timedelta(0, seconds, nanos // 1000)
+        return NanoTimedelta.from_nanoseconds(seconds * _BILLION + nanos)
     except OverflowError:
         raise Fault(f"{seconds} s is outside what a timedelta can hold", offset) from None
 
@@ -55,10 +143,13 @@ def split_duration(value: timedelta) -> tuple[int, int]:
     """Return (seconds, nanos) of a timedelta, both with the same sign."""
     if not isinstance(value, timedelta):
         raise TypeError(f"expected a timedelta, found {type(value).__name__}")
-    micros = value // _MICROSECOND
-    if micros >= 0:
-        return micros // _MILLION, micros % _MILLION * 1000
-    return -(-micros // _MILLION), -(-micros % _MILLION) * 1000
+    seconds = value.days * _SECONDS_A_DAY + value.seconds
+    nanos = value.microseconds * 1000
+    if isinstance(value, NanoTimedelta):
+        nanos += value.nanoseconds
+    if seconds < 0 < nanos:  # a negative timedelta counts its microseconds upwards
+        return seconds + 1, nanos - _BILLION
+    return seconds, nanos
 
 
 def write_timestamp(value: datetime) -> bytes:
@@ -72,5 +163,5 @@ def write_duration(value: timedelta) -> bytes:
 
 
 def _write_pair(seconds: int, nanos: int) -> bytes:
-    body = b"\x08" + _int64(seconds) if seconds else b""
-    return body + b"\x10" + _int32(nanos) if nanos else body
+    body = b"\x08" + varint(seconds & _64_BITS) if seconds else b""
+    return body + b"\x10" + varint(nanos & _64_BITS) if nanos else body

@@ -89,23 +89,27 @@ def overrun(pos: int, end: int) -> Fault:
 
 # ---------------------------------------------------------------- reading
 # `value` is the first byte, which the caller has read and which is 128 or more; `pos` is the position after it. The sum
-# still contains each byte's continuation bit; the next byte subtracts it: (byte - 1) << shift.
+# still contains each byte's continuation bit; the next byte subtracts it: (byte - 1) << shift. These tables
+# have that term for each byte, by the byte's place in the varint.
+
+SECOND, THIRD, _FOURTH, _FIFTH = (tuple(byte - 1 << shift for byte in range(256)) for shift in _SHORT_SHIFTS)
 
 
 def read_uint64(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
     """Read the rest of a varint of 64 bits."""
-    byte = buffer[pos]
-    value += byte - 1 << 7
-    if byte < 128:
-        return value, pos + 1
-    byte = buffer[pos + 1]
-    value += byte - 1 << 14
-    if byte < 128:
-        return value, pos + 2
-    byte = buffer[pos + 2]
-    value += byte - 1 << 21
-    if byte < 128:
+    second = buffer[pos]
+    if second < 128:
+        return value + SECOND[second], pos + 1
+    third = buffer[pos + 1]
+    if third < 128:
+        return value + SECOND[second] + THIRD[third], pos + 2
+    fourth = buffer[pos + 2]
+    value += SECOND[second] + THIRD[third] + _FOURTH[fourth]
+    if fourth < 128:
         return value, pos + 3
+    fifth = buffer[pos + 3]
+    if fifth < 128:  # as the seconds since 1970 have
+        return value + _FIFTH[fifth], pos + 4
     pos += 3
     high = 0  # the bits above the 28th, summed apart because small numbers are faster to add
     for shift in _HIGH_SHIFTS:
@@ -138,6 +142,8 @@ def read_int32(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
 
 def read_length(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
     """Read the rest of a length."""
+    if buffer[pos] < 128:
+        return value + SECOND[buffer[pos]], pos + 1
     for shift in _SHORT_SHIFTS:
         byte = buffer[pos]
         pos += 1
@@ -153,6 +159,8 @@ def read_tag(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
     """Read the rest of a tag. It may have an invalid wire type or field number; `skip` checks that."""
     start = pos - 1
     try:
+        if buffer[pos] < 128:
+            return value + SECOND[buffer[pos]], pos + 1
         for shift in _SHORT_SHIFTS:
             byte = buffer[pos]
             pos += 1
@@ -240,10 +248,11 @@ def varint(value: int) -> bytes:
         return INNER[value & 127] + ONE_BYTE[value >> 7]
     if value < 1 << 21:
         return _PAIRS[value & 0x3FFF] + ONE_BYTE[value >> 14]
-    low, high = value & 0xFFF_FFFF, value >> 28
-    if 0 < high < 1 << 14:  # milliseconds since 1970, until the year 2109
-        return _PAIRS[low & 0x3FFF] + _PAIRS[low >> 14] + varint(high)
-    return _PAIRS[low & 0x3FFF] + varint(value >> 14)
+    if value < 1 << 28:
+        return _PAIRS[value & 0x3FFF] + INNER[value >> 14 & 127] + ONE_BYTE[value >> 21]
+    low = value & 0xFFF_FFFF
+    high = value >> 28
+    return _PAIRS[low & 0x3FFF] + _PAIRS[low >> 14] + (ONE_BYTE[high] if high < 128 else varint(high))
 
 
 def tag_of(number: int, wire_type: int) -> int:

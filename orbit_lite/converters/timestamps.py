@@ -1,7 +1,6 @@
 """Convert timestamps: aware UTC datetimes here, google.protobuf.Timestamp or Unix milliseconds on the wire.
 
-betterproto maps a Timestamp to a datetime. So the decoder has already cut off fractions of a microsecond and refused
-years outside 1..9999.
+betterproto maps a Timestamp to a datetime. So the decoder has already refused years outside 1..9999.
 """
 
 from __future__ import annotations

@@ -94,6 +94,7 @@ nav:
       - Configuration: reference/configuration.md
       - Errors: reference/errors.md
       - Limits: reference/limits.md
+      - Generated messages: reference/messages.md
       - Metrics: reference/metrics.md
       - gRPC services: reference/services.md
       - Keys in etcd: reference/etcd-keys.md
@@ -121,6 +122,8 @@ nav:
           - etcd: reference/python/orbit_lite.etcd.md
           - Protobuf: reference/python/orbit_lite.codec.md
           - Protobuf as JSON: reference/python/orbit_lite.codec.json.md
+          - Protobuf's well-known types: reference/python/orbit_lite.codec.well_known.md
+          - The same in the default style: reference/python/orbit_lite.codec.well_known.default.md
           - Protobuf descriptors: reference/python/orbit_lite.codec.descriptors.md
           - Values: reference/python/orbit_lite.model.md
           - Converters: reference/python/orbit_lite.converters.md

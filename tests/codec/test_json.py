@@ -406,13 +406,10 @@ def test_names_of_described_enums_are_exact(pool: DescriptorPool) -> None:
 # ---------------------------------------------------------------- writing
 
 
-def test_nanoseconds_are_kept_where_the_class_can_hold_them(features: ModuleType, pool: DescriptorPool) -> None:
+def test_nanoseconds_are_kept(features: ModuleType, pool: DescriptorPool) -> None:
     document = {"timestamp": "2024-05-17T08:30:00.123456789Z", "duration": "-0.123456789s"}
     assert to_json(from_json(described(pool, "WellKnown"), document)) == document
-    assert to_json(from_json(features.WellKnown, document)) == {
-        "timestamp": "2024-05-17T08:30:00.123456Z",
-        "duration": "-0.123456s",
-    }
+    assert to_json(from_json(features.WellKnown, document)) == document
 
 
 @pytest.mark.parametrize(

@@ -169,7 +169,7 @@ def test_every_timedelta_survives_to_the_microsecond(features: ModuleType, googl
     assert read.seconds * read.nanos >= 0, "both have the same sign"
 
 
-def test_fractions_of_a_microsecond_are_cut_off_as_google_does_it(features: ModuleType, google: Any) -> None:
+def test_a_time_with_nanoseconds_equals_the_plain_time_that_google_gives(features: ModuleType, google: Any) -> None:
     for seconds, nanos in ((5, 1_999), (-5, 999), (0, 999_999_999), (-1, 999_999_999)):
         theirs = google.WellKnown()
         theirs.timestamp.seconds, theirs.timestamp.nanos = seconds, nanos

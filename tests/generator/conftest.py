@@ -27,11 +27,11 @@ SCALARS = {
 #: Types with rules of their own, as JSON.
 WELL_KNOWN = {
     "Any": [{"@type": "type.googleapis.com/google.protobuf.Duration", "value": "1s"}],
-    "Duration": ["0s", "-1.000001s"],
+    "Duration": ["0s", "-1.000001s", "-0.000000001s"],
     "FieldMask": ["aB,c"],
     "ListValue": [[], [1, None]],
     "Struct": [{}, {"fields": {"a": [True]}}],
-    "Timestamp": ["1970-01-01T00:00:00Z", "2030-01-01T12:00:00.500Z"],
+    "Timestamp": ["1970-01-01T00:00:00Z", "2030-01-01T12:00:00.500Z", "1969-12-31T23:59:59.999999999Z"],
     "Value": [None, "x", {"a": 1}],
 }
 
@@ -119,7 +119,7 @@ def make(tmp_path_factory):
     root, numbers = tmp_path_factory.mktemp("generated"), itertools.count()
     included = importlib.resources.files("grpc_tools") / "_proto"
 
-    def make(*texts):
+    def make(*texts, nullable=False):
         names = [f"{at}.proto" for at in range(len(texts))]
         for name, text in zip(names, texts, strict=True):
             (root / name).write_bytes(text.encode(errors="surrogateescape"))
@@ -132,8 +132,15 @@ def make(tmp_path_factory):
                 pool.Add(file)
         except TypeError:  # it is stricter than protoc
             return None
-        return Made(root / f"made{next(numbers)}", protoc.from_descriptor_set(root / "set").files, pool)
+        files = protoc.from_descriptor_set(root / "set", nullable=nullable).files
+        return Made(root / f"made{next(numbers)}", files, pool)
 
     sys.path.insert(0, str(root))
     yield make
     sys.path.remove(str(root))
+
+
+@pytest.fixture(scope="session", params=[False, True], ids=["default", "unset-none"])
+def nullable(request):
+    """Each style of generated classes in turn."""
+    return request.param

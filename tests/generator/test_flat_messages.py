@@ -20,8 +20,8 @@ message Table { repeated Row rows = 3; Row total = 4; }
 
 
 @pytest.fixture(scope="module")
-def made(make):
-    made = make(SCHEMA)
+def made(make, nullable):
+    made = make(SCHEMA, nullable=nullable)
     assert plan_of(made.module().Row).flat
     return made
 
@@ -54,8 +54,8 @@ def test_a_wrong_value_in_a_long_list_is_named(made):
             encode(ours.Table([ours.Row()] * 9 + [wrong]))
 
 
-def test_a_sub_message_is_present_once_it_is_assigned_to(made):
-    table = made.module().Table()
+def test_a_sub_message_is_present_once_it_is_assigned_to(make):
+    table = make(SCHEMA).module().Table()
     assert (table.total.d, betterproto.serialized_on_wire(table.total), encode(table)) == (0, False, b"")
     table.total.d = 0
     assert (betterproto.serialized_on_wire(table.total), encode(table)) == (True, b"\x22\x00")

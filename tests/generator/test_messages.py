@@ -39,7 +39,11 @@ import "google/protobuf/any.proto";
 import "google/protobuf/struct.proto";
 import "google/protobuf/timestamp.proto";
 // Latin-1: \udce9
-message Chain { Chain next = 1 [features.message_encoding = DELIMITED]; extensions 9; }
+message Chain {
+  Chain next = 1 [features.message_encoding = DELIMITED];
+  google.protobuf.Timestamp at = 200 [features.message_encoding = DELIMITED];
+  extensions 9;
+}
 extend Chain { string remark = 9; }
 message Mixed {
   int32 explicit = 1;
@@ -68,7 +72,8 @@ def ours(made):
     return made.module()
 
 
-def test_each_message_means_what_it_means_to_google_protobuf(made):
+def test_each_message_means_what_it_means_to_google_protobuf(make, nullable):
+    made = make(PROTO2, EDITION, nullable=nullable)
     assert len(made.classes) == 8
     for name in made.classes:
         for seed in range(3):

@@ -15,6 +15,7 @@ from orbit_lite._generator import names
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.rpc import Channel, Server
 
+AWKWARD = Path(__file__).with_name("awkward.proto")
 WORDS = """a_b aB AB a__b A_b _1 x1 x_1 from from_ None self cls list dict int str datetime parse to_dict is_set load
 name value real annotations Order OrderItem Item order_item __x d unset len attr0 _orbit Optional Message""".split()  # noqa: SIM905
 SCALARS = ["int32", "sint64", "fixed32", "uint64", "bool", "string", "bytes", "double", "float"]
@@ -61,18 +62,18 @@ def schemas(draw):
 
 
 @pytest.mark.slow
-@given(schema=schemas(), seed=st.integers(0, 99))
-def test_any_schema_means_what_it_means_to_google_protobuf(make, schema, seed):
+@given(schema=schemas(), seed=st.integers(0, 99), unset_none=st.booleans())
+def test_any_schema_means_what_it_means_to_google_protobuf(make, schema, seed, unset_none):
     files, types = schema
-    made = make(*files)
+    made = make(*files, nullable=unset_none)
     assume(made)
     for name in types:
         made.compare(name[1:], seed)
 
 
 @pytest.fixture(scope="module")
-def awkward(make):
-    return make(Path(__file__).with_name("awkward.proto").read_text(encoding="utf-8"))
+def awkward(make, nullable):
+    return make(AWKWARD.read_text(encoding="utf-8"), nullable=nullable)
 
 
 def test_names_that_clash_stay_apart(awkward):
@@ -121,14 +122,15 @@ async def test_methods_of_each_kind_reach_their_handlers(awkward):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("checker", ["mypy", "pyright"])
-def test_a_type_checker_passes_the_output_and_finds_a_wrong_use(awkward, checker):
+def test_a_type_checker_passes_the_output_and_finds_a_wrong_use(make, checker):
     pytest.importorskip(checker)
     if checker == "pyright" and not shutil.which("node"):
         pytest.skip("pyright needs node")
-    root, name = awkward.folder.parent, awkward.folder.name
+    default, none = (make(AWKWARD.read_text(encoding="utf-8"), nullable=style).folder for style in (False, True))
+    root, name = default.parent, default.name
     (root / "use.py").write_text(f"from {name}.awkward.in_ import Order\nOrder(int=1, list=[2])\nOrder(int='x')\n")
     options = ["--strict"] if checker == "mypy" else ["--pythonpath", sys.executable, "--outputjson"]
-    command = [sys.executable, "-m", checker, *options, name, "use.py"]
+    command = [sys.executable, "-m", checker, *options, name, none.name, "use.py"]
     said = subprocess.run(command, cwd=root, capture_output=True, text=True).stdout
     assert ("Found 1 error " if checker == "mypy" else '"errorCount": 1,') in said, said
     assert "use.py" in said

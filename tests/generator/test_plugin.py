@@ -32,8 +32,9 @@ def load(path, name, monkeypatch):
 def offers(cls):
     if dataclasses.is_dataclass(cls):
         return [field.name for field in dataclasses.fields(cls)]
-    methods = {name: list(inspect.signature(one).parameters) for name, one in vars(cls).items() if name[0] != "_"}
-    return dict(getattr(cls, "__members__", methods))
+    if hasattr(cls, "__members__"):
+        return dict(cls.__members__)
+    return {name: list(inspect.signature(one).parameters) for name, one in vars(cls).items() if name[0] != "_"}
 
 
 def test_the_plugin_gives_the_names_of_betterprotos_generator(tmp_path, monkeypatch):
@@ -54,7 +55,9 @@ def test_protoc_with_the_plugin_writes_what_the_command_writes(tmp_path):
     assert subprocess.run(command, capture_output=True, text=True).stderr == ""
     assert protoc.read_tree(tmp_path) == protoc.generate(["features.proto"], include=[CODEC]).files
     refused = subprocess.run([*command, "--orbit-lite_opt=pydantic"], capture_output=True, text=True)
-    assert "the plugin has no options, and got 'pydantic'" in refused.stderr
+    assert "the plugin's only option is unset=none, and it got 'pydantic'" in refused.stderr
+    subprocess.run([*command, "--orbit-lite_opt=unset=none"], check=True)
+    assert protoc.read_tree(tmp_path) == protoc.generate(["features.proto"], include=[CODEC], nullable=True).files
 
 
 def test_fields_of_proto2_that_share_a_json_name_use_their_own(tmp_path, monkeypatch):

@@ -43,6 +43,14 @@ __all__ = ["generate"]
     metavar="SET_FILE",
     help="Take FILEs, by default all, from this output of protoc -o or buf build.",
 )
+@click.option(
+    "--unset",
+    type=click.Choice(["default", "none"]),
+    default="default",
+    show_default=True,
+    help="What an unset sub-message, oneof member or scalar with presence reads as. Choose none for new code: "
+    "dataclasses.replace, asdict and pydantic need it.",
+)
 @click.option("--check", is_flag=True, help="Write nothing; exit 1 if a file would change.")
 @json_option
 def generate(
@@ -51,13 +59,14 @@ def generate(
     include: tuple[Path, ...],
     out: Path,
     descriptor_set: Path | None,
+    unset: str,
     check: bool,
     as_json: bool,
 ) -> None:
     """Generate Python modules from .proto files: dataclasses for messages, and stubs and bases for services.
 
     \b
-    orbit-lite generate -I protos -o shop_proto protos/shop/v1/orders.proto
+    orbit-lite generate --unset none -I protos -o shop_proto protos/shop/v1/orders.proto
 
     OUT_DIR becomes a package with one module for each protobuf package, here shop_proto.shop.v1. It also contains
     descriptors.binpb, for server reflection. Pass all files of a protobuf package at once. Files that were not
@@ -68,9 +77,9 @@ def generate(
 
     try:
         if descriptor_set is not None:
-            generated = protoc.from_descriptor_set(descriptor_set, sources)
+            generated = protoc.from_descriptor_set(descriptor_set, sources, nullable=unset == "none")
         elif sources:
-            generated = protoc.generate(sources, include=include)
+            generated = protoc.generate(sources, include=include, nullable=unset == "none")
         else:
             raise click.UsageError("Missing argument 'FILE...', or the option --descriptor-set.")
     except protoc.ToolsMissing as error:

@@ -11,11 +11,12 @@ from typing import Any, TypeAlias
 import betterproto
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite.codec._given import list_to_send
 from orbit_lite.codec._json import values as leaves
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError
 from orbit_lite.codec.errors import CodecLimits, DecodeError
-from orbit_lite.codec.plan import CLASSES, UNSET, FieldPlan, Label, field_states, is_sent, json_name, plan_of
+from orbit_lite.codec.plan import CLASSES, UNSET, FieldPlan, Label, converted, field_states, is_sent, json_name, plan_of
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import join_duration, join_timestamp, split_duration, split_timestamp
 from orbit_lite.errors import SerializationError, quote
@@ -33,6 +34,7 @@ MAX_DEPTH = 100
 WRAPPERS = {cls: kind for cls in WELL_KNOWN.values() if (kind := cls.__name__.removesuffix("Value").lower()) in SCALARS}
 #: All messages that JSON shows as their only field.
 BARE: tuple[type[Any], ...] = (*WRAPPERS, pb.ListValue, pb.Struct)
+_ORIGINS: dict[str, type[Any]] = {**WELL_KNOWN, "google.protobuf.NullValue": pb.NullValue}
 #: MAX_DEPTH levels of JSON can be twice as many in bytes, where a map entry is a message too.
 _OWN = CodecLimits(max_depth=2 * MAX_DEPTH)
 
@@ -54,6 +56,11 @@ class JsonError(SerializationError):
 def known_class(full_name: str) -> type[betterproto.Message]:
     """Return a well-known type, or a generated class that this process has imported. Raises KeyError."""
     return WELL_KNOWN.get(full_name) or CLASSES[full_name]
+
+
+def origin_of(cls: Any) -> Any:
+    """Return betterproto's class of the same well-known type. Any other class is its own origin."""
+    return _ORIGINS.get(getattr(cls, "_full_name", ""), cls)
 
 
 def class_of_url(url: str, types: Types, path: str) -> type[Any]:
@@ -106,13 +113,13 @@ class Reader:
         self._ignore_unknown = ignore_unknown
         self._complete = complete
         self._names: dict[type[Any], dict[str, FieldPlan]] = {}
-        self._special: dict[type[Any], Callable[[Json, str, int], dict[str, Any]]] = {
+        self._special: dict[type[Any], Callable[[Any, Json, str, int], dict[str, Any]]] = {
             pb.Any: self._any,
-            pb.Duration: lambda value, *_: _pair(leaves.read_duration(value)),
-            pb.FieldMask: lambda value, *_: {"paths": leaves.mask_paths(value)},
-            pb.Timestamp: lambda value, *_: _pair(leaves.read_timestamp(value)),
+            pb.Duration: lambda _cls, value, *_: _pair(leaves.read_duration(value)),
+            pb.FieldMask: lambda _cls, value, *_: {"paths": leaves.mask_paths(value)},
+            pb.Timestamp: lambda _cls, value, *_: _pair(leaves.read_timestamp(value)),
             pb.Value: self._value,
-            **{cls: partial(self._bare, cls) for cls in BARE},
+            **dict.fromkeys(BARE, self._bare),
         }
 
     def read(self, cls: type[Any], value: Json) -> Any:
@@ -125,13 +132,13 @@ class Reader:
         if depth <= 0:
             raise too_deep(path)
         message, state = plan_of(cls).new()
-        if special := self._special.get(cls):
+        if special := self._special.get(origin_of(cls)):
             try:
-                fields = special(value, path, depth)
+                fields = special(cls, value, path, depth)
             except ValueError as error:
                 raise JsonError(path, str(error)) from None
             state |= fields
-            if cls is pb.Value:
+            if origin_of(cls) is pb.Value:
                 [state["_group_current"]["kind"]] = fields
         elif isinstance(value, dict):
             self._fields(cls, state, value, path, depth)
@@ -201,13 +208,12 @@ class Reader:
     def single(self, field: FieldPlan, value: Json, path: str, depth: int) -> Any:
         """Return one value of a field, or UNSET for an unknown one of an enum that is ignored."""
         if field.kind == "message":
-            if value is None and field.cls is not pb.Value:
+            if value is None and origin_of(field.cls) is not pb.Value:
                 raise JsonError(path, "null cannot be in a list or map")
             return self.message(field.cls or object, value, path, depth - 1)
         try:
             if field.kind == "enum":
                 return _read_enum(field, value, ignore_unknown=self._ignore_unknown)
-            # datetime and timedelta hold microseconds; smaller fractions are cut off, as when decoding bytes.
             if field.kind == "timestamp":
                 return join_timestamp(*leaves.read_timestamp(value), 0)
             if field.kind == "duration":
@@ -217,15 +223,16 @@ class Reader:
             raise JsonError(path, str(error)) from None
 
     def _bare(self, cls: type[Any], value: Json, path: str, depth: int) -> dict[str, Any]:
-        if cls is pb.Struct and not isinstance(value, dict):
+        if origin_of(cls) is pb.Struct and not isinstance(value, dict):
             raise leaves.unexpected("an object", value)
         [field] = plan_of(cls).fields
         return {field.name: self._field(field, value, path, depth)}
 
-    def _value(self, value: Json, path: str, depth: int) -> dict[str, Any]:
+    def _value(self, cls: type[Any], value: Json, path: str, depth: int) -> dict[str, Any]:
+        members: Any = self.names_of(cls)
         match value:
             case None:
-                return {"null_value": pb.NullValue(0)}
+                return {"null_value": members["null_value"].cls(0)}
             case bool():
                 return {"bool_value": value}
             case str():
@@ -233,12 +240,12 @@ class Reader:
             case int() | float():
                 return {"number_value": leaves.read_scalar("double", value)}
             case dict():
-                return {"struct_value": self.message(pb.Struct, value, path, depth - 1)}
+                return {"struct_value": self.message(members["struct_value"].cls, value, path, depth - 1)}
             case list():
-                return {"list_value": self.message(pb.ListValue, value, path, depth - 1)}
+                return {"list_value": self.message(members["list_value"].cls, value, path, depth - 1)}
         raise leaves.unexpected("a JSON value", value)
 
-    def _any(self, value: Json, path: str, depth: int) -> dict[str, Any]:
+    def _any(self, _: type[Any], value: Json, path: str, depth: int) -> dict[str, Any]:
         if not isinstance(value, dict):
             raise leaves.unexpected('an object with "@type"', value)
         if not value:
@@ -252,7 +259,7 @@ class Reader:
             raise JsonError(f"{path}.@type", str(error)) from None
         cls = class_of_url(url, self._types, f"{path}.@type")
         content = {name: item for name, item in value.items() if name != "@type"}
-        if cls in self._special or (cls is pb.Empty and "value" in content):
+        if origin_of(cls) in self._special or (origin_of(cls) is pb.Empty and "value" in content):
             if "value" not in content or (len(content) > 1 and not self._ignore_unknown):
                 raise ValueError(f'{name_of(cls)} goes into an Any as "@type" and "value", and nothing else')
             inside = self.message(cls, content["value"], f"{path}.value", depth - 1)
@@ -267,14 +274,14 @@ def _pair(parts: tuple[int, int]) -> dict[str, Any]:
 
 def takes_null(field: FieldPlan) -> bool:
     """Return whether null is a value of the field. For other fields null means that the field is not set."""
-    return field.cls in (pb.Value, pb.NullValue) and field.label not in (Label.REPEATED, Label.MAP)
+    return origin_of(field.cls) in (pb.Value, pb.NullValue) and field.label not in (Label.REPEATED, Label.MAP)
 
 
 def _read_enum(field: FieldPlan, value: Json, *, ignore_unknown: bool) -> Any:
     """Return a member by name or number. An open enum keeps numbers without a name."""
     cls: Any = field.cls
     names: dict[str, Any] = getattr(cls, "_by_json_name", cls._member_map_)
-    if cls is pb.NullValue and value in (None, "NULL_VALUE"):
+    if origin_of(cls) is pb.NullValue and value in (None, "NULL_VALUE"):
         return cls.try_value(0)
     if not isinstance(value, str):
         if isinstance(value, bool) or not isinstance(value, int | float):
@@ -316,7 +323,7 @@ class Writer:
         if depth <= 0:
             raise too_deep(path)
         state = field_states(message)
-        if special := self._special.get(type(message)):
+        if special := self._special.get(origin_of(type(message))):
             try:
                 return special(state, path, depth)
             except ValueError as error:
@@ -333,7 +340,8 @@ class Writer:
 
     def _field(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:
         if field.label is Label.REPEATED:
-            return [self.single(field, item, f"{path}[{index}]", depth) for index, item in enumerate(value)]
+            items = enumerate(list_to_send(value))
+            return [self.single(field, item, f"{path}[{index}]", depth) for index, item in items]
         if field.label is Label.MAP:
             named = ((leaves.show_key(key), item) for key, item in value.items())
             return {name: self.single(field, item, member(path, name), depth) for name, item in named}
@@ -341,9 +349,9 @@ class Writer:
 
     def single(self, field: FieldPlan, value: Any, path: str, depth: int) -> Json:
         if field.kind == "message":
-            return self.message(value, path, depth - 1)
+            return self.message(converted(value, field.cls or object), path, depth - 1)  # type: ignore[arg-type]
         if field.kind == "enum":
-            if field.cls is pb.NullValue:
+            if origin_of(field.cls) is pb.NullValue:
                 return None
             cls: Any = field.cls
             name = cls.try_value(value).name
@@ -379,13 +387,13 @@ class Writer:
             return {}
         cls = class_of_url(url, self._types, path)
         shown = self.message(self.read(cls, body, path), path, depth - 1)
-        return {"@type": url, "value": shown} if cls in self._special else {"@type": url, **shown}
+        return {"@type": url, "value": shown} if origin_of(cls) in self._special else {"@type": url, **shown}
 
 
 def _or(state: Mapping[str, Any], name: str, default: Any) -> Any:
     """Return the field's value, or the default when it is not set."""
     value = state[name]
-    return default if value is UNSET else value
+    return default if value is UNSET or value is None else value
 
 
 def _default(field: FieldPlan) -> Any:

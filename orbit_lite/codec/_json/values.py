@@ -35,7 +35,7 @@ __all__ = [
     "unexpected",
 ]
 
-_WIDE = frozenset({"int64", "uint64", "sint64", "fixed64", "sfixed64"})
+WIDE = frozenset({"int64", "uint64", "sint64", "fixed64", "sfixed64"})
 _FLOATING = frozenset({"float", "double"})
 _NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,9})?", re.ASCII)
 _WHOLE = re.compile(r"-?(0|[1-9][0-9]*)", re.ASCII)
@@ -58,7 +58,7 @@ _MAX_DURATION = 315_576_000_000  # seconds; about 10,000 years
 
 def show_scalar(kind: str, value: Any) -> Any:
     """Return a scalar as a JSON value; not for enums."""
-    if kind in _WIDE:
+    if kind in WIDE:
         return str(value)
     if kind in _FLOATING:
         if not math.isfinite(value):

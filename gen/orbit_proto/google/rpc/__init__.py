@@ -2,8 +2,8 @@
 # sources:
 #   google/rpc/status.proto
 
-import betterproto.lib.google.protobuf as _protobuf
 import orbit_lite.codec.generated as _orbit
+import orbit_lite.codec.well_known.default as _default
 
 
 @_orbit.message('google.rpc.Status')
@@ -12,4 +12,4 @@ class Status(_orbit.Message):
 
     code: int = _orbit.field(1, 'int32')
     message: str = _orbit.field(2, 'string')
-    details: 'list[_protobuf.Any]' = _orbit.field(3, 'message')
+    details: 'list[_default.Any]' = _orbit.field(3, 'message')

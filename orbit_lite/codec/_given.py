@@ -1,0 +1,55 @@
+"""Accept the values that programs give for a field, beyond the types of its annotation.
+
+numpy is never imported. A program that has one of its values has imported it already.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+_TEXT = (str, bytes, bytearray, memoryview)
+
+
+def is_numpy(value: object, class_name: str) -> bool:
+    """Return whether the value is an instance of numpy's class of this name."""
+    return isinstance(value, getattr(sys.modules.get("numpy"), class_name, ()))
+
+
+def list_to_keep(value: Any) -> Any:
+    """Return what a repeated field stores for a given value: a list, so that it can be read and sent many times.
+
+    A value that is no collection stays as it is. The encoder refuses it, and names the field.
+    """
+    if isinstance(value, (list, *_TEXT)) or not isinstance(value, Iterable):
+        return value
+    if is_numpy(value, "ndarray"):
+        array: Any = value
+        if array.ndim == 0:
+            return array
+        if array.dtype.kind in "biuf":  # `tolist` would turn dates into numbers
+            return array.tolist()
+    return list(value)
+
+
+def list_to_send(value: Any) -> list[Any]:
+    """Return the items of a repeated field, and leave its value unchanged. Raises TypeError."""
+    if isinstance(value, Iterator):
+        raise TypeError(f"expected a list, found {type(value).__name__}, which can be read only once")
+    items = list_to_keep(value)
+    if isinstance(items, list):
+        return items
+    if isinstance(value, _TEXT) and not value:
+        return []
+    raise TypeError(f"expected a list, found {type(value).__name__}")
+
+
+def entries_to_send(value: Any) -> Iterable[tuple[Any, Any]]:
+    """Return the keys and values of a map. Raises TypeError."""
+    if hasattr(value, "items"):
+        entries: Iterable[tuple[Any, Any]] = value.items()
+        return entries
+    if isinstance(value, (list, tuple)) and not value:
+        return ()
+    raise TypeError(f"expected a dict, found {type(value).__name__}")

@@ -1,0 +1,71 @@
+"""The base of the classes that `generate --unset none` writes: a field with presence is None while it is not set.
+
+These messages are ordinary dataclasses. No read creates a sub-message, so a sub-message is present unless it is None.
+An assignment stores the value as it is, and only a class with a oneof has a hook, which clears the other members.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from orbit_lite.codec._given import entries_to_send, list_to_send
+from orbit_lite.codec.message import Message
+from orbit_lite.codec.plan import UNSET, FieldPlan, Label, has_content, is_sent, raw_state
+
+
+class NullableMessage(Message):
+    """A message whose unset sub-messages, oneof members and scalars with presence read as None."""
+
+    _orbit_nullable = True
+
+    def _orbit_assign(self, name: str, value: Any) -> None:
+        field = self._orbit_fields.get(name)
+        if field is not None and field.oneof is not None:
+            self._orbit_choose(field.oneof, name, value)
+            if value is None or value is UNSET:
+                raw_state(self).pop(name, None)
+                return
+        object.__setattr__(self, name, value)
+
+    __setattr__ = _orbit_assign
+
+    def is_set(self, name: str) -> bool:
+        """Return whether the field is sent: it is not None if it has presence, and not the default otherwise."""
+        return is_sent(self._orbit_fields[name], raw_state(self).get(name))
+
+    def _orbit_sent(self) -> dict[str, Any]:
+        """Return the values of the fields that are sent, in the order of their numbers."""
+        state = raw_state(self)
+        fields = (field for name, field in self._orbit_fields.items() if name in state)
+        return {field.name: state[field.name] for field in fields if is_sent(field, state[field.name])}
+
+    def __eq__(self, other: object) -> bool:
+        if type(self) is not type(other):
+            return NotImplemented
+        values = self._orbit_sent()
+        other_values = other._orbit_sent()
+        if values.keys() != other_values.keys():
+            return False
+        if not all(_are_equal(self._orbit_fields[name], values[name], other_values[name]) for name in values):
+            return False
+        return not self._orbit_times or self._orbit_nanoseconds() == other._orbit_nanoseconds()
+
+    __hash__ = None
+
+    def __bool__(self) -> bool:
+        return has_content(self)
+
+    def __repr__(self) -> str:
+        shown = ", ".join(f"{name}={value!r}" for name, value in self._orbit_sent().items())
+        return f"{type(self).__name__}({shown})"
+
+
+def _are_equal(field: FieldPlan, value: Any, other: Any) -> bool:
+    """Return whether two values of a field are equal. NaN equals NaN, or a message would differ from its copy."""
+    if field.label is Label.REPEATED:
+        return list_to_send(value) == list_to_send(other)
+    if field.label is Label.MAP:
+        return dict(entries_to_send(value)) == dict(entries_to_send(other))
+    if value == other:
+        return True
+    return (field.wrapped or field.kind) in ("float", "double") and value != value and other != other  # noqa: PLR0124
