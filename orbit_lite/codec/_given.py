@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 _TEXT = (str, bytes, bytearray, memoryview)
+_KEPT = (list, *_TEXT)
 
 
 def is_numpy(value: object, class_name: str) -> bool:
@@ -22,7 +23,7 @@ def list_to_keep(value: Any) -> Any:
 
     A value that is no collection stays as it is. The encoder refuses it, and names the field.
     """
-    if isinstance(value, (list, *_TEXT)) or not isinstance(value, Iterable):
+    if isinstance(value, _KEPT) or not isinstance(value, Iterable):
         return value
     if is_numpy(value, "ndarray"):
         array: Any = value

@@ -48,7 +48,7 @@ class NullableMessage(Message):
             return False
         if not all(_are_equal(self._orbit_fields[name], values[name], other_values[name]) for name in values):
             return False
-        return not self._orbit_times or self._orbit_nanoseconds() == other._orbit_nanoseconds()
+        return not self._orbit_times or self._orbit_has_nanoseconds_of(other)
 
     __hash__ = None
 

@@ -16,7 +16,7 @@ from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import INNER, LEN, ONE_BYTE, SECOND, THIRD, Fault, head_table, tag_of, varint
 from orbit_lite.fast import FAST
 
-_ENABLED = FAST and sys.implementation.name == "cpython"  # PyPy's JIT compiler inlines the ordinary functions
+ENABLED = FAST and sys.implementation.name == "cpython"  # PyPy's JIT compiler inlines the ordinary functions
 #: Shorter lists do not repay the compilation.
 LEAST_ROWS = 4
 _PLAIN_VARINTS = ("int32", "int64", "uint32", "uint64", "enum")
@@ -67,7 +67,7 @@ m.attr{i} = {value}"""
 def may_have_rows(field: FieldPlan) -> bool:
     """Return whether the field is a list of messages. Their class is examined when the first long list comes."""
     is_list = field.label is Label.REPEATED and field.kind == "message" and not field.delimited
-    return _ENABLED and is_list and field.number < 16
+    return ENABLED and is_list and field.number < 16
 
 
 def _tag(field: FieldPlan) -> int:
@@ -133,9 +133,10 @@ def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, o
         names[f"zero{i}"] = scalar.write(scalar.default)
         if field.label is Label.EXPLICIT:
             lines.append("if v is not None:")
-        elif scalar.layout:  # -0.0 is sent, and a tiny double is rounded to the default of a float
-            lines.append(f"if (b := w{i}(v)) != zero{i}:")
-            put = f"o.append(t{i}); o.append(b); s += {size + scalar.layout.size}"
+        elif field.kind == "float":  # a tiny double is rounded to the default
+            lines.append(f"if w{i}(v) != zero{i}:")
+        elif scalar.layout:  # -0.0 is false, and is sent
+            lines.append(f"if v or w{i}(v) != zero{i}:")
         else:
             lines.append("if v:")
         lines += [f"  {'el' * bool(at)}if {case}" for at, case in enumerate([*cases, f"True: {put}"])]

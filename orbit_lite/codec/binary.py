@@ -10,7 +10,7 @@ import betterproto
 from orbit_lite.codec.compile import codec_of
 from orbit_lite.codec.errors import CodecLimits, DecodeError, EncodeError
 from orbit_lite.codec.faults import WRITE_ERRORS, culprit, explain
-from orbit_lite.codec.wire import Fault, NotedBuffer, NotesNeeded
+from orbit_lite.codec.wire import Fault, NotedBuffer
 
 __all__ = ["decode", "decode_into", "decoder_of", "encode", "encoder_of"]
 
@@ -44,10 +44,9 @@ def decode(cls: type[M], buffer: bytes | bytearray | memoryview, *, limits: Code
         raise DecodeError(cls.__name__, 0, f"{len(buffer)} bytes are over the limit of {limits.max_size}")
     try:
         return codec_of(cls).decode(buffer, 0, len(buffer), limits.max_depth)  # type: ignore[no-any-return]  # an M
-    except NotesNeeded:
-        return _decode_with_notes(cls, buffer, limits.max_depth)
-    except (Fault, RecursionError) as error:
-        raise _located(cls, error) from (None if isinstance(error, Fault) else error)
+    except (Fault, RecursionError):
+        pass  # the second attempt has the notes that the first may have lacked, and knows the offset of a fault
+    return _decode_with_notes(cls, buffer, limits.max_depth)
 
 
 def encoder_of(cls: type[M]) -> Callable[[object], bytes]:
@@ -74,10 +73,9 @@ def decoder_of(cls: type[M]) -> Callable[[bytes], M]:
     def decode_one(data: bytes) -> M:
         try:
             return read(data, 0, len(data), depth)  # type: ignore[no-any-return]  # an M
-        except NotesNeeded:
-            return _decode_with_notes(cls, data, depth)
-        except (Fault, RecursionError) as error:
-            raise _located(cls, error) from (None if isinstance(error, Fault) else error)
+        except (Fault, RecursionError):
+            pass  # see `decode`
+        return _decode_with_notes(cls, data, depth)
 
     return decode_one
 

@@ -26,7 +26,7 @@ from textwrap import indent
 from typing import Any
 
 from orbit_lite.codec._given import entries_to_send, list_to_keep
-from orbit_lite.codec._rows import LEAST_ROWS, may_have_rows
+from orbit_lite.codec._rows import ENABLED, LEAST_ROWS, may_have_rows
 from orbit_lite.codec.faults import READ_ERRORS, locate
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, MessagePlan, converted, is_sent, raw_state
 from orbit_lite.codec.scalars import SCALARS
@@ -34,14 +34,15 @@ from orbit_lite.codec.wire import (
     GROUP_START,
     LEN,
     SECOND,
+    THIRD,
     VARINT,
     Fault,
     notes_of,
     overrun,
     read_group,
     read_length,
+    read_long_varint,
     read_tag,
-    read_uint64,
     skip,
     tag_of,
     varint,
@@ -95,11 +96,19 @@ _START = f"""\
 if m is None:
   m = new(cls)
 {{new}}
-  rest = None
 else:
 {{merged}}
   rest = []
 if pos >= end: return {{empty}}"""
+
+
+# CPython allocates no integer up to 256. So a short message is read faster from a copy, where all positions are so low.
+# The offset in an error is wrong then, so binary.py reads broken bytes again from a NotedBuffer, which is not copied.
+_OWN_BUFFER = """\
+if end > 256 and end - pos <= 256 and type(buf) is bytes:
+  buf = buf[pos:end]
+  end -= pos
+  pos = 0"""
 
 
 def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
@@ -152,7 +161,7 @@ def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
     complete = "".join(f" and {_has(index, plan)}" for index, field in enumerate(plan.fields) if field.required)
     ending = f"if pos == end and rest is None{complete}: return m\nreturn finish(m, buf, pos, end, rest)"
     body = f"{_TAG}\nwhile True:\n" + _inside("\n".join(loop)) + f"\n{ending}"
-    return _function("m=None", _start(plan), body, "state(m)"), names
+    return _function("m=None, rest=None", _start(plan), body, "state(m)"), names
 
 
 def _grouped(tests: Sequence[tuple[int, str]]) -> list[str]:
@@ -180,7 +189,8 @@ def _start(plan: MessagePlan) -> str:
     if not plan.nullable:
         merged.append("d['_serialized_on_wire'] = True")
     empty = "finish(m, buf, end, end, rest)" if any(field.required for field in plan.fields) else "m"
-    return _START.format(new=_inside("\n".join(new)), merged=_inside("\n".join(merged)), empty=empty)
+    start = _START.format(new=_inside("\n".join(new)), merged=_inside("\n".join(merged)), empty=empty)
+    return f"{start}\n{_OWN_BUFFER}" if ENABLED else start
 
 
 def _place(i: int, plan: MessagePlan) -> str:
@@ -346,7 +356,8 @@ def _scalar(i: int, kind: str, cls: type[Any] | None, names: dict[str, object], 
         names[f"r{i}"] = scalar.layout.unpack_from
         return f"({into},) = r{i}(buf, pos)\npos += {scalar.layout.size}"
     read = "v = buf[pos]\npos += 1\nif v < 128: pass\nelif (x := buf[pos]) < 128: v += second[x]; pos += 1"
-    read += "\nelse:\n  v, pos = read_uint64(buf, pos, v)"
+    read += "\nelif (y := buf[pos + 1]) < 128: v += second[x] + third[y]; pos += 2"
+    read += "\nelse:\n  v, pos = read_long_varint(buf, pos + 2, v + second[x] + third[y])"
     if kind in _FOLDED:
         largest, folded = _FOLDED[kind]
         read += f"\n  if v > {largest}: v = {folded}"
@@ -392,6 +403,19 @@ def _choose_member(plan: MessagePlan, state: dict[str, Any], oneof: str, name: s
         state[before] = UNSET
 
 
+def _keep(state: dict[str, Any], parts: list[bytes]) -> None:
+    """Add to a message's unknown fields.
+
+    They become a bytearray on the second call, when further occurrences of the field are merged. With bytes, a peer
+    could make us copy megabytes for each of very many occurrences.
+    """
+    before = state.get("_unknown_fields", b"")
+    if before and type(before) is not bytearray:
+        before = bytearray(before)
+    before += b"".join(parts)
+    state["_unknown_fields"] = before
+
+
 def _finisher(plan: MessagePlan) -> Callable[..., object]:
     """Return the function that ends a message which is cut off, has unknown fields, or may lack required ones."""
     required = [field for field in plan.fields if field.required]
@@ -400,16 +424,10 @@ def _finisher(plan: MessagePlan) -> Callable[..., object]:
         if pos > end:
             raise overrun(pos, end)
         if unknown:
-            kept = message._unknown_fields if plan.lean else raw_state(message)["_unknown_fields"]
-            # They become a bytearray when further occurrences of the field are merged. With bytes, a peer could make
-            # us copy megabytes for each of very many occurrences.
-            if kept and type(kept) is not bytearray:
-                kept = bytearray(kept)
-            kept += b"".join(unknown)
-            if plan.hookless:
-                message._unknown_fields = kept
+            if plan.hookless and not message._unknown_fields:  # a write to its `__dict__` would slow down later reads
+                message._unknown_fields = b"".join(unknown)
             else:
-                raw_state(message)["_unknown_fields"] = kept
+                _keep(raw_state(message), unknown)
         for field in required:
             value = getattr(message, field.name) if plan.nullable else raw_state(message).get(field.name)
             if not is_sent(field, value):
@@ -432,10 +450,11 @@ _COMMON: dict[str, object] = {
     "read_group": read_group,
     "read_length": read_length,
     "read_tag": read_tag,
-    "read_uint64": read_uint64,
+    "read_long_varint": read_long_varint,
     "second": SECOND,
     "skip": skip,
     "state": raw_state,
+    "third": THIRD,
     "unset": UNSET,
     "value_so_far": _value_so_far,
     "varint": varint,

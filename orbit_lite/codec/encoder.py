@@ -14,8 +14,8 @@ sub-messages first, so it knows their sizes when it writes the lengths. It write
 
 Known fields are written in the order of their numbers, then the unknown ones as they were received.
 
-The source handles a value only if it has exactly the field's type. Every other value goes to an ordinary function of
-this module, which writes it or raises. So no value is skipped because it happens to be false.
+The source writes the usual values of a field. Every other value goes to an ordinary function of this module, which
+writes it or raises. So no value is skipped just because it is false.
 
 Only generated identifiers and integers enter the source. Names from a schema are bound to identifiers by `names`. For
 field `i`, these are `n{i}` (its name), `t{i}` (its tag), `h{i}` (its `head_table`), `c{i}` (its class), `e{i}` (the
@@ -94,6 +94,7 @@ def encoder_source(plan: MessagePlan) -> tuple[str, Names]:
         "has_content": has_content,
         "items_of": _items_of,
         "state": raw_state,
+        "unset": UNSET,
         "varint": varint,
     }
     names |= {f"k{index}": oneof for index, oneof in enumerate(plan.oneofs)}
@@ -114,7 +115,7 @@ def _inside(text: str) -> str:
 
 def _field(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
     """Return code that writes a field outside oneofs if it is present."""
-    code = _write(i, field, names)
+    code = _write(i, field, plan, names)
     if not plan.lean:
         return code
     code = f"if n{i} in d:\n{_inside(code)}"
@@ -123,7 +124,7 @@ def _field(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
 
 def _oneof(group: int, members: Sequence[tuple[int, FieldPlan]], plan: MessagePlan, names: Names) -> str:
     """Return code that writes whichever of these adjacent members is set."""
-    branches = [(i, _write(i, field, names)) for i, field in members]
+    branches = [(i, _write(i, field, plan, names)) for i, field in members]
     chosen = f"d['_group_current'][k{group}]"
     if len(members) <= _FEW_MEMBERS:
         code = f"x = {chosen}\n" + "\nel".join(f"if x == n{i}:\n{_inside(branch)}" for i, branch in branches)
@@ -145,7 +146,7 @@ def _choose(branches: Sequence[tuple[int, str]]) -> str:
     return f"if x < {branches[middle][0]}:\n{_inside(lower)}\nelse:\n{_inside(upper)}"
 
 
-def _write(i: int, field: FieldPlan, names: Names) -> str:
+def _write(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
     """Return code that reads the field from `d` and writes it, unless its value means that it is not set."""
     tag = _tag(field)
     names.update({f"n{i}": field.name, f"t{i}": varint(tag), f"c{i}": field.cls})
@@ -159,6 +160,8 @@ def _write(i: int, field: FieldPlan, names: Names) -> str:
         code = f"if type(v) is not list: v = items_of(m, n{i})\n{_items(i, field, names)}"
     elif field.kind == "message":
         code = _sub_message(i, field, names)
+    elif _checks_itself(field):
+        code = _unchecked_single(i, field, plan, names)
     else:
         code = _value(i, field, names)
     return f"v = d[n{i}]\n{code}"
@@ -180,7 +183,7 @@ def _body(i: int, field: FieldPlan, names: Names) -> str:
         return f"o.append(t{i})\no.append(b)\no.append(u{i})"
     if field.number > _TABLED:
         return f"o.append(t{i} + varint(len(b)))\no.append(b)"
-    return f"if (n := len(b)) < 128: o.append(h{i}[n])\nelse: o.append(t{i} + varint(n))\no.append(b)"
+    return f"n = len(b)\nif n < 128: o.append(h{i}[n])\nelse: o.append(t{i} + varint(n))\no.append(b)"
 
 
 def _items(i: int, field: FieldPlan, names: Names) -> str:
@@ -188,6 +191,8 @@ def _items(i: int, field: FieldPlan, names: Names) -> str:
     if field.packed:
         names[f"w{i}"] = _packer(field)
         return f"if v:\n  b = w{i}(v)\n{_inside(_body(i, field, names))}"
+    if _checks_itself(field):
+        return f"for v in v:\n{_inside(_unchecked(i, field, names))}"
     if field.kind != "message":
         return f"for v in v:\n{_inside(_value(i, field, names))}"
     item = f"b = e{i}(v if type(v) is c{i} else converted(v, c{i}))\n{_body(i, field, names)}"
@@ -234,6 +239,32 @@ def _has_required(cls: Any) -> bool:
     return any(getattr(one.metadata.get("betterproto"), "required", False) for one in cls.__dataclass_fields__.values())
 
 
+def _checks_itself(field: FieldPlan) -> bool:
+    """Return whether the code of `_unchecked` serves the field. It raises for a value of a wrong type by itself."""
+    return field.number <= _TABLED and (field.kind in _WHOLE or field.kind in ("string", "lax_string"))
+
+
+def _unchecked(i: int, field: FieldPlan, names: Names) -> str:
+    """Return code that writes the integer or string `v`, without a test of its type."""
+    names[f"w{i}"] = _field_writer(field)
+    if field.kind in _WHOLE:
+        large = f"t{i} + varint(v) if type(v) is int and 0 < v <= {_WHOLE[field.kind]} else w{i}(v)"
+        return f"o.append(h{i}[v] if 0 <= v < 128 else {large})"
+    encode = "b = v.encode()"
+    if field.kind == "lax_string":
+        encode = f"try: {encode}\nexcept UnicodeEncodeError: b = v.encode('utf-8', 'surrogateescape')"
+    return f"{encode}\n{_body(i, field, names)}"
+
+
+def _unchecked_single(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
+    """Return code that writes the single integer or string `v` if it is set, and lets `w{i}` judge any other value."""
+    test = "v" if field.label is Label.IMPLICIT else "v is not None"
+    if plan.hookless or not plan.lean:  # a hook would have kept UNSET out
+        test += " and v is not unset"
+    names[f"default{i}"] = SCALARS[field.kind].default
+    return f"if {test}:\n{_inside(_unchecked(i, field, names))}\nelif v is not default{i}: w{i}(v)"
+
+
 def _value(i: int, field: FieldPlan, names: Names) -> str:
     """Return code that writes `v`, which is no message: the usual values itself, and all others by `w{i}`."""
     names[f"w{i}"] = _field_writer(field)
@@ -260,20 +291,12 @@ def _usual_value(i: int, field: FieldPlan, names: Names) -> tuple[str, str] | No
     if kind == "wrapper":
         return None
     scalar = SCALARS[kind]
-    if kind in _WHOLE:
-        number = f"t{i} + varint(v) if 0 < v <= {_WHOLE[kind]} else w{i}(v)"
-        code = f"o.append(h{i}[v] if 0 <= v < 128 else {number})"
-    elif scalar.zigzag:
+    if scalar.zigzag:
         code = f"x = v + v if v >= 0 else -v - v - 1\no.append(h{i}[x] if x < 128 else w{i}(v))"
     elif kind == "bool":
         code = f"o.append(h{i}[v])"
     elif kind == "bytes":
         code = f"b = v\n{_body(i, field, names)}"
-    elif kind == "string":
-        code = f"b = v.encode()\n{_body(i, field, names)}"
-    elif kind == "lax_string":
-        encode = "try: b = v.encode()\nexcept UnicodeEncodeError: b = v.encode('utf-8', 'surrogateescape')"
-        code = f"{encode}\n{_body(i, field, names)}"
     elif kind == "float" and omits_default:  # a tiny double is rounded to the default
         names[f"pack{i}"] = scalar.write
         return "type(v) is float", f"b = pack{i}(v)\nif b != b'\\0\\0\\0\\0': o.append(t{i} + b)"

@@ -20,8 +20,8 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
+from collections.abc import Callable, Collection, Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, get_type_hints
 
 import betterproto
@@ -211,19 +211,16 @@ class Message(betterproto.Message):
                 return False
             if not super().__eq__(other):  # defaults, NaN and unknown fields
                 return False
-        return not self._orbit_times or self._orbit_nanoseconds() == other._orbit_nanoseconds()
+        return not self._orbit_times or self._orbit_has_nanoseconds_of(other)
 
-    def _orbit_nanoseconds(self) -> dict[tuple[str, object], int]:
-        """Return the digits below the microsecond of all times that have some. Times compare without these digits."""
-        found: dict[tuple[str, object], int] = {}
+    def _orbit_has_nanoseconds_of(self, other: Message) -> bool:
+        """Return whether the times of two messages agree below the microsecond. Times compare without these digits."""
         for name in self._orbit_times:
-            value = raw_state(self).get(name)
-            if isinstance(value, Mapping):
-                times = dict(value)
-            else:
-                times = dict(enumerate(value if isinstance(value, list | tuple) else [value]))
-            found |= {(name, place): extra_nanoseconds(time) for place, time in times.items()}
-        return {place: nanoseconds for place, nanoseconds in found.items() if nanoseconds}
+            value = self.__dict__.get(name)
+            other_value = other.__dict__.get(name)
+            if value is not other_value and _nanoseconds_in(value) != _nanoseconds_in(other_value):
+                return False
+        return True
 
     def __bool__(self) -> bool:
         fields = self._orbit_fields
@@ -337,6 +334,17 @@ def _with_state(message: M, state: Mapping[str, Any]) -> M:
     if "_unknown_fields" in state:  # the decoder extends a bytearray in place
         raw_state(made)["_unknown_fields"] = bytes(state["_unknown_fields"])
     return made
+
+
+def _nanoseconds_in(value: Any) -> object:
+    """Return the digits below the microsecond of a time, or of the times in a list or map; 0 if there is no time."""
+    if value is None or isinstance(value, (datetime, timedelta)):
+        return extra_nanoseconds(value)
+    if isinstance(value, Mapping):
+        return {key: extra_nanoseconds(time) for key, time in value.items()} or 0
+    if isinstance(value, Collection):
+        return [extra_nanoseconds(time) for time in value] or 0
+    return 0
 
 
 def _is_not_default(field: FieldPlan, value: Any) -> bool:

@@ -24,6 +24,7 @@ from orbit_lite.codec.wire import (
     LEN,
     ONE_BYTE,
     SECOND,
+    THIRD,
     VARINT,
     Fault,
     overrun,
@@ -96,9 +97,13 @@ def _unpack_short_varints(body: bytes, most_bits: int) -> list[int] | None:
             if first < 128:
                 values.append(first)
                 continue
+            second = next(rest)
+            if second < 128:
+                values.append(first + SECOND[second])
+                continue
             byte = next(rest)
-            value = first + SECOND[byte]
-            shift = 14
+            value = first + SECOND[second] + THIRD[byte]
+            shift = 21
             while byte > 127:
                 if shift == most_bits:
                     return None

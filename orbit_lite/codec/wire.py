@@ -103,14 +103,19 @@ def read_uint64(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
     third = buffer[pos + 1]
     if third < 128:
         return value + SECOND[second] + THIRD[third], pos + 2
-    fourth = buffer[pos + 2]
-    value += SECOND[second] + THIRD[third] + _FOURTH[fourth]
+    return read_long_varint(buffer, pos + 2, value + SECOND[second] + THIRD[third])
+
+
+def read_long_varint(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
+    """Read a varint of 64 bits from its fourth byte on. value: the sum of the first three."""
+    fourth = buffer[pos]
     if fourth < 128:
-        return value, pos + 3
-    fifth = buffer[pos + 3]
+        return value + _FOURTH[fourth], pos + 1
+    fifth = buffer[pos + 1]
     if fifth < 128:  # as the seconds since 1970 have
-        return value + _FIFTH[fifth], pos + 4
-    pos += 3
+        return value + _FOURTH[fourth] + _FIFTH[fifth], pos + 2
+    value += _FOURTH[fourth]
+    pos += 1
     high = 0  # the bits above the 28th, summed apart because small numbers are faster to add
     for shift in _HIGH_SHIFTS:
         byte = buffer[pos]

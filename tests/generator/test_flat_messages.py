@@ -47,6 +47,14 @@ def test_long_lists_are_read_and_written_as_by_google_protobuf(made, seed, damag
             assert encode(decode(ours, damaged)) == expected
 
 
+def test_a_fault_far_into_the_bytes_has_its_offset_in_the_whole(made):
+    ours = made.module()
+    good = encode(ours.Table([ours.Row(self="x" * 100)] * 3))
+    with pytest.raises(DecodeError) as caught:
+        decode(ours.Table, good + b"\x22\x03\x1a\x01\xff")
+    assert (caught.value.path, caught.value.offset) == ("Table.total.self", len(good) + 4)
+
+
 def test_a_wrong_value_in_a_long_list_is_named(made):
     ours = made.module()
     for wrong in (ours.Row(len=2**31), ours.Row(d=-1), ours.Row(e=1.5), ours.Row(self=b"x"), ours.Table()):
