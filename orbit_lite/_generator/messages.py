@@ -43,7 +43,8 @@ def enum_class(scope: Scope, full_name: str, enum: pb.EnumDescriptorProto) -> st
     }
     arguments = [listed(f"{key}={{", items, "}") for key, items in options.items() if items]
     decorator = listed(f"@{scope.runtime}.enum(", [repr(full_name), *arguments])
-    return block(f"{decorator}\nclass {scope.package.classes[full_name]}({scope.module('betterproto')}.Enum)", body)
+    home = scope.runtime if scope.schema.nullable else scope.module("betterproto")
+    return block(f"{decorator}\nclass {scope.package.classes[full_name]}({home}.Enum)", body)
 
 
 def message_class(scope: Scope, full_name: str, message: pb.DescriptorProto) -> str:

@@ -6,9 +6,11 @@ An assignment stores the value as it is, and only a class with a oneof has a hoo
 
 from __future__ import annotations
 
+from math import isnan
 from typing import Any
 
 from orbit_lite.codec._given import entries_to_send, list_to_send
+from orbit_lite.codec.faults import check_own_values
 from orbit_lite.codec.message import Message
 from orbit_lite.codec.plan import UNSET, FieldPlan, Label, has_content, is_sent, raw_state
 
@@ -17,6 +19,13 @@ class NullableMessage(Message):
     """A message whose unset sub-messages, oneof members and scalars with presence read as None."""
 
     _orbit_nullable = True
+
+    # pydantic would write bytes as UTF-8, which most are not.
+    __pydantic_config__ = {"ser_json_bytes": "base64", "val_json_bytes": "base64"}  # noqa: RUF012
+
+    def _orbit_check(self) -> None:
+        # So pydantic refuses a request with a number out of range, and no later call fails for it.
+        check_own_values(self)
 
     def _orbit_assign(self, name: str, value: Any) -> None:
         field = self._orbit_fields.get(name)
@@ -63,9 +72,17 @@ class NullableMessage(Message):
 def _are_equal(field: FieldPlan, value: Any, other: Any) -> bool:
     """Return whether two values of a field are equal. NaN equals NaN, or a message would differ from its copy."""
     if field.label is Label.REPEATED:
-        return list_to_send(value) == list_to_send(other)
+        items = list_to_send(value)
+        other_items = list_to_send(other)
+        return len(items) == len(other_items) and all(map(_is_same, items, other_items))
     if field.label is Label.MAP:
-        return dict(entries_to_send(value)) == dict(entries_to_send(other))
-    if value == other:
-        return True
-    return (field.wrapped or field.kind) in ("float", "double") and value != value and other != other  # noqa: PLR0124
+        entries = dict(entries_to_send(value))
+        other_entries = dict(entries_to_send(other))
+        return entries.keys() == other_entries.keys() and all(_is_same(entries[k], other_entries[k]) for k in entries)
+    return _is_same(value, other)
+
+
+def _is_same(value: Any, other: Any) -> bool:
+    if isinstance(value, float) and isinstance(other, float) and isnan(value):
+        return isnan(other)
+    return bool(value == other)

@@ -186,7 +186,7 @@ def constructor_source(plan: MessagePlan, names: Sequence[str], *, hook: bool) -
         arguments += ["*", "_unknown_fields=b''"]
         lines.append("if _unknown_fields: self._unknown_fields = bytes(_unknown_fields)")
     if hook:
-        lines.append("self.__post_init__()")
+        lines.append("self._orbit_own_post_init()")
     return f"def construct({', '.join(arguments)}):\n" + indent("\n".join(lines), "  "), free
 
 

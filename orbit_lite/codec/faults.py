@@ -11,7 +11,7 @@ import betterproto
 from orbit_lite.codec._given import entries_to_send, list_to_send
 from orbit_lite.codec.encoder import value_writer
 from orbit_lite.codec.errors import EncodeError
-from orbit_lite.codec.plan import WRITE_ERRORS, FieldPlan, Label, converted, field_states, is_sent, plan_of
+from orbit_lite.codec.plan import WRITE_ERRORS, FieldPlan, Label, converted, field_states, is_sent, plan_of, raw_state
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.wire import Fault
 
@@ -73,6 +73,20 @@ def culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
         except WRITE_ERRORS as error:
             return field.name, error
     return None
+
+
+def check_own_values(message: betterproto.Message) -> None:
+    """Raise ValueError if a value cannot be written. Sub-messages and missing required fields are not checked."""
+    state = raw_state(message)
+    for field in plan_of(type(message)).fields:
+        if field.kind == "message" or not is_sent(field, state.get(field.name)):
+            continue
+        write = value_writer(field)
+        try:
+            for _, value in _values(field, state[field.name]):
+                write(value)
+        except WRITE_ERRORS as error:
+            raise ValueError(f"{field.name}: {error}") from None
 
 
 def _values(field: FieldPlan, value: Any) -> Iterator[tuple[str, object]]:

@@ -7,7 +7,9 @@ import importlib
 import warnings
 from abc import ABC
 from collections.abc import AsyncIterable, Callable, Collection, Mapping
-from typing import Any, ClassVar, TypeVar, dataclass_transform
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, dataclass_transform
+
+import betterproto
 
 from orbit_lite.codec._nullable import NullableMessage
 from orbit_lite.codec.message import Message
@@ -15,6 +17,7 @@ from orbit_lite.codec.plan import CLASSES, UNSET, DescribedField
 from orbit_lite.codec.stub import ServiceStub
 
 __all__ = [
+    "Enum",
     "Message",
     "MetadataLike",
     "NullableMessage",
@@ -28,6 +31,21 @@ __all__ = [
 
 T = TypeVar("T")
 MetadataLike = Mapping[str, str | bytes] | Collection[tuple[str, str | bytes]]
+
+if TYPE_CHECKING:
+    from enum import IntEnum
+
+    class Enum(IntEnum):
+        """betterproto's Enum, as type checkers should see it. mypy takes the members of that class for plain ints."""
+
+        @classmethod
+        def try_value(cls, value: int = 0) -> Self: ...
+
+        @classmethod
+        def from_string(cls, name: str) -> Self: ...
+
+else:
+    Enum = betterproto.Enum
 
 #: `dataclasses.replace` passes every entry of `__dataclass_fields__` on to the constructor. `fields` and `asdict` show
 #: only the entries that `dataclass` has made. So this entry keeps a message's unknown fields, and is no field itself.
@@ -85,6 +103,7 @@ def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int
             "_by_json_name": by_name,
             "from_string": classmethod(_from_string),
             "__reduce_ex__": _reduce,
+            "__repr__": _show,
             "__get_pydantic_core_schema__": classmethod(_pydantic_schema),
         }
         for attribute, value in additions.items():
@@ -112,15 +131,24 @@ def _reduce(member: Any, _protocol: int) -> tuple[Any, ...]:
     return type(member).try_value, (int(member),)
 
 
+def _show(member: Any) -> str:
+    name = type(member).__name__
+    return f"{name}.try_value({int(member)})" if member.name is None else f"{name}.{member.name}"
+
+
 def _pydantic_schema(cls: Any, _source: object, _handler: object) -> Any:
-    """Tell pydantic to read a name or any number, also one without a name, and to write the number."""
+    """Tell pydantic to read a name or any number, also one without a name, and to write the number in JSON."""
     schemas = importlib.import_module("pydantic_core.core_schema")  # only pydantic calls this
     number = schemas.int_schema(ge=-(2**31), le=2**31 - 1)
     name = schemas.literal_schema(list(cls._by_json_name))
     return schemas.no_info_after_validator_function(
         lambda value: cls.from_string(value) if isinstance(value, str) else cls.try_value(int(value)),
         schemas.union_schema([number, name]),
-        serialization=schemas.plain_serializer_function_ser_schema(int, return_schema=schemas.int_schema()),
+        serialization=schemas.plain_serializer_function_ser_schema(
+            lambda member, info: int(member) if info.mode_is_json() else member,
+            info_arg=True,
+            return_schema=schemas.any_schema(metadata={"pydantic_js_updates": {"type": "integer"}}),
+        ),
     )
 
 

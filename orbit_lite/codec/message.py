@@ -29,6 +29,7 @@ import betterproto
 from orbit_lite.codec._given import list_to_keep
 from orbit_lite.codec.binary import decode, decode_into, encode
 from orbit_lite.codec.compile import codec_of, constructor_of
+from orbit_lite.codec.faults import explain
 from orbit_lite.codec.plan import (
     READ_DURATION,
     READ_TIMESTAMP,
@@ -44,7 +45,7 @@ from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import extra_nanoseconds
 
 if TYPE_CHECKING:
-    from orbit_lite.codec._json.dicts import DictReader, DictWriter
+    from orbit_lite.codec._json.dicts import DictReader
 
 __all__ = ["Message"]
 
@@ -120,6 +121,7 @@ class Message(betterproto.Message):
             cls.__init__ = _first_init(cls)  # type: ignore[method-assign]
         cls.__replace__ = cls.__replace__  # type: ignore[method-assign]  # dataclass keeps this one, too
         if "__post_init__" in vars(cls):
+            cls._orbit_own_post_init = cls.__post_init__  # type: ignore[method-assign]
             cls.__post_init__ = _after_storing(cls.__post_init__)  # type: ignore[method-assign,assignment]
 
     @classmethod
@@ -153,6 +155,16 @@ class Message(betterproto.Message):
 
         pydantic and msgspec call no constructor. They write each field or its default, and then call this method.
         """
+        self._orbit_store()
+        self._orbit_check()
+
+    def _orbit_own_post_init(self) -> None:
+        """The `__post_init__` of a subclass, as it was written. The constructor calls this."""
+
+    def _orbit_check(self) -> None:
+        """Check the values that a library has stored. In this style, only the encoder checks."""
+
+    def _orbit_store(self) -> None:
         state = raw_state(self)
         given = {field.name: state.pop(field.name) for field in plan_of(type(self)).fields if field.name in state}
         codec_of(type(self)).store(self, **given)
@@ -251,7 +263,8 @@ class Message(betterproto.Message):
             if name not in self._orbit_fields:
                 raise TypeError(f"{type(self).__name__} has no field {name!r}")
             setattr(made, name, value)
-        made.__post_init__()
+        made._orbit_store()
+        made._orbit_own_post_init()
         return made
 
     def __bytes__(self) -> bytes:
@@ -284,7 +297,7 @@ class Message(betterproto.Message):
         """Return the fields as values that `json.dumps` turns into protobuf's JSON."""
         if not hasattr(self, "_full_name"):  # the class does not know the names of its .proto file
             return super().to_dict(casing, include_default_values)
-        return _dict_writer(type(self), casing, defaults=include_default_values, python=False).write(self)
+        return _to_dict(self, casing, defaults=include_default_values, python=False)
 
     @classmethod
     def _from_dict_init(cls, mapping: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -294,7 +307,7 @@ class Message(betterproto.Message):
 
     def to_pydict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> dict[str, Any]:
         """Return the fields with their Python values, and sub-messages as dicts."""
-        return _dict_writer(type(self), casing, defaults=include_default_values, python=True).write(self)
+        return _to_dict(self, casing, defaults=include_default_values, python=True)
 
     def from_pydict(self: M, value: Mapping[str, Any]) -> M:
         """Merge what `to_pydict` returns into this message. Raises ValueError."""
@@ -316,10 +329,13 @@ class Message(betterproto.Message):
         return self.parse(data)
 
 
-def _dict_writer(cls: type, casing: Any, *, defaults: bool, python: bool) -> DictWriter:
+def _to_dict(message: Message, casing: Any, *, defaults: bool, python: bool) -> dict[str, Any]:
     from orbit_lite.codec._json.dicts import DictWriter  # noqa: PLC0415  # few programs need it
 
-    return DictWriter(cls, casing, defaults=defaults, python=python)
+    try:
+        return DictWriter(type(message), casing, defaults=defaults, python=python).write(message)
+    except (TypeError, AttributeError) as error:
+        raise explain(message, error) from error
 
 
 def _dict_reader(cls: type, *, python: bool) -> DictReader:

@@ -12,7 +12,7 @@ Source: https://protobuf.dev/reference/protobuf/google.protobuf/.
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta, tzinfo
-from typing import Any, Self, SupportsIndex
+from typing import TYPE_CHECKING, Any, Self, SupportsIndex
 
 from orbit_lite.codec.wire import Fault, varint
 
@@ -27,7 +27,8 @@ _64_BITS = 0xFFFF_FFFF_FFFF_FFFF
 class NanoDatetime(datetime):
     """A Timestamp with digits below the microsecond.
 
-    Copies, pickles and `astimezone` keep these digits. Comparisons, arithmetic and `replace` ignore them.
+    Copies, pickles and `astimezone` keep these digits. Comparisons ignore them. Arithmetic and `replace` return a plain
+    datetime without them.
     """
 
     _nanosecond = 0
@@ -41,12 +42,30 @@ class NanoDatetime(datetime):
     def from_nanoseconds(cls, nanoseconds: int) -> Self:
         """Return the time in UTC for nanoseconds since 1970, such as those of `time.time_ns()`."""
         microseconds, nanosecond = divmod(nanoseconds, 1000)
-        moment = cls(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=microseconds)
+        plain = EPOCH + timedelta(microseconds=microseconds)
+        moment = cls.combine(plain.date(), plain.timetz())
         moment._nanosecond = nanosecond
         return moment
 
     def astimezone(self, tz: tzinfo | None = None) -> datetime:  # type: ignore[override]
-        return with_nanosecond(super().astimezone(tz), self._nanosecond)
+        return with_nanosecond(self._plain().astimezone(tz), self._nanosecond)
+
+    def _plain(self) -> datetime:
+        return datetime.combine(self.date(), self.timetz())
+
+    if not TYPE_CHECKING:  # datetime's own methods would return this class, which some libraries refuse
+
+        def replace(self, *values, **changes):
+            return self._plain().replace(*values, **changes)
+
+        def __add__(self, other):
+            return self._plain() + other
+
+        def __sub__(self, other):
+            return self._plain() - other
+
+        __radd__ = __add__
+        __replace__ = replace
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
         return (*super().__reduce_ex__(protocol)[:2], vars(self))
@@ -109,7 +128,7 @@ def join_timestamp(seconds: int, nanos: int, offset: int) -> datetime:
         since_epoch = timedelta(0, seconds, nanos // 1000)
         if not nanos % 1000:
             return EPOCH + since_epoch
-        moment = _NANO_EPOCH + since_epoch
+        moment = datetime.__add__(_NANO_EPOCH, since_epoch)  # it keeps the class, at the speed of C
     except OverflowError:
         raise Fault(f"{seconds} s since 1970 is outside the years 1 to 9999", offset) from None
     moment._nanosecond = nanos % 1000

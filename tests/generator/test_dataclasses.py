@@ -2,13 +2,18 @@
 
 import copy
 import dataclasses
+import math
 import pickle
 import sys
 
 import betterproto
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from orbit_lite.codec import DecodeError, EncodeError, decode, encode
+from orbit_lite.codec.well_known import Any
+from orbit_lite.testing.strategies import protos
 
 SCHEMA = """syntax = "proto3";
 import "google/protobuf/any.proto";
@@ -17,6 +22,7 @@ import "google/protobuf/timestamp.proto";
 enum Color { COLOR_UNSPECIFIED = 0; COLOR_RED = 1; }
 message User { string name = 1; bool admin = 2; }
 message Team { string name = 1; bool open = 2; repeated string tags = 3; Color color = 4; User lead = 5; }
+message Blob { bytes data = 1; repeated uint32 sizes = 2; repeated double ratios = 3; }
 message Former { bool open = 1; repeated int32 ids = 2 [deprecated = true]; }
 message Pay {
   int32 id = 1;
@@ -105,10 +111,28 @@ def test_pydantic_reads_back_what_asdict_and_pydantic_write(none, pydantic):
     assert encode(adapter.validate_python({"_unknown_fields": UNKNOWN_FIELD})) == b""
 
 
-@pytest.mark.parametrize("body", [{"card": "x", "cash": 1}, {"notes": {"a": "x"}}])
-def test_pydantic_refuses_what_would_be_lost(none, pydantic, body):
+@pytest.mark.parametrize(
+    "body", [{"card": "x", "cash": 1}, {"notes": {"a": "x"}}, {"earlier": {"id": 2**31}}, {"at": "2030-01-01T00:00:00"}]
+)
+def test_pydantic_refuses_what_could_not_be_sent(none, pydantic, body):
     with pytest.raises(pydantic.ValidationError):
         pydantic.TypeAdapter(none.Pay).validate_python(body)
+
+
+def test_pydantic_has_bytes_as_base64_in_json(none, pydantic):
+    adapter = pydantic.TypeAdapter(none.Blob)
+    assert adapter.validate_python({"data": "/w=="}).data == adapter.validate_python({"data": b"\xff"}).data == b"\xff"
+    assert adapter.validate_json(adapter.dump_json(none.Blob(b"\xff"))).data == b"\xff"
+    pay = none.Pay(detail=Any.pack(none.Pay(id=200)))
+    assert pydantic.TypeAdapter(none.Pay).validate_json(pydantic.TypeAdapter(none.Pay).dump_json(pay)) == pay
+
+
+@given(data=st.data())
+def test_a_drawn_message_equals_its_decoded_bytes(none, data):
+    for cls in (none.Blob, none.Pay):
+        message = data.draw(protos(cls))
+        assert decode(cls, encode(message)) == message
+    assert decode(none.Blob, encode(none.Blob(ratios=[math.nan]))) == none.Blob(ratios=[math.nan])
 
 
 def test_fastapi_takes_and_returns_messages_and_describes_them(none):
@@ -173,10 +197,17 @@ def test_a_time_that_was_only_read_stays_unset_in_copies(either):
     assert encode(pay) == encode(copy.deepcopy(pay)) == b""
 
 
+def test_to_dict_names_a_field_with_a_wrong_value(either):
+    with pytest.raises(EncodeError, match=r"Team\.lead: expected User, found dict"):
+        either.Team(lead={"name": "x"}).to_dict()
+    with pytest.raises(EncodeError, match=r"Blob\.data: expected bytes, found str"):
+        either.Blob(data="").to_dict()
+
+
 def test_an_enum_pickles_with_and_without_a_name(either):
     known, unknown = pickle.loads(pickle.dumps([either.Color.RED, either.Color.try_value(7)]))  # noqa: S301
     assert known is either.Color.RED
-    assert (type(unknown), unknown, unknown.name) == (either.Color, 7, None)
+    assert (type(unknown), unknown, unknown.name, repr(unknown)) == (either.Color, 7, None, "Color.try_value(7)")
 
 
 def test_an_enum_is_found_by_both_of_its_names(either):
@@ -190,6 +221,8 @@ def test_pydantic_takes_an_enum_by_name_or_by_any_number(either, pydantic):
     adapter = pydantic.TypeAdapter(either.Color)
     assert adapter.validate_python("COLOR_RED") is adapter.validate_json("1") is either.Color.RED
     assert adapter.dump_json(adapter.validate_python(7)) == b"7"
+    assert adapter.dump_python(either.Color.RED) is either.Color.RED
+    assert adapter.json_schema(mode="serialization") == {"type": "integer"}
     for wrong in ("BLUE", 2**31, 1.5):
         with pytest.raises(pydantic.ValidationError):
             adapter.validate_python(wrong)

@@ -178,5 +178,6 @@ def test_messages_differ_by_a_nanosecond_although_their_times_compare_equal(ours
 def test_another_zone_keeps_the_nanoseconds_and_a_computed_time_has_none(ours):
     precise = NanoDatetime.from_nanoseconds(1_001)
     assert ours.Event(at=precise.astimezone(timezone(timedelta(hours=2)))) == ours.Event(at=precise)
-    assert encode(ours.Event(at=precise.replace(microsecond=0))) == b"\x3a\x00"
-    assert encode(ours.Event(at=precise - timedelta(microseconds=1))) == b"\x3a\x00"
+    microsecond = timedelta(microseconds=1)
+    for computed in (precise.replace(microsecond=0), precise - microsecond, -microsecond + precise):
+        assert (type(computed), encode(ours.Event(at=computed))) == (datetime, b"\x3a\x00")

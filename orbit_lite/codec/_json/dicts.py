@@ -147,11 +147,12 @@ class DictWriter:
 
     def _columns_of(self, cls: Any) -> dict[str, _Column]:
         """Return the columns by the names of their fields, in the order of the dataclass."""
+        plan = plan_of(cls)  # raises for a class that is no message
         if "_orbit_columns" not in vars(cls):
             cls._orbit_columns = {}
         columns = cls._orbit_columns.get((self._casing, self._python))
         if columns is None:
-            fields = {field.name: field for field in plan_of(cls).fields}
+            fields = {field.name: field for field in plan.fields}
             reader = Reader()
             columns = {one.name: self._column(cls, fields[one.name], reader) for one in dataclasses.fields(cls)}
             if self._casing in (camel_case, snake_case):  # a program may make a new function for each call
