@@ -18,7 +18,7 @@ from pathlib import Path
 from benchmarks.processes import ROOT, Process, available
 
 OPERATIONS = ("decode", "read", "encode", "to_dict")
-ROUNDS = 15
+ROUNDS = 30
 
 #: Name → the argument of corpus_side.py, and the variables of its process.
 Runtimes = dict[str, tuple[str, dict[str, str]]]

@@ -141,7 +141,7 @@ def split_timestamp(value: datetime) -> tuple[int, int]:
         raise TypeError(f"expected a datetime, found {type(value).__name__}")
     if value.tzinfo is None:
         raise ValueError("a datetime without time zone does not say which moment it means")
-    since_epoch = value - EPOCH
+    since_epoch = datetime.__sub__(value, EPOCH)  # faster than the method of NanoDatetime
     nanos = since_epoch.microseconds * 1000
     if isinstance(value, NanoDatetime):
         nanos += value._nanosecond

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from datetime import UTC, datetime, timedelta, timezone
 from types import ModuleType
 from typing import Any
@@ -181,6 +182,16 @@ def test_a_time_with_nanoseconds_equals_the_plain_time_that_google_gives(feature
         theirs.duration.seconds, theirs.duration.nanos = seconds, nanos
         span = timedelta(seconds=seconds) + timedelta(microseconds=int(nanos / 1000))
         assert decode(features.WellKnown, theirs.SerializeToString()).duration == span
+
+
+def test_nanoseconds_survive_copies_of_the_times_on_every_python(features: ModuleType, google: Any) -> None:
+    time, span = {"seconds": 5, "nanos": 1_999}, {"seconds": -5, "nanos": -1_999}
+    data = google.WellKnown(timestamp=time, duration=span).SerializeToString()
+    message = decode(features.WellKnown, data)
+    timestamp, duration = copy.deepcopy((message.timestamp, message.duration))
+    there = timestamp.astimezone(timezone(timedelta(hours=2)))
+    assert encode(features.WellKnown(timestamp=there, duration=duration)) == data
+    assert (type(timestamp.replace()), type(timestamp + duration), type(+duration)) == (datetime, datetime, timedelta)
 
 
 def test_an_any_carries_a_message_that_its_url_names(features: ModuleType, google: Any) -> None:
