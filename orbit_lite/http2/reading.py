@@ -83,7 +83,8 @@ class FrameReader:
         self._decoder = HeaderDecoder(connection.memory)
         self._pattern: Pattern | None = None  # the last run's pattern
         self._gaps: tuple[range, ...] = ()  # ids that the peer skipped: closed, but never opened (RFC 9113 §5.1.1)
-        self._pending = b""  # the beginning of an incomplete frame; with has_more, everything from _pending_at on
+        # The beginning of an incomplete frame; with has_more, everything from _pending_at on.
+        self._pending: bytes | bytearray = b""
         self._pending_at = 0
         self._waits_for_preface = not connection.is_client
         self._block: list[bytes] | None = None  # an incomplete header block
@@ -151,10 +152,19 @@ class FrameReader:
         if not self._pending:
             whole = bytes(data)
             self._frame_since = now
+        elif self._extend_incomplete_frame(data):
+            if budgets.received > budgets.harmless:
+                try:
+                    budgets.waste(now)
+                except ConnectionFault as fault:
+                    self._fail(fault)
+            self._events = _NONE
+            self._requests = _NO_REQUESTS
+            return events
         elif data:
             whole = b"".join((memoryview(self._pending)[self._pending_at :], data))
         else:
-            whole, start = self._pending, self._pending_at
+            whole, start = bytes(self._pending), self._pending_at
         self.has_more = False
         try:
             if not h2.is_ready:
@@ -178,6 +188,21 @@ class FrameReader:
         self._events = _NONE  # so that an idle connection holds no list
         self._requests = _NO_REQUESTS
         return events
+
+    def _extend_incomplete_frame(self, data: bytes | memoryview) -> bool:
+        """Keep the bytes in place, and return True, if the pending frame is still incomplete with them.
+
+        To join each piece with all that came before would cost the square of the frame's size.
+        """
+        if self.has_more or self._waits_for_preface or len(self._pending) < 9:
+            return False
+        frame_size = 9 + int.from_bytes(self._pending[:3], "big")
+        if len(self._pending) + len(data) >= frame_size:
+            return False
+        if type(self._pending) is bytes:
+            self._pending = bytearray(self._pending)
+        self._pending += data
+        return True
 
     def _read_preface(self, data: bytes) -> bytes:
         size = len(wire.PREFACE)
