@@ -194,13 +194,12 @@ class Message(betterproto.Message):
         """Update a oneof for an assignment to one of its members. A member that is cleared leaves the others alone."""
         state = raw_state(self)
         is_cleared = value is None or value is UNSET
-        if not is_cleared:
-            for member in self._orbit_members[oneof]:
+        choices = self._group_current
+        if not is_cleared or choices[oneof] == name:
+            for member in self._orbit_members[oneof]:  # the constructor may have stored several
                 state.pop(member, None)
-            state["_group_current"] = self._group_current | {oneof: name}
-        else:
-            chosen = self._group_current[oneof]
-            state["_group_current"] = self._group_current | {oneof: None if chosen == name else chosen}
+            choices = choices | {oneof: None if is_cleared else name}
+        state["_group_current"] = choices
 
     def __raw_get(self, name: str) -> Any:
         # betterproto's == reads fields only through this method, by its mangled name.

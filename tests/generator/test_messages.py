@@ -199,6 +199,11 @@ def test_a_oneof_sends_and_shows_one_member_and_equality_tells_which(make):
         assert (one[0] == other[0]) == (one[1] == other[1])
 
 
+def test_a_member_that_lost_in_the_constructor_does_not_come_back(ours):
+    note = ours.Note(card_number="1", coupon="x")
+    assert encode(note.__replace__(coupon=None)) == b""
+
+
 def test_a_file_in_the_package_of_the_well_known_types_is_generated_if_asked_for(make):
     made = make('syntax = "proto3"; package google.protobuf; message Patched { int32 a = 1; }')
     made.compare("google.protobuf.Patched", 0)
