@@ -194,11 +194,11 @@ class Message(betterproto.Message):
         """Update a oneof for an assignment to one of its members. A member that is cleared leaves the others alone."""
         state = raw_state(self)
         is_cleared = value is None or value is UNSET
-        choices = self._group_current
+        choices: Mapping[str, str | None] = self._group_current
         if not is_cleared or choices[oneof] == name:
             for member in self._orbit_members[oneof]:  # the constructor may have stored several
                 state.pop(member, None)
-            choices = choices | {oneof: None if is_cleared else name}
+            choices = {**choices, oneof: None if is_cleared else name}
         state["_group_current"] = choices
 
     def __raw_get(self, name: str) -> Any:
