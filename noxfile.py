@@ -53,7 +53,7 @@ PYPY = (
     "services/actors/test_service.py",
     "actors/workflows/test_bytecode.py",
     "actors/workflows/test_late_cancels.py",
-    "actors/workflows/identity/test_objects.py",
+    "actors/workflows/replay/identity/test_objects.py",
     "actors/workflows/test_pythons.py",
     "actors/workflows/test_replay.py",
     "actors/workflows/test_spellings.py::test_a_retry_loop_does_not_delay_it",

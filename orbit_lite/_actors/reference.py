@@ -36,7 +36,7 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.shards import split_shard
 
 if TYPE_CHECKING:
-    import orbit_lite._actors.workflows.requests  # noqa: F401  # `workflows` loads it on first use
+    import orbit_lite._actors.workflows.replay.requests  # noqa: F401  # `workflows` loads it on first use
     from orbit_lite._actors.turns.writers import Turns
     from orbit_lite._actors.workflows.handle import WorkflowRun
 
@@ -390,7 +390,7 @@ class ActorContext(ActorAccess):
 
     def deactivate(self) -> None:
         """Deactivate this actor once the calls in its mailbox have run; the next call reactivates it."""
-        workflows.loop.refuse_in_workflow("deactivate its actor")
+        workflows.replay.loop.refuse_in_workflow("deactivate its actor")
         self._retire()
 
     def later(
@@ -530,7 +530,7 @@ class ActorContext(ActorAccess):
             timeout: for each attempt. By default none, and five minutes for a step that holds actors.
             queue_key: for a child, as in `launch`. priority: likewise.
         """
-        return workflows.requests.step(
+        return workflows.replay.requests.step(
             self,
             name,
             function,
@@ -545,14 +545,14 @@ class ActorContext(ActorAccess):
 
     def sleep(self, duration: Duration) -> Coroutine[Any, Any, None]:
         """In a workflow, wait for a time, such as "3d". A crash does not change when it is up."""
-        return workflows.requests.sleep(duration)
+        return workflows.replay.requests.sleep(duration)
 
     def wait(self, name: str, *, timeout: Duration | None = None, type: Any = Any) -> Coroutine[Any, Any, Any]:
         """In a workflow, return the value of the next `signal` of this name, or None if the time runs out.
 
         type: the value's class, if it is no JSON value.
         """
-        return workflows.requests.wait(name, timeout, type)
+        return workflows.replay.requests.wait(name, timeout, type)
 
     def signal(self, name: str, value: object = True, *, run: str | UUID | int | None = None, type: Any = None) -> None:
         """Send a value to this actor's runs that are open now, or to the one with the id `run`.
@@ -561,29 +561,31 @@ class ActorContext(ActorAccess):
         type: the value's, if that cannot be seen in it, as for a generic class.
         """
         self._runs().send(
-            workflows.requests.signal(name, value, "" if run is None else workflows.handle.run_id(run), type)
+            workflows.replay.requests.signal(name, value, "" if run is None else workflows.handle.run_id(run), type)
         )
 
     def start_over(self, *args: object) -> NoReturn:
         """In a workflow, forget the run's steps, and begin it again with these arguments. It keeps its signals."""
-        workflows.requests.start_over(args)
+        workflows.replay.requests.start_over(args)
 
     def patched(self, name: str) -> bool:
         """In a workflow, return False if the run had passed this place before the code had this call, and else True.
 
         In a loop, that holds for each round. Later places with the same name get the answer of the first.
         """
-        return workflows.requests.running_replay("patched").patched(workflows.requests.check_name(name, "patch"))
+        return workflows.replay.requests.running_replay("patched").patched(
+            workflows.replay.requests.check_name(name, "patch")
+        )
 
     def now(self) -> datetime:
         """Return the time, in UTC. In a workflow's own code it is when its last step or wait ended, in every replay."""
-        if (loop := workflows.loop.running_workflow()) is not None:
+        if (loop := workflows.replay.loop.running_workflow()) is not None:
             return datetime.fromtimestamp(loop.time(), UTC)
         return datetime.fromtimestamp(time.time() if self.recorder is None else self.recorder.records.now() / 1000, UTC)
 
     def uuid(self) -> UUID:
         """Return a new UUID. In a workflow's own code it is the same in every replay, and unfit for a secret."""
-        return uuid.uuid4() if (loop := workflows.loop.running_workflow()) is None else loop.replay.uuid()
+        return uuid.uuid4() if (loop := workflows.replay.loop.running_workflow()) is None else loop.replay.uuid()
 
     def _runs(self) -> Any:
         if self.recorder is None:

@@ -28,7 +28,7 @@ from orbit_lite._actors.calls.places import Places
 from orbit_lite._actors.calls.population import HOOKS_AT_ONCE, Population
 from orbit_lite._actors.ports import OtherCoordinators, OtherNodes
 from orbit_lite._actors.queries.answering import Queries
-from orbit_lite._actors.queues.keeper import host_queues
+from orbit_lite._actors.queues.actor import host_queues
 from orbit_lite._actors.reference import ActorRef
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.subscriptions.subscribers import Subscribers

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from orbit_lite._actors.workflows.control.reading import saved_run
+from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.workflows.launchers import Launchers
 from orbit_lite.model import Identity, Records
 from orbit_lite.model._actor_text import actor_from_text

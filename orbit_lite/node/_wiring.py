@@ -12,7 +12,7 @@ from importlib.util import find_spec
 from typing import Generic, TypeVar
 
 from orbit_lite._actors.scheduled.deliveries import Deliveries
-from orbit_lite._actors.scheduled.scheduler import Scheduler
+from orbit_lite._actors.workflows.control.scheduler import Scheduler
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
 from orbit_lite._store.machine import ACTORS

@@ -16,7 +16,7 @@ NO_CLIENT = f"{NEVER} .raft .rpc.server orbit_proto.orbit"
     ("name", "most", "forbidden"),
     [
         ("Channel", 105, f"{NO_CLIENT} .model ._actors .rpc.client.pool"),
-        ("OrbitClient", 215, f"{NO_CLIENT} ._actors.workflows.runs"),
+        ("OrbitClient", 215, f"{NO_CLIENT} ._actors.runs.rows"),
         ("GrpcRaftTransport", 205, f"{NEVER} ._actors ._store .directory"),
     ],
     ids=["Channel", "OrbitClient", "GrpcRaftTransport"],

@@ -6,7 +6,7 @@ from decimal import Decimal
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
+from orbit_lite._actors.runs.reading import saved_run, saved_steps
 from orbit_lite.cli.main import main
 from orbit_lite.errors import CommitRefused, ConfigurationError
 from orbit_lite.model._formats import RECEIPTS_TAG

@@ -12,8 +12,8 @@ from orbit_lite._actors.queries.indexes import PATIENCE, Indexes
 from orbit_lite._actors.queries.paging import Orders
 from orbit_lite._actors.queries.query import Asked, FindRuns, Found, IndexStatus, ListIndexes, Match, Search
 from orbit_lite._actors.queries.search import InDoubt, PageSearch
+from orbit_lite._actors.runs.reading import find_runs
 from orbit_lite._actors.state import show_state
-from orbit_lite._actors.workflows.control.reading import find_runs
 from orbit_lite._values.record import UPGRADES
 from orbit_lite.background import Tasks
 from orbit_lite.errors import (

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite._actors.workflows.runs import QUEUE, RunRows
+from orbit_lite._actors.runs.rows import QUEUE, RunRows
 from orbit_lite._store.keys import after
 
 #: Rows in memory for a group, and groups in memory.

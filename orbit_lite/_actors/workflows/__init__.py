@@ -13,7 +13,7 @@
     defaults    a run's default arguments
     loop        the code's event loop; `branches` has its tasks
 
-`orbit_lite._actors.workflows.runs` has the rows.
+`orbit_lite._actors.runs.rows` has the rows.
 """
 
 from orbit_lite import _lazy

@@ -28,19 +28,19 @@ from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.declaring import Ticket, queue_of
-from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.runs.rows import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.turns.writers import Turns, open_runs
-from orbit_lite._actors.workflows.control.children import (
-    tell_parents,
-)
 from orbit_lite._actors.workflows.control.stopping import Stops
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
-from orbit_lite._actors.workflows.defaults import defaults_of
-from orbit_lite._actors.workflows.execution.life import Execution
+from orbit_lite._actors.workflows.execution.children import (
+    tell_parents,
+)
+from orbit_lite._actors.workflows.execution.execution import Execution
+from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.execution.receipts import Receipts
-from orbit_lite._actors.workflows.requests import check_size
-from orbit_lite._actors.workflows.runs import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
+from orbit_lite._actors.workflows.replay.defaults import defaults_of
+from orbit_lite._actors.workflows.replay.requests import check_size
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import json_copy, parse_arguments, render_arguments

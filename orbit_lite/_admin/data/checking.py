@@ -20,14 +20,14 @@ from orbit_lite._actors.idempotency import key_mark, read_mark
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, ActorType
+from orbit_lite._actors.runs.rows import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.subscriptions.events import EVENTS, Event, stamp_in
 from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.loop import workflow_context
-from orbit_lite._actors.workflows.proof import foretell, replayed
-from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
+from orbit_lite._actors.workflows.replay.loop import workflow_context
+from orbit_lite._actors.workflows.replay.proof import foretell, replayed
+from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._admin.data.exporting import TRANSACTION
 from orbit_lite._admin.data.import_checks import check_call, read_collection
 from orbit_lite._admin.data.saved import is_collection

@@ -8,11 +8,11 @@ from typing import Any, Final, cast
 
 from orbit_lite._actors.collections.discovery import Declarable
 from orbit_lite._actors.registry import ActorType
+from orbit_lite._actors.runs.rows import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._actors.scheduled.schedule import without_key
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.runs import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.dump import Part

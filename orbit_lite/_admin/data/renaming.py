@@ -16,9 +16,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
+from orbit_lite._actors.runs.reading import latest_rows
+from orbit_lite._actors.runs.rows import RUNS, STEPS, RunRow, StepRow
 from orbit_lite._actors.state import UNFINISHED
-from orbit_lite._actors.workflows.control.reading import latest_rows
-from orbit_lite._actors.workflows.runs import RUNS, STEPS, RunRow, StepRow
 from orbit_lite._admin.data.editor import Edit, Editor, Session
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
 from orbit_lite._admin.node import Node

@@ -12,9 +12,9 @@ from typing import Any, cast
 from orbit_lite._actors.queries.query import FindRuns
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
 from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite._actors.runs.reading import find_runs, latest_rows, saved_run
+from orbit_lite._actors.runs.rows import ENDED, STEPS, RunRow, StepRow, steps_range
 from orbit_lite._actors.transactions.stops import stop_run
-from orbit_lite._actors.workflows.control.reading import find_runs, latest_rows, saved_run
-from orbit_lite._actors.workflows.runs import ENDED, STEPS, RunRow, StepRow, steps_range
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._part import Part
 from orbit_lite._runtime.internals import running_loop

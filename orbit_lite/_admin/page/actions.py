@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from decimal import Decimal
 from functools import partial
 
+from orbit_lite._actors.runs.reading import latest_rows
 from orbit_lite._actors.state import show_state
 from orbit_lite._actors.turns.declared import position_of_key, positions_in
-from orbit_lite._actors.workflows.control.reading import latest_rows
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.runs import Runs, run_document, step_document

@@ -8,11 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite import Queue, actor, workflow
+from orbit_lite._actors.queues import audit
 from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.listing import list_queues
-from orbit_lite._actors.queues.queueing import Queueing
-from orbit_lite._actors.scheduled import audit
 from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode, clock
 

@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass
 
-from orbit_lite._actors.workflows.runs import Signal
+from orbit_lite._actors.runs.rows import Signal
 
 
 @dataclass

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, BlockingClient, OrbitNode, RunNotFound, WorkflowCancelled, actor, workflow
-from orbit_lite._actors.workflows.control import reading
+from orbit_lite._actors.runs import reading
 from orbit_lite._actors.workflows.execution import waiting
 from orbit_lite._admin.data import runs as _runs
 from orbit_lite.model import Role

@@ -6,10 +6,10 @@ from binascii import crc32
 from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
+from orbit_lite._actors.runs.reading import saved_run, saved_steps
+from orbit_lite._actors.runs.rows import CLAIM, ENDED
 from orbit_lite._actors.transactions.deadlocks import LONGEST_TRAIL, RUN
-from orbit_lite._actors.workflows.control.children import ChildRun
-from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
-from orbit_lite._actors.workflows.runs import CLAIM, ENDED
+from orbit_lite._actors.workflows.execution.children import ChildRun
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import Records, Trail, Wait
 

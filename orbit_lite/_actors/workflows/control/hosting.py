@@ -15,17 +15,17 @@ from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.idempotency import key_mark
-from orbit_lite._actors.queues.courier import Courier
-from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.queues.batcher import Courier
 from orbit_lite._actors.registry import ActorRegistry
+from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite._actors.runs.rows import ENDED
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.control.operations import Operations
-from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.control.stopping import Stop
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.launchers import Launchers
-from orbit_lite._actors.workflows.runs import ENDED
 from orbit_lite._actors.workflows.service import Runs, release, short_digest
 from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._runtime.program import program_digest

@@ -9,18 +9,18 @@ from typing import Any, cast
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.queues.declaring import Ticket
-from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite._actors.runs.rows import ENDED, RunRow
 from orbit_lite._actors.transactions.stops import STOPPED
 from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._actors.turns.writers import open_runs
-from orbit_lite._actors.workflows.control.children import ChildRun, look_at, stop_children
-from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._actors.workflows.control.schedules import take_proposal
 from orbit_lite._actors.workflows.control.steering import Steering
 from orbit_lite._actors.workflows.control.stopping import Stop
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.execution.children import ChildRun, look_at, stop_children
+from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.handle import run_id, start_id
-from orbit_lite._actors.workflows.runs import ENDED, RunRow
 from orbit_lite._actors.workflows.service import Runs, of_method
 from orbit_lite._values.arguments import json_copy, render_arguments
 from orbit_lite._values.changes.stamps import UNSTAMPED

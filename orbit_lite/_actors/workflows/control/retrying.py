@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from orbit_lite._actors.workflows.control.children import ChildRun
-from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
-from orbit_lite._actors.workflows.history import LIMIT
-from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.requests import result_text
-from orbit_lite._actors.workflows.runs import RunRow, StepRow
+from orbit_lite._actors.runs.reading import saved_run, saved_steps
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.workflows.execution.children import ChildRun
+from orbit_lite._actors.workflows.replay.history import LIMIT
+from orbit_lite._actors.workflows.replay.replay import Replay
+from orbit_lite._actors.workflows.replay.requests import result_text
 from orbit_lite.errors import InvocationFailed, OrbitError, Status, quote
 from orbit_lite.model import Records
 

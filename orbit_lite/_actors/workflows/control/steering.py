@@ -8,14 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.queues.declaring import Ticket
-from orbit_lite._actors.queues.queueing import Queueing
-from orbit_lite._actors.workflows.control.children import (
-    LOOK,
-    RESUME,
-    end_signal,
-    stop_children,
-    tell_parents,
-)
+from orbit_lite._actors.runs.rows import CANCEL, ENDED, RunRow, StepRow
 from orbit_lite._actors.workflows.control.retrying import (
     RowChange,
     locate_failure,
@@ -23,11 +16,18 @@ from orbit_lite._actors.workflows.control.retrying import (
     reopen,
     rows_for_retry,
 )
-from orbit_lite._actors.workflows.execution.life import new_replay
-from orbit_lite._actors.workflows.history import Findings
-from orbit_lite._actors.workflows.proof import replayed
-from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow, StepRow
-from orbit_lite._actors.workflows.trials import catch_up
+from orbit_lite._actors.workflows.execution.children import (
+    LOOK,
+    RESUME,
+    end_signal,
+    stop_children,
+    tell_parents,
+)
+from orbit_lite._actors.workflows.execution.execution import new_replay
+from orbit_lite._actors.workflows.execution.queueing import Queueing
+from orbit_lite._actors.workflows.replay.history import Findings
+from orbit_lite._actors.workflows.replay.proof import replayed
+from orbit_lite._actors.workflows.replay.trials import catch_up
 from orbit_lite._values.changes.stamps import BLANK, UNDECIDED
 from orbit_lite.errors import (
     InvocationFailed,

@@ -16,12 +16,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.workflows.control.children import ChildRun
-from orbit_lite._actors.workflows.control.reading import saved_run, saved_steps
+from orbit_lite._actors.runs.reading import saved_run, saved_steps
+from orbit_lite._actors.runs.rows import CANCEL, ENDED, RunRow, StepRow
 from orbit_lite._actors.workflows.control.steering import Steering
-from orbit_lite._actors.workflows.execution.life import new_replay
-from orbit_lite._actors.workflows.proof import replayed
-from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow, StepRow
+from orbit_lite._actors.workflows.execution.children import ChildRun
+from orbit_lite._actors.workflows.execution.execution import new_replay
+from orbit_lite._actors.workflows.replay.proof import replayed
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
 from orbit_lite.model import ChangeSet, LaterCall

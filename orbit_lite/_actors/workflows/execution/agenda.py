@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from heapq import heappop, heappush
 
-from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.runs import CHILD
+from orbit_lite._actors.runs.rows import CHILD
+from orbit_lite._actors.workflows.replay.history import Request
 
 
 class Agenda:

@@ -22,8 +22,7 @@ from orbit_lite._actors.backlog.slots import Slots
 from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.idempotency import is_from_key, step_of
-from orbit_lite._actors.queues.calls import slot_holder
-from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.threads import Job, Lane, step_limit
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.declared import Misuse
@@ -31,12 +30,13 @@ from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import current_workflow
 from orbit_lite._actors.workflows.execution.ledger import key_for
 from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
+from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.execution.starts import ChildNotStarted
-from orbit_lite._actors.workflows.failures import texts_of
-from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.requests import Place, Step, text_of
-from orbit_lite._actors.workflows.runs import CANCEL, StepRow
+from orbit_lite._actors.workflows.replay.failures import texts_of
+from orbit_lite._actors.workflows.replay.history import Request
+from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
+from orbit_lite._actors.workflows.replay.requests import Place, Step, text_of
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -56,7 +56,7 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.participation import STEP_CALL
 
 if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.execution.life import Execution
+    from orbit_lite._actors.workflows.execution.execution import Execution
 
 __all__ = ["StepAttempt", "step_key"]
 

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from functools import partial
 
 from orbit_lite._actors.calls.failures import method_failed
-from orbit_lite._actors.workflows.control.children import stop_children
-from orbit_lite._actors.workflows.defaults import defaults_of
+from orbit_lite._actors.runs.rows import CANCEL, ENDED
+from orbit_lite._actors.workflows.execution.children import stop_children
 from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._actors.workflows.history import OTHER_PYTHON, named
-from orbit_lite._actors.workflows.requests import result_text
-from orbit_lite._actors.workflows.runs import CANCEL, ENDED
+from orbit_lite._actors.workflows.replay.defaults import defaults_of
+from orbit_lite._actors.workflows.replay.history import OTHER_PYTHON, named
+from orbit_lite._actors.workflows.replay.requests import result_text
 from orbit_lite._values.arguments import parse_arguments
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 

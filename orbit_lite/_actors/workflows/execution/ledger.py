@@ -11,13 +11,13 @@ from collections import OrderedDict
 from hashlib import sha256
 from typing import TYPE_CHECKING, cast
 
-from orbit_lite._actors.queues.calls import call_around
-from orbit_lite._actors.workflows.control.children import ChildRun, view_in
-from orbit_lite._actors.workflows.failures import texts_of
+from orbit_lite._actors.runs.rows import CHILD, CLAIM, RunRow, Signal, StepRow
+from orbit_lite._actors.workflows.execution.children import ChildRun, view_in
 from orbit_lite._actors.workflows.handle import failure_of
-from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.runs import CHILD, CLAIM, RunRow, Signal, StepRow
+from orbit_lite._actors.workflows.replay.failures import texts_of
+from orbit_lite._actors.workflows.replay.history import Request
+from orbit_lite._actors.workflows.replay.queued_calls import call_around
+from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite.errors import quote
 from orbit_lite.model._actor_text import actor_to_text
 

@@ -12,8 +12,8 @@ from collections import defaultdict
 from dataclasses import replace
 from typing import cast
 
+from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.turns.writers import Turns
-from orbit_lite._actors.workflows.runs import RunRow, StepRow
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite.errors import CommitRefused
 from orbit_lite.model import Change, ChangeSet, LaterCall

@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import takewhile
 
-from orbit_lite._actors.workflows.control.children import ChildRun
+from orbit_lite._actors.workflows.execution.children import ChildRun
 from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._actors.workflows.history import Request
+from orbit_lite._actors.workflows.replay.history import Request
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference, RecordedCall
 from orbit_lite.model._retries import NO_HOST

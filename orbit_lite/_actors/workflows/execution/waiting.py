@@ -7,14 +7,14 @@ from functools import partial
 from heapq import heappop, heappush
 from itertools import islice
 
-from orbit_lite._actors.queues.calls import slot_holder
-from orbit_lite._actors.queues.claims import Claims
-from orbit_lite._actors.queues.queueing import Queueing
-from orbit_lite._actors.workflows.control.children import LOOK, RESUME, Finding, end_signal, look_at, tell_parents
+from orbit_lite._actors.runs.rows import CANCEL, MOST_WAITS, Signal
 from orbit_lite._actors.workflows.execution.agenda import Agenda
+from orbit_lite._actors.workflows.execution.children import LOOK, RESUME, Finding, end_signal, look_at, tell_parents
+from orbit_lite._actors.workflows.execution.claims import Claims
 from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._actors.workflows.history import Request
-from orbit_lite._actors.workflows.runs import CANCEL, MOST_WAITS, Signal
+from orbit_lite._actors.workflows.execution.queueing import Queueing
+from orbit_lite._actors.workflows.replay.history import Request
+from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
 
 #: Milliseconds until a parent looks at its children: at least, at most while one has a problem, and at most.
 _FIRST_LOOK, _WORRIED_LOOK, _LAST_LOOK = 5_000, 600_000, 86_400_000

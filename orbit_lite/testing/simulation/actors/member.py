@@ -9,11 +9,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar, cast
 
+from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.subscriptions.subscription import follow
 from orbit_lite._actors.transactions.coordinator import State
-from orbit_lite._actors.workflows.runs import RunRow
 from orbit_lite._store.machine import RecordsMachine
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite._two_phase.ports import Resource

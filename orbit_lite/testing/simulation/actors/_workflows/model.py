@@ -7,7 +7,7 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 
-from orbit_lite._actors.workflows.runs import ENDED, RUNS, STEPS, RunRow, StepRow
+from orbit_lite._actors.runs.rows import ENDED, RUNS, STEPS, RunRow, StepRow
 from orbit_lite.model import Change
 from orbit_lite.testing.simulation._kernel.world import World
 

@@ -12,8 +12,8 @@ from enum import Enum
 from types import SimpleNamespace
 from typing import Any
 
-from orbit_lite._actors.workflows.identity.arguments import MAX_DEPTH, actor_of, digest_of, plain_part
-from orbit_lite._actors.workflows.identity.objects import SCALARS, layout_of
+from orbit_lite._actors.workflows.replay.identity.arguments import MAX_DEPTH, actor_of, digest_of, plain_part
+from orbit_lite._actors.workflows.replay.identity.objects import SCALARS, layout_of
 from orbit_lite._values.texts import TEXTS
 
 _MAX_VALUES = 10_000

@@ -28,8 +28,8 @@ from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
-from orbit_lite._actors.workflows.identity.arguments import TEXT_TYPES, actor_of, digest_of
-from orbit_lite._actors.workflows.identity.objects import Layout, layout_of
+from orbit_lite._actors.workflows.replay.identity.arguments import TEXT_TYPES, actor_of, digest_of
+from orbit_lite._actors.workflows.replay.identity.objects import Layout, layout_of
 
 _MAX_VALUES = 1_000
 #: Of a longer list only the first items count, and of a larger set or dict only the size.

@@ -21,17 +21,17 @@ from itertools import accumulate, repeat
 from typing import Any
 from uuid import UUID
 
-from orbit_lite._actors.queues.calls import Body, OwnCalls
 from orbit_lite._actors.queues.declaring import queue_of
+from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.branches import Branch, Cause
-from orbit_lite._actors.workflows.defaults import call_with
-from orbit_lite._actors.workflows.exception_classes import ClassMoved, Reader
-from orbit_lite._actors.workflows.failures import Onsets, exception_in
-from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Findings, History, Request, is_nested, named
-from orbit_lite._actors.workflows.identity.comparison import Comparison
-from orbit_lite._actors.workflows.loop import WorkflowLoop, place_in_code
-from orbit_lite._actors.workflows.runs import RunRow, StepRow
+from orbit_lite._actors.workflows.replay.branches import Branch, Cause
+from orbit_lite._actors.workflows.replay.defaults import call_with
+from orbit_lite._actors.workflows.replay.exception_classes import ClassMoved, Reader
+from orbit_lite._actors.workflows.replay.failures import Onsets, exception_in
+from orbit_lite._actors.workflows.replay.history import ADVICE, LIMIT, Findings, History, Request, is_nested, named
+from orbit_lite._actors.workflows.replay.identity.comparison import Comparison
+from orbit_lite._actors.workflows.replay.loop import WorkflowLoop, place_in_code
+from orbit_lite._actors.workflows.replay.queued_calls import Body, OwnCalls
 from orbit_lite._values.arguments import parse_arguments, parse_result
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.methods import Method

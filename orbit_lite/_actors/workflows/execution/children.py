@@ -12,9 +12,9 @@ import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from orbit_lite._actors.queues.queueing import Queueing
-from orbit_lite._actors.workflows.control.reading import saved_run
-from orbit_lite._actors.workflows.runs import CHILD, CLAIM, ENDED, RunRow, Signal
+from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite._actors.runs.rows import CHILD, CLAIM, ENDED, RunRow, Signal
+from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite.errors import quote
 from orbit_lite.model import AddressableReference, Json, RecordedCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text

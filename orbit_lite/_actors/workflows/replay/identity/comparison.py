@@ -18,8 +18,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from orbit_lite._actors.workflows.history import ADVICE, History, Request, is_reopened, named
-from orbit_lite._actors.workflows.runs import StepRow
+from orbit_lite._actors.runs.rows import StepRow
+from orbit_lite._actors.workflows.replay.history import ADVICE, History, Request, is_reopened, named
 
 
 class Reason(enum.Enum):

@@ -12,12 +12,12 @@ import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from orbit_lite._actors.queues.courier import BATCH
+from orbit_lite._actors.queues.batcher import BATCH
 from orbit_lite._actors.queues.declaring import Ticket, mark_time, queue_of
 from orbit_lite._actors.queues.line import AGES, HOLDERS
 from orbit_lite._actors.queues.listing import saved_row
+from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.scheduled.deliveries import Deliveries
-from orbit_lite._actors.workflows.control.reading import saved_run
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LaterCall, Records

@@ -17,8 +17,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.workflows.identity.copies import deep_copy
-from orbit_lite._actors.workflows.identity.data import data_digests, function_digest
+from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
+from orbit_lite._actors.workflows.replay.identity.data import data_digests, function_digest
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop

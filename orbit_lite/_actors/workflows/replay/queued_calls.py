@@ -16,8 +16,8 @@ from orbit_lite._actors.workflows.declaring import DECLARATION
 from orbit_lite._values.methods import Method
 
 if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.history import Request
-    from orbit_lite._actors.workflows.runs import RunRow
+    from orbit_lite._actors.runs.rows import RunRow
+    from orbit_lite._actors.workflows.replay.history import Request
 
 Body = Callable[[], Awaitable[Any]]
 

@@ -12,12 +12,12 @@ from typing import Any, cast
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Ticket
 from orbit_lite._actors.queues.line import Line
-from orbit_lite._actors.queues.queueing import is_under_way
 from orbit_lite._actors.queues.table import Table
 from orbit_lite._actors.registry import ActorRegistry, actor
+from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite._actors.runs.rows import RunRow, RunRows
 from orbit_lite._actors.turns.writers import Turns
-from orbit_lite._actors.workflows.control.reading import saved_run
-from orbit_lite._actors.workflows.runs import RunRow, RunRows
+from orbit_lite._actors.workflows.execution.queueing import is_under_way
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
 from orbit_lite.model import KeyKind, LaterCall
 from orbit_lite.model._actor_text import actor_from_text

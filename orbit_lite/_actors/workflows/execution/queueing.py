@@ -12,12 +12,12 @@ from threading import get_ident
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.queues.courier import BATCH
+from orbit_lite._actors.queues.batcher import BATCH
 from orbit_lite._actors.queues.declaring import Queue, Ticket, mark_time, place_of, queue_of
 from orbit_lite._actors.queues.line import HOLDERS, SUMMARY
 from orbit_lite._actors.queues.listing import saved_row
-from orbit_lite._actors.workflows.control.reading import saved_run
-from orbit_lite._actors.workflows.runs import CANCEL, CLAIM, RunRow, Signal
+from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite._actors.runs.rows import CANCEL, CLAIM, RunRow, Signal
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference

@@ -14,9 +14,9 @@ from functools import cache
 from typing import Any, NoReturn
 
 from orbit_lite._actors.raised import Cut, read_exception, values_of, write_exception
+from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.exception_classes import Reader, importable_names, locate_classes
-from orbit_lite._actors.workflows.runs import RunRow, StepRow
+from orbit_lite._actors.workflows.replay.exception_classes import Reader, importable_names, locate_classes
 from orbit_lite.errors import quote
 
 _MORE = "__workflow__"

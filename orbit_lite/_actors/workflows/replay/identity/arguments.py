@@ -14,7 +14,7 @@ from typing import Any
 from uuid import UUID
 
 from orbit_lite._actors.proxy import Proxy
-from orbit_lite._actors.workflows.identity.objects import SCALARS
+from orbit_lite._actors.workflows.replay.identity.objects import SCALARS
 from orbit_lite.model import AddressableReference
 
 #: Levels of collections that count.

@@ -13,17 +13,17 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from orbit_lite._actors.queues.calls import call_around
-from orbit_lite._actors.queues.courier import BATCH
-from orbit_lite._actors.queues.queueing import Queueing
-from orbit_lite._actors.workflows.control.children import ChildRun
-from orbit_lite._actors.workflows.runs import CLAIM, RunRow
+from orbit_lite._actors.queues.batcher import BATCH
+from orbit_lite._actors.runs.rows import CLAIM, RunRow
+from orbit_lite._actors.workflows.execution.children import ChildRun
+from orbit_lite._actors.workflows.execution.queueing import Queueing
+from orbit_lite._actors.workflows.replay.queued_calls import call_around
 from orbit_lite.model._actor_text import actor_to_text
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.execution.agenda import Agenda
     from orbit_lite._actors.workflows.execution.ledger import Ledger
-    from orbit_lite._actors.workflows.history import Request
+    from orbit_lite._actors.workflows.replay.history import Request
 
 
 class Claims:

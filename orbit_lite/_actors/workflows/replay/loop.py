@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import Turns, current_workflow
-from orbit_lite._actors.workflows.branches import Branch, Cause, Ending, Future, InOrder, Task
 from orbit_lite._actors.workflows.declaring import workflow_caller
+from orbit_lite._actors.workflows.replay.branches import Branch, Cause, Ending, Future, InOrder, Task
 from orbit_lite._runtime.internals import (
     CustomLoop,
     asyncio_caller,
@@ -41,7 +41,7 @@ except ImportError:
     from operator import call as _uncompiled
 
 if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.replay import Replay
+    from orbit_lite._actors.workflows.replay.replay import Replay
 
 _log = logging.getLogger("orbit_lite.actors")
 

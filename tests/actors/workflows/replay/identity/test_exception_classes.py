@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from orbit_lite._actors.workflows import failures
+from orbit_lite._actors.workflows.replay import failures
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import findings_for
 

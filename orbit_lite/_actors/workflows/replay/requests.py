@@ -17,21 +17,21 @@ from typing import Any, NoReturn, cast
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.collections.pending import Pending
 from orbit_lite._actors.proxy import target_of
+from orbit_lite._actors.runs.rows import Signal
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.transactions.running import result_form
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.control.signals import annotation_of
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.handle import Target
-from orbit_lite._actors.workflows.history import History, Request
-from orbit_lite._actors.workflows.identity.arguments import actor_of, digest_of, plain_text
-from orbit_lite._actors.workflows.identity.copies import deep_copy
-from orbit_lite._actors.workflows.identity.data import data_digests, function_digest
-from orbit_lite._actors.workflows.identity.earlier import values_digest
-from orbit_lite._actors.workflows.identity.objects import SCALARS
-from orbit_lite._actors.workflows.loop import running_workflow
-from orbit_lite._actors.workflows.replay import Replay, StartOver
-from orbit_lite._actors.workflows.runs import Signal
+from orbit_lite._actors.workflows.replay.history import History, Request
+from orbit_lite._actors.workflows.replay.identity.arguments import actor_of, digest_of, plain_text
+from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
+from orbit_lite._actors.workflows.replay.identity.data import data_digests, function_digest
+from orbit_lite._actors.workflows.replay.identity.earlier import values_digest
+from orbit_lite._actors.workflows.replay.identity.objects import SCALARS
+from orbit_lite._actors.workflows.replay.loop import running_workflow
+from orbit_lite._actors.workflows.replay.replay import Replay, StartOver
+from orbit_lite._actors.workflows.replay.signals import annotation_of
 from orbit_lite._values.arguments import json_copy, render_json
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.forms import Form, form_of

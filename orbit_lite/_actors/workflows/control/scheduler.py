@@ -21,9 +21,9 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final
 
+from orbit_lite._actors.queues.audit import audit
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.registry import ActorRegistry
-from orbit_lite._actors.scheduled.audit import audit
 from orbit_lite._actors.scheduled.declared import TAG, Schedule
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.scheduled.schedule import moment_of

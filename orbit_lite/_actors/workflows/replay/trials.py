@@ -9,8 +9,8 @@ from itertools import accumulate
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
-from orbit_lite._actors.workflows.history import ADVICE, LIMIT, Request
-from orbit_lite._actors.workflows.replay import Replay
+from orbit_lite._actors.workflows.replay.history import ADVICE, LIMIT, Request
+from orbit_lite._actors.workflows.replay.replay import Replay
 
 #: Outcomes that are replayed before other tasks get their turn.
 _IN_A_ROW = 200

@@ -10,8 +10,8 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping
 from typing import Any
 
-from orbit_lite._actors.workflows.identity.data import leaf_text
-from orbit_lite._actors.workflows.identity.objects import SCALARS, Layout, layout_of
+from orbit_lite._actors.workflows.replay.identity.data import leaf_text
+from orbit_lite._actors.workflows.replay.identity.objects import SCALARS, Layout, layout_of
 
 _DICTS = frozenset({dict, OrderedDict, defaultdict, Counter})
 _LISTS = frozenset({list, deque})

@@ -16,7 +16,7 @@ from heapq import heappop
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
-from orbit_lite._actors.queues.queueing import Queueing
+from orbit_lite._actors.runs.rows import CANCEL, ENDED, RunRow, StepRow
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.ahead import commit_with, may_extend
 from orbit_lite._actors.workflows.execution.attempts import StepAttempt
@@ -30,14 +30,14 @@ from orbit_lite._actors.workflows.execution.ending import (
     write_end,
 )
 from orbit_lite._actors.workflows.execution.ledger import Ledger
+from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.execution.starts import ChildStarts
 from orbit_lite._actors.workflows.execution.waiting import Waiting
-from orbit_lite._actors.workflows.history import Findings, Request
-from orbit_lite._actors.workflows.loop import step_context, workflow_context
-from orbit_lite._actors.workflows.proof import prove, replayed
-from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.runs import CANCEL, ENDED, RunRow, StepRow
+from orbit_lite._actors.workflows.replay.history import Findings, Request
+from orbit_lite._actors.workflows.replay.loop import step_context, workflow_context
+from orbit_lite._actors.workflows.replay.proof import prove, replayed
+from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._runtime.futures import when_done
 from orbit_lite.background import create_task
 from orbit_lite.errors import InvocationFailed, OrbitError, quote

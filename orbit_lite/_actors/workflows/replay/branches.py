@@ -21,8 +21,8 @@ from types import CoroutineType
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from orbit_lite._actors.workflows.cleanup import cleanup_blocks
-from orbit_lite._actors.workflows.identity.objects import layout_of
+from orbit_lite._actors.workflows.replay.cleanup import cleanup_blocks
+from orbit_lite._actors.workflows.replay.identity.objects import layout_of
 from orbit_lite._runtime.internals import awaited_by, gathered_by
 
 #: How much of a task's arguments its label covers, since each of many tasks may get one large value.

@@ -14,10 +14,10 @@ from contextlib import closing
 from functools import partial
 from itertools import islice
 
-from orbit_lite._actors.workflows.history import ADVICE, Findings
-from orbit_lite._actors.workflows.identity.comparison import Reason
-from orbit_lite._actors.workflows.replay import Replay
-from orbit_lite._actors.workflows.trials import Trial, catch_up
+from orbit_lite._actors.workflows.replay.history import ADVICE, Findings
+from orbit_lite._actors.workflows.replay.identity.comparison import Reason
+from orbit_lite._actors.workflows.replay.replay import Replay
+from orbit_lite._actors.workflows.replay.trials import Trial, catch_up
 
 #: Trials for one proof.
 _MOST_TRIALS = 32

@@ -22,8 +22,8 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from orbit_lite._actors.workflows.branches import Branch
-from orbit_lite._actors.workflows.runs import RunRow, StepRow
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.workflows.replay.branches import Branch
 from orbit_lite._values.forms import Form
 from orbit_lite.errors import quote
 

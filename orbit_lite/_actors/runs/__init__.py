@@ -1,0 +1,1 @@
+"""What is saved of workflow runs. Queues and the workflow engine both build on it."""
