@@ -5,7 +5,8 @@
 
 A record in tests/release/surface/ has one fact a line: `KIND SUBJECT`, or `KIND SUBJECT: DETAIL`. It leaves out what
 other records have. The check tries each fact on the package. exceptions.toml beside the records says which facts do not
-hold, and why. A new name needs a page that describes it, or an entry in internal.toml.
+hold, and why. A new name needs a page that describes it, or an entry in internal.toml. A class in
+internal.toml keeps the members and parameters that records have; its new ones need no page, and are never recorded.
 `record` also keeps the programs of the docs, in tests/release/programs/.
 """
 
@@ -424,6 +425,24 @@ def read_internal(folder: Path) -> set[str]:
     return {f"{owner}{'/' if owner.startswith('/') else '.'}{name}" for owner, names in lists.items() for name in names}
 
 
+def internal_classes(facts: set[Fact], internal: set[str]) -> set[str]:
+    """Return the paths of the internal classes, except those whose members a class for users inherits."""
+    listed = {fact.subject for fact in facts if fact.kind == "name" and fact.subject in internal}
+    inherited = {fact.detail for fact in facts if fact.kind == "base" and fact.subject not in internal}
+    return {path for path in listed - inherited if inspect.isclass(pkgutil.resolve_name(path))}
+
+
+def promised(facts: set[Fact], internal: set[str]) -> set[Fact]:
+    """Return the facts that a release would promise: all but the members and parameters of internal classes."""
+    classes = internal_classes(facts, internal)
+
+    def is_exempt(fact: Fact) -> bool:
+        owner = fact.subject.rpartition(".")[0]
+        return fact.kind in ("attribute", "call", "protocol") and (fact.subject in classes or owner in classes)
+
+    return {fact for fact in facts if not is_exempt(fact)}
+
+
 def excepted_by(line: str) -> list[Fact]:
     """Return the facts of a key in exceptions.toml. An `export` there may have several names."""
     fact = Fact.parse(line)
@@ -437,12 +456,13 @@ def check(folder: Path, pages: list[str]) -> list[str]:
     excepted = {fact for table in tables.values() for line in table for fact in excepted_by(line)}
     problems, facts, internal = broken(released), offered(pages), read_internal(folder)
     unknown = internal - {fact.subject for fact in facts | released}
+    for_users = {fact for fact in promised(facts, internal) if fact.subject not in internal}
     return [
         *(f"{fact}\n  {problems[fact]}. Keep it in orbit_lite/_compat." for fact in sorted(problems.keys() - excepted)),
         *(f"{fact}\n  holds. Take it out of exceptions.toml." for fact in sorted(excepted - problems.keys())),
         *(
             f"{name}\n  is new, and no page describes it. Describe it, begin it with _, or list it in internal.toml."
-            for name in undescribed({fact for fact in facts if fact.subject not in internal}, released, pages)
+            for name in undescribed(for_users, released, pages)
         ),
         *(f"{subject}\n  is not public. Take it out of internal.toml." for subject in sorted(unknown)),
     ]
@@ -477,7 +497,7 @@ def main(arguments: list[str]) -> int:
             print("\n".join(problems) or "All releases' facts hold, and every new name has its page.")
             return bool(problems)
         case ["record", name] if not (file := RECORDS / f"{name}.txt").exists():
-            new = offered(read_pages(Path.cwd())) - read_records(RECORDS)
+            new = promised(offered(read_pages(Path.cwd())), read_internal(RECORDS)) - read_records(RECORDS)
             file.write_text("".join(f"{fact}\n" for fact in sorted(new)), encoding="utf-8")
             keep_programs(Path.cwd(), RECORDS.parent / "programs" / name)
             print(f"{file}: {len(new)} new facts")

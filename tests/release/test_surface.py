@@ -1,7 +1,11 @@
 """What a release offered is still there, and nothing is public without a page. scripts/surface.py notices both."""
 
 import dataclasses
+import functools
 import importlib
+import inspect
+import re
+import shutil
 
 import pytest
 
@@ -10,7 +14,9 @@ import orbit_lite.rpc
 import surface
 from orbit_lite import AddressableNotFound, Channel
 from orbit_lite.cli.main import cli
+from orbit_lite.codec.generated import ServiceBase
 from orbit_lite.node.settings import loading
+from orbit_lite.records import Journal
 from orbit_proto.orbit.lite import NodeAdminBase
 from surface import Fact
 
@@ -138,6 +144,7 @@ def test_the_check_fails_for_a_broken_fact_and_for_an_exception_that_is_not_need
 def test_a_new_name_needs_no_page_if_it_is_listed_as_internal(monkeypatch, tmp_path):
     new = {Fact("name", "orbit_lite.Gear"), Fact("name", "orbit_lite.Knob"), Fact("route", "/orbit.lite.Gears/Turn")}
     monkeypatch.setattr(surface, "offered", lambda pages: new)
+    monkeypatch.setattr(orbit_lite, "Gear", 1, raising=False)
     (tmp_path / "exceptions.toml").touch()
     (tmp_path / "internal.toml").write_text('orbit_lite = ["Gear", "Gone"]\n"/orbit.lite.Gears" = ["Turn"]')
     assert surface.check(tmp_path, ["A page."]) == [
@@ -151,6 +158,7 @@ def test_a_record_has_what_is_new_and_the_programs_of_the_pages_and_never_change
     records = tmp_path / "surface"
     records.mkdir()
     (records / "1.txt").write_text("name orbit_lite.Old\n")
+    (records / "internal.toml").touch()
     (tmp_path / "README.md").write_text("Words.\n\n```sh\npip install .\n```\n\n```python\nprint(1)\n```\n")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(surface, "RECORDS", records)
@@ -158,3 +166,62 @@ def test_a_record_has_what_is_new_and_the_programs_of_the_pages_and_never_change
     assert [surface.main(["record", "2"]) for _ in range(2)] == [0, 2]
     assert (records / "2.txt").read_text() == "setting a: off\n"
     assert (tmp_path / "programs/2/README.md").read_text() == "```python\nprint(1)\n```\n"
+
+
+@pytest.fixture
+def new_members(monkeypatch):
+    """Give new members to an internal class, a class for users, and an internal base of classes for users."""
+
+    async def recorded(self, actor, name="", *, burnished=False): ...
+
+    for cls in (Journal, Channel, ServiceBase):
+        monkeypatch.setattr(cls, "burnish", lambda self: None, raising=False)
+    monkeypatch.setattr(Journal, "burnished", False, raising=False)
+    monkeypatch.setattr(Journal, "recorded", recorded)
+    monkeypatch.setattr(Journal, "__init__", with_keyword(Journal.__init__, "burnished"))
+
+
+def with_keyword(function, name):
+    """Return a function that has one more optional keyword parameter."""
+    signature = inspect.signature(function)
+    keyword = inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=False)
+
+    @functools.wraps(function)
+    def extended(*arguments, **options): ...
+
+    extended.__signature__ = signature.replace(parameters=[*signature.parameters.values(), keyword])
+    return extended
+
+
+@pytest.mark.usefixtures("new_members")
+def test_a_new_member_needs_a_page_only_if_a_class_for_users_has_it():
+    assert [problem.splitlines()[0] for problem in surface.check(surface.RECORDS, PAGES)] == [
+        "call orbit_lite.Channel.burnish",
+        "call orbit_lite.codec.generated.ServiceBase.burnish",
+    ]
+
+
+@pytest.mark.usefixtures("new_members")
+def test_new_members_and_parameters_of_an_internal_class_are_not_recorded(monkeypatch, tmp_path):
+    assert len([fact for fact in surface.python_facts(PAGES) if re.search(r"\.Journal\b.*burnish", str(fact))]) == 4
+    records = shutil.copytree(surface.RECORDS, tmp_path / "surface")
+    (tmp_path / "README.md").touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(surface, "RECORDS", records)
+    monkeypatch.setattr(surface, "read_pages", lambda root: PAGES)
+    assert surface.main(["record", "next"]) == 0
+    assert [line for line in (records / "next.txt").read_text().splitlines() if "burnish" in line] == [
+        "call orbit_lite.Channel.burnish: ()",
+        "call orbit_lite.codec.generated.ServiceBase.burnish: ()",
+    ]
+
+
+def test_an_internal_class_keeps_its_released_members_and_parameters(monkeypatch):
+    async def recorded(self, actor): ...
+
+    monkeypatch.setattr(Journal, "recorded", recorded)
+    monkeypatch.delattr(Journal, "commit")
+    assert [problem.split(":")[0] for problem in surface.check(surface.RECORDS, PAGES)] == [
+        "call orbit_lite.records.Journal.commit",
+        "call orbit_lite.records.Journal.recorded",
+    ]
