@@ -55,7 +55,7 @@ class Commit:
         self.moments: tuple[Moment, ...] = ()
         self.version = 2 if set.nested else 1
         for change in changes:
-            if change._carried.extent.has_rows if change._carried else change.spaces or change.index_keys:
+            if change.carried.extent.has_rows if change.carried else change.spaces or change.index_keys:
                 self.version = 3
         #: Whether later changes of the same actor may join.
         self.is_single = len(changes) == 1 and not (set.transaction or set.nested)
@@ -169,7 +169,7 @@ def _checked_keys(change: Change) -> list[IndexKey]:
 
 
 def _check(change: Change) -> None:
-    if problem := change._carried.extent.problem if change._carried else change_problem(change):
+    if problem := change.carried.extent.problem if change.carried else change_problem(change):
         raise SerializationError(problem)
 
 

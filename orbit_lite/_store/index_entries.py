@@ -109,7 +109,11 @@ class IndexEntries:
 
     def refusal(self, changes: Sequence[Change]) -> lite.RefusedCommit | None:
         """Return why a unique key forbids a commit, or None. Only the keys after all of its changes count."""
-        after = {one._name: None if one.state is None else one._keys for one in changes if one.version != one.read}
+        after = {
+            one.stored_actor: None if one.state is None else one.stored_keys
+            for one in changes
+            if one.version != one.read
+        }
         gained = [(actor, name, key) for actor, packed in after.items() for name, key in self._gained(actor, packed)]
         if not gained:
             return None

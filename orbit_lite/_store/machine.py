@@ -53,7 +53,7 @@ _MOST_SKIPPED: Final = 10_000
 _PIECE: Final = 1 << 20
 #: The first byte of an entry that has only the field `move`.
 _MOVE: Final = bytes(lite.RecordsEntry(move=lite.RecordsMove("-")))[:1]
-_TRANSACTION, _CHANGES, _ACTOR = map(attrgetter, ("transaction", "changes", "_name"))
+_TRANSACTION, _CHANGES, _ACTOR = map(attrgetter, ("transaction", "changes", "stored_actor"))
 #: The clock stops this long after the last entry.
 _IDLE_MS: Final = 5_000
 
@@ -89,7 +89,7 @@ class RecordsMachine:
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
         #: Called after an entry that has scheduled or changed calls.
         self.on_recorded: Callable[[], None] | None = None
-        self._is_soon: Callable[[float], bool] = lambda _: True
+        self.is_soon: Callable[[float], bool] = lambda _: True
         #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
         self._on_transacted: Callable[[Sequence[str]], None] | None = None
         #: Takes the index and the homes of each entry that has any, whatever the entry does to the records.
@@ -143,7 +143,7 @@ class RecordsMachine:
             self._tell_ends(index, entry, reply)
             if self._on_transacted is not None and (locked := [*map(_ACTOR, chain(*map(_CHANGES, transactions)))]):
                 self._on_transacted(locked)
-        if state.first_due < math.inf and self.on_recorded is not None and self._is_soon(state.first_due):
+        if state.first_due < math.inf and self.on_recorded is not None and self.is_soon(state.first_due):
             self.on_recorded()
         return reply
 

@@ -33,7 +33,7 @@ class Store(Protocol):
     #: Called after an entry that has scheduled or changed calls.
     on_recorded: Callable[[], None] | None
     #: Whether a time comes before the next look at the calls. If no new call does, `on_recorded` is not needed.
-    _is_soon: Callable[[float], bool]
+    is_soon: Callable[[float], bool]
     #: See `Records.reports_commits`.
     reports_commits: bool
     #: Whether a commit that is larger than an entry must come in parts. If not, it gets an entry of its own.

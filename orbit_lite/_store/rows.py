@@ -39,7 +39,7 @@ def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
 
 def new_space_id(change: Change, name: str) -> bytes:
     """Return the id of a space that a change creates or clears. An actor's epoch and version never repeat together."""
-    seed = f"{change.epoch} {change.version} {len(name)} {name}{change._name}"
+    seed = f"{change.epoch} {change.version} {len(name)} {name}{change.stored_actor}"
     return blake2b(seed.encode(), digest_size=16).digest()
 
 
@@ -91,8 +91,8 @@ class Rows:
     def apply(self, change: Change) -> None:
         """Change the spaces of an actor."""
         recent = self._layers.recent
-        earlier = recent.spaces.get(change._name) or (self.spaces(change._name) if change.read else {})
-        spaces = recent.spaces[change._name] = {**earlier}
+        earlier = recent.spaces.get(change.stored_actor) or (self.spaces(change.stored_actor) if change.read else {})
+        spaces = recent.spaces[change.stored_actor] = {**earlier}
         for name, changed in change.spaces.items():
             space = spaces.pop(name, NO_SPACE)
             if changed.is_cleared and space is not NO_SPACE:

@@ -53,7 +53,7 @@ _GENERATED: Final = re.compile(r"[^0-9a-f]?[0-9a-f]{24}").fullmatch
 #: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
 _SPANS_KEPT: Final = 2
-_ACTOR: Final = attrgetter("_name")
+_ACTOR: Final = attrgetter("stored_actor")
 #: The tag of `lite.RecordsReply.epoch`. Most replies have nothing else, and every member writes them.
 _EPOCH: Final = b"\x08"
 
@@ -285,12 +285,14 @@ class RecordsState(Layers):
                 return _refused(f"nested transaction {quote(inner.id)}: {problem}")
         has_keys = False
         for change in changes:
-            record = self.recent.records.get(change._name) or self.version_of(change._name)
+            record = self.recent.records.get(change.stored_actor) or self.version_of(change.stored_actor)
             if record is None or record[0] != change.epoch:
-                return _refused(f"{quote(change._name)} has begun another life since")
+                return _refused(f"{quote(change.stored_actor)} has begun another life since")
             if record[1] != change.read:
-                return _refused(f"the record of {quote(change._name)} has version {record[1]}, not {change.read}")
-            if change._keys:
+                return _refused(
+                    f"the record of {quote(change.stored_actor)} has version {record[1]}, not {change.read}"
+                )
+            if change.stored_keys:
                 has_keys = True
         if len(changes) > 1 and len({*map(_ACTOR, changes)}) < len(changes):
             return _refused("it changes an actor twice")
@@ -316,10 +318,10 @@ class RecordsState(Layers):
         return "it was aborted"
 
     def _change(self, change: Change) -> None:
-        actor, recent = change._name, self.recent
+        actor, recent = change.stored_actor, self.recent
         if change.version == change.read:
-            if change.read and change._keys:
-                self.indexes.fill(actor, change._keys)
+            if change.read and change.stored_keys:
+                self.indexes.fill(actor, change.stored_keys)
         elif change.state is None:
             recent.records[actor] = None
             self.head.records -= change.read > 0  # version 0: there was none
@@ -329,8 +331,8 @@ class RecordsState(Layers):
             recent.records[actor] = change.epoch, change.version, change.state
             if not change.read:
                 self.head.records += 1
-            if recent.index_keys.get(actor) != change._keys:
-                self.indexes.replace(actor, change._keys)
+            if recent.index_keys.get(actor) != change.stored_keys:
+                self.indexes.replace(actor, change.stored_keys)
             if change.spaces:
                 self.rows.apply(change)
         answers = change.answers
@@ -345,7 +347,7 @@ class RecordsState(Layers):
                 self._answered(*delivery)
         for name in change.cancelled:
             self._cancel(actor, name)
-        for call in change._calls:
+        for call in change.stored_calls:
             self._cancel(actor, call[0])
             self.head.last_number += 1
             self.head.calls += 1

@@ -102,15 +102,15 @@ class Method:
         """
         parameters = list(inspect.signature(self.function).parameters.values())[1:]
         takes = [
-            (parameter.name, self._form_of(parameter.name, is_lenient))
+            (parameter.name, self.annotation_form(parameter.name, is_lenient))
             for parameter in parameters
             if parameter.kind not in (inspect.Parameter.KEYWORD_ONLY, inspect.Parameter.VAR_KEYWORD)
         ]
-        result = self._form_of("return", is_lenient)
+        result = self.annotation_form("return", is_lenient)
         is_plain = result is None or result.plain is not None
         return replace(self, takes=tuple(takes), result=None if is_plain else result, fitting=set())
 
-    def _form_of(self, name: str, is_lenient: bool) -> Form | None:
+    def annotation_form(self, name: str, is_lenient: bool) -> Form | None:
         """Return the form for the annotation of a parameter, or of "return"."""
         function = inspect.unwrap(self.function)
         try:

@@ -73,8 +73,8 @@ def unpack_texts(data: bytes) -> list[str]:
 
 def pack_change(change: Change, actor: str) -> bytes:
     """Return a packed change. actor: its text form. Raises one of UNWRITABLE."""
-    if change._carried:
-        return change._carried.packed
+    if change.carried:
+        return change.carried.packed
     texts, state = END.join(map(str.encode, chain((actor,), *change.answers.items()))), change.state
     has_extras = change.spaces or change.later or change.index_keys or change.repeated or change.cancelled
     size = -1 if state is None else len(state)
@@ -108,10 +108,10 @@ def unpack_change(read: Read) -> Change:
     change = _blank()
     change.epoch, change.read, change.version, size, state, has_extras = _CHANGE.unpack(read(_CHANGE.size))
     texts = map(bytes.decode, read(size).split(END))
-    change._name = next(texts)
+    change.stored_actor = next(texts)
     change.answers = dict(zip(texts, texts))  # noqa: B905
     change.state = None if state < 0 else read(state)
-    change.repeated, change.cancelled, change._keys, change._calls, change.spaces = (
+    change.repeated, change.cancelled, change.stored_keys, change.stored_calls, change.spaces = (
         _unpack_extras(read) if has_extras else _NO_EXTRAS
     )
     return change
@@ -122,7 +122,7 @@ def carry_change(packed: bytes, extent: Extent) -> Change:
     change = _blank()
     change.epoch, change.read, change.version, size, _, _ = _CHANGE.unpack_from(packed)
     change.actor = actor_from_text(packed[_CHANGE.size : _CHANGE.size + size].partition(END)[0].decode())
-    change._carried = Carried(packed, extent, lambda: unpack_change(BytesIO(packed).read))
+    change.carried = Carried(packed, extent, lambda: unpack_change(BytesIO(packed).read))
     return change
 
 
@@ -199,10 +199,10 @@ def change_from_proto(proto: lite.RecordChange) -> Change:
 def stored_from_proto(proto: lite.RecordChange) -> Change:
     """Return a change as `unpack_change` does. Raises ValueError for a key without a value."""
     change, get = _blank(), vars(proto).get  # reading an absent list creates it
-    change._name, change.epoch, change.read, change.version = proto.actor, proto.epoch, proto.read, proto.version
-    change.state, change._keys, change.cancelled = proto.state, proto.index_keys, tuple(get("cancelled", ()))
+    change.stored_actor, change.epoch, change.read, change.version = proto.actor, proto.epoch, proto.read, proto.version
+    change.state, change.stored_keys, change.cancelled = proto.state, proto.index_keys, tuple(get("cancelled", ()))
     change.answers, change.repeated = _paired(get("answers", ())), _paired(get("repeated", ()))
-    change._calls = [
+    change.stored_calls = [
         (one.name, one.target, one.method, one.arguments, one.due_ms, one.every) for one in get("later", ())
     ]
     change.spaces = {space.name: _space_from_proto(space) for space in get("spaces", ())}

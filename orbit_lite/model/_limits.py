@@ -124,8 +124,8 @@ def rows_in(changes: Iterable[Change]) -> tuple[int, int]:
 
 def extent_of(change: Change) -> Extent:
     """Measure a change, unless its participant has."""
-    if change._carried:
-        return change._carried.extent
+    if change.carried:
+        return change.carried.extent
     size = len(change.state or b"") if change.version != change.read else 0
     if change.later:
         size += _bytes([call.arguments for call in change.later])

@@ -154,10 +154,10 @@ class Change:
     spaces: Mapping[str, SpaceChange] = field(default_factory=dict)
     index_keys: Sequence[IndexKey] = ()
     #: A change that was read has `actor`, `later` and `index_keys` as they are stored: the rules need no more.
-    _name: str = field(init=False, repr=False, compare=False)
-    _calls: Sequence[tuple[str, str, str, str, int, str]] = field(init=False, repr=False, compare=False)
-    _keys: bytes = field(init=False, repr=False, compare=False)
-    _carried: Carried | None = field(default=None, init=False, repr=False, compare=False)
+    stored_actor: str = field(init=False, repr=False, compare=False)
+    stored_calls: Sequence[tuple[str, str, str, str, int, str]] = field(init=False, repr=False, compare=False)
+    stored_keys: bytes = field(init=False, repr=False, compare=False)
+    carried: Carried | None = field(default=None, init=False, repr=False, compare=False)
 
     if not TYPE_CHECKING:  # else any attribute would pass
 
@@ -165,17 +165,19 @@ class Change:
             """Work out a field at its first use. Raises ParseError for an actor that cannot be read."""
             if name not in Change.__slots__:
                 raise AttributeError(f"'Change' object has no attribute {name!r}")
-            if name in ("_name", "_calls", "_keys", "_carried"):
+            if name in ("stored_actor", "stored_calls", "stored_keys", "carried"):
                 return None
             if name == "actor":
-                self.actor = actor_from_text(self._name)
-            elif self._carried:
-                whole = self._carried.unpack()
+                self.actor = actor_from_text(self.stored_actor)
+            elif self.carried:
+                whole = self.carried.unpack()
                 for one in Change.__match_args__:
                     setattr(self, one, getattr(whole, one))
             else:
-                self.later = tuple(LaterCall(call[0], actor_from_text(call[1]), *call[2:]) for call in self._calls)
-                self.index_keys = unpack_index_keys(self._keys)
+                self.later = tuple(
+                    LaterCall(call[0], actor_from_text(call[1]), *call[2:]) for call in self.stored_calls
+                )
+                self.index_keys = unpack_index_keys(self.stored_keys)
             return object.__getattribute__(self, name)
 
 

@@ -119,7 +119,7 @@ class Deliveries:
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
-        self._store.on_recorded, self._store._is_soon = self._news.set, self._is_soon
+        self._store.on_recorded, self._store.is_soon = self._news.set, self._is_soon
         self._tasks.spawn(self._work(calls), "scheduled calls")
 
     async def close(self) -> None:

@@ -127,7 +127,7 @@ class Locks:
         if (holding := self._remove(attempt)) is None:
             return
         self._usual *= 1.05 if asyncio.get_running_loop().time() - holding.began > self._usual else 0.95
-        by_actor = {change._name or actor_to_text(change.actor): change for change in changes}
+        by_actor = {change.stored_actor or actor_to_text(change.actor): change for change in changes}
         for cell in holding.cells:
             cell.unlock(attempt, by_actor.get(actor_to_text(cell.reference)))
 

@@ -117,16 +117,17 @@ def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[by
     """Yield actor and epoch of the activations that have given a refused transaction a version that is not stored."""
 
     def differs(change: Change) -> bool:
-        if change.version == change.read and change._calls:  # a step's receipt, which holds no lock and tries again
+        # A step's receipt holds no lock, and tries again.
+        if change.version == change.read and change.stored_calls:
             return False
-        record = state.record(change._name)
+        record = state.record(change.stored_actor)
         return record is not None and record[0] == change.epoch and record[1] != change.read
 
     for refused in lite.RecordsReply.FromString(reply).refused:
         commit = entry.commits[refused.position]
         # The rules stop at the first reason. Only if that is a version are the other records worth loading.
-        if commit.transaction and any(key_of(one._name) in loaded and differs(one) for one in commit.changes):
-            yield from ((change._name, change.epoch) for change in commit.changes if differs(change))
+        if commit.transaction and any(key_of(one.stored_actor) in loaded and differs(one) for one in commit.changes):
+            yield from ((change.stored_actor, change.epoch) for change in commit.changes if differs(change))
 
 
 def _expected(change: Change, seen: SeenRecords) -> Seen | None:
@@ -134,9 +135,9 @@ def _expected(change: Change, seen: SeenRecords) -> Seen | None:
 
     Rows are counted before the statement. So one with spaces must have been seen: its commit may be under way.
     """
-    if not change.read or (seen.is_plain(change._name) and not change._keys and not change.spaces):
+    if not change.read or (seen.is_plain(change.stored_actor) and not change.stored_keys and not change.spaces):
         return _PLAIN_RECORD
-    record = seen.get(change._name)
+    record = seen.get(change.stored_actor)
     return record if record is not None and record[:2] == (change.epoch, change.read) else None
 
 
@@ -189,15 +190,15 @@ class Excerpt:
         found[_BY_ID[JOURNALS], key_of(entry.journal)] = ()
         changes = [change for commit in entry.commits for change in commit.changes]
         # A claim and a fill keep the state, so they must know it.
-        kept = {*entry.claims, *(one._name for one in changes if one.version == one.read and one._keys)}
+        kept = {*entry.claims, *(one.stored_actor for one in changes if one.version == one.read and one.stored_keys)}
         for commit in entry.commits:
             if commit.transaction:
                 found[_BY_ID[TRANSACTIONS], key_of(commit.transaction)] = ()
         for change in changes:
-            if change._name not in kept:
-                kept.add(change._name)
+            if change.stored_actor not in kept:
+                kept.add(change.stored_actor)
                 if (record := _expected(change, seen)) is not None:
-                    key = key_of(change._name)
+                    key = key_of(change.stored_actor)
                     found[records, key] = [(key, change.epoch, change.read, None, b"", *record[2:])]
 
     def apply(self, entry: Entry, last_number: int) -> tuple[bytes, Writes | None]:

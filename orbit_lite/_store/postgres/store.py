@@ -102,7 +102,7 @@ class PostgresStore:
         self.waits = f"this node has not opened {database} yet"
         self.counted = Counts()
         self.on_recorded: Callable[[], None] | None = None
-        self._is_soon: Callable[[float], bool] = lambda _: True
+        self.is_soon: Callable[[float], bool] = lambda _: True
         #: Learns of actors whose epoch has ended, and whose activation may still answer reads.
         self.on_ended: Callable[[list[str]], object] = lambda _: None
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
@@ -144,7 +144,7 @@ class PostgresStore:
             await self._excerpt_for(version)
             return b""
         entry = read_entry(data)
-        has_calls = any(change._calls for commit in entry.commits for change in commit.changes)
+        has_calls = any(change.stored_calls for commit in entry.commits for change in commit.changes)
         for attempt in range(_ATTEMPTS):
             try:
                 excerpt, reply, writes = await self._decide(entry, has_calls=has_calls, presumes=not attempt)

@@ -20,7 +20,7 @@ def defaults_of(method: Method, given: int) -> dict[str, Any]:
     for place, (name, one) in enumerate(_signature(method.function).parameters.items()):
         if one.default is not one.empty and (place > given or one.kind is one.KEYWORD_ONLY):
             with suppress(OrbitError):
-                form = method._form_of(name, False)
+                form = method.annotation_form(name, False)
                 value = json_copy(one.default if form is None else form.dump(one.default, name), name)
                 if type(again := _load(method, name, value)) is type(one.default) and again == one.default:
                     saved[name] = value
@@ -39,5 +39,5 @@ def call_with(method: Method, arguments: tuple[Any, ...], defaults: dict[str, An
 
 
 def _load(method: Method, name: str, value: Any) -> Any:
-    form, value = method._form_of(name, False), json_copy(value, name)
+    form, value = method.annotation_form(name, False), json_copy(value, name)
     return value if form is None else form.load(value, name)
