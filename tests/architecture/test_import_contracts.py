@@ -125,7 +125,7 @@ SHELLS = {
     "orbit_lite._actors.workflows.execution.claims",
     "orbit_lite._actors.workflows.replay.replay",
     "orbit_lite._actors.workflows.replay.requests",
-    "orbit_lite._actors.runs.rows",
+    "orbit_lite._actors.runs.spaces",
     "orbit_lite._actors.workflows.execution.agenda",
     "orbit_lite._actors.workflows.execution.children",
     "orbit_lite._actors.workflows.control.hosting",

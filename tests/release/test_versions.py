@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import orbit_lite
-from orbit_lite._actors.runs.rows import _VERSION as RUNS
 from orbit_lite._actors.subscriptions.events import _VERSION as EVENTS
+from orbit_lite._actors.subscriptions.events import _VERSION as RUNS
 from orbit_lite._admin.data.lines import _VERSION as EXPORT
 from orbit_lite._backup.archive import _VERSION as ARCHIVE
 from orbit_lite._backup.file import _VERSION as BACKUP

@@ -10,12 +10,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, cast
 
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Ticket
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.table import Table
 from orbit_lite._actors.registry import ActorRegistry, actor
+from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.reading import saved_run
-from orbit_lite._actors.runs.rows import RunRow, RunRows
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.execution.queueing import is_under_way
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
@@ -137,7 +139,7 @@ class Keeper:
 
     async def _is_orphan(self, ticket: Ticket, run: RunRow) -> bool:
         """Return whether it is a claim whose run has halted, as on release 0.3.0. Another grant removes it."""
-        if not run.is_claim:
+        if not run.is_claim or run.parent is None:
             return False
         return not is_under_way(
             await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), run.parent[1])

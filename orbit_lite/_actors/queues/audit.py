@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from orbit_lite._actors.queues.batcher import BATCH
-from orbit_lite._actors.queues.declaring import Ticket, mark_time, queue_of
+from orbit_lite._actors.queues.declaring import mark_time, queue_of
 from orbit_lite._actors.queues.line import AGES, HOLDERS
 from orbit_lite._actors.queues.listing import saved_row
 from orbit_lite._actors.runs.reading import saved_run
@@ -58,8 +58,8 @@ async def _is_any_lost(records: Records, method: Method, marks: dict[int, LaterC
     for number in sorted(marks.keys() - fitting | {first := min(marks)}):
         mark = marks[number]
         run = await saved_run(records, mark.target, json.loads(mark.arguments)[1])
-        ticket = Ticket(*run.ticket) if run and run.ticket else None
-        if ticket is None or not ticket.is_for(queue_of(method), actor_to_text(mark.target)):
+        ticket = run.ticket if run and run.ticket else None
+        if ticket is None or not ticket.is_for(getattr(queue_of(method), "name", None), actor_to_text(mark.target)):
             return True
         if number == first and await saved_row(records, ticket.queue, AGES + ticket.id, HOLDERS + ticket.id) is None:
             return True

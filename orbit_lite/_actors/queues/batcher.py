@@ -9,7 +9,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import Any
 
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Ticket
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
+from orbit_lite._actors.runs.links import Ticket
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference

@@ -7,7 +7,7 @@ from binascii import crc32
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from uuid import UUID
 
 from orbit_lite._values.arguments import json_copy
@@ -64,36 +64,6 @@ def read_rate(rate: str) -> tuple[int, int]:
         if int(count) > 0 and 0 < seconds <= 366 * 86_400:
             return int(count), math.ceil(seconds * 1000)
     raise ConfigurationError(f'the rate {rate!r} must be a number of runs and a period of up to a year, as in "100/1m"')
-
-
-class Ticket(NamedTuple):
-    """One stay of a run in a queue; `RunRow.ticket`.
-
-    id: in hex digits, the time, a serial number and the run's uid; empty while the run cleans up without a slot.
-    lender: the uid of its next ancestor in this queue. In the queue's copy it may be that of a run which awaits it.
-    is_new: the run has never begun.
-    """
-
-    queue: str
-    id: str
-    actor: str
-    run: str
-    key: str
-    priority: int
-    lender: str
-    is_new: bool
-
-    @property
-    def since(self) -> int:
-        return int(self.id[:12], 16)
-
-    @property
-    def uid(self) -> str:
-        return self.id[-16:]
-
-    def is_for(self, queue: Queue | None, actor: str) -> bool:
-        """Return False if a deploy has changed its run's queue, or an operator its actor's name."""
-        return queue is not None and (self.queue, self.actor) == (queue.name, actor)
 
 
 def mark_time(workflow: Method) -> int:

@@ -21,8 +21,9 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, Final
 
-from orbit_lite._actors.queues.declaring import HIGHEST_PRIORITY, Ticket, read_rate
+from orbit_lite._actors.queues.declaring import HIGHEST_PRIORITY, read_rate
 from orbit_lite._actors.queues.table import Table
+from orbit_lite._actors.runs.links import Ticket
 
 SUMMARY: Final = "a"
 AGES: Final = "b"

@@ -10,7 +10,7 @@ from typing import Any, cast
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue
 from orbit_lite._actors.queues.line import AGES, SUMMARY, Summary
 from orbit_lite._actors.runs.reading import latest_rows
-from orbit_lite._actors.runs.rows import QUEUE
+from orbit_lite._actors.runs.spaces import QUEUE
 from orbit_lite.model import AddressableReference, Records
 from orbit_lite.model._rows import ActorPage, GetRows, ScanActors, ScanRows
 

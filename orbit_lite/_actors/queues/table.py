@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite._actors.runs.rows import QUEUE, RunRows
+from orbit_lite._actors.runs.spaces import QUEUE, RunRows
 from orbit_lite._store.keys import after
 
 #: Rows in memory for a group, and groups in memory.
@@ -35,7 +35,7 @@ class Table:
     async def scan(self, group: str, limit: int | None = None) -> AsyncIterator[tuple[str, Any]]:
         """Yield the keys and values of a group."""
         self.flush()
-        async for key, data in self._rows._access(QUEUE).scan(group.encode(), after(group.encode()), limit=limit):
+        async for key, data in self._rows.reader(QUEUE).scan(group.encode(), after(group.encode()), limit=limit):
             yield key[len(group) :].decode(), json.loads(data)
 
     async def _page(self, group: str) -> _Page:
@@ -60,7 +60,7 @@ class Table:
             return page.rows.get(key)
         if group + key in self._written:
             return self._written[group + key]
-        return json.loads(await self._rows._access(QUEUE).get((group + key).encode()) or "null")
+        return json.loads(await self._rows.reader(QUEUE).get((group + key).encode()) or "null")
 
     def put(self, group: str, key: str, value: Any) -> None:
         """Write a row. None deletes it."""
@@ -78,4 +78,4 @@ class Table:
         """Give the changes to the running turn."""
         written, self._written = self._written, {}
         if rows := {key.encode(): None if one is None else json.dumps(one).encode() for key, one in written.items()}:
-            self._rows._write(QUEUE, rows)
+            self._rows.write(QUEUE, rows)

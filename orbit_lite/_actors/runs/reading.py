@@ -14,7 +14,9 @@ from functools import partial
 from typing import Any, cast
 
 from orbit_lite._actors.queries.query import FindRuns
-from orbit_lite._actors.runs.rows import ENDED, KEYS, OPEN, RUNS, STEPS, RunRow, StepRow, key_row, steps_range
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.spaces import KEYS, OPEN, RUNS, STEPS, key_row, steps_range
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite.errors import ClusterError, CommitRefused, ParseError, quote
 from orbit_lite.model import AddressableReference, Records
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text

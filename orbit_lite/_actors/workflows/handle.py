@@ -16,7 +16,7 @@ from orbit_lite._actors.idempotency import call_digest, keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.declaring import place_of, queue_of
 from orbit_lite._actors.raised import read_exception
-from orbit_lite._actors.runs.rows import ENDED
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.transactions.stops import stop_run
 from orbit_lite._actors.turns.declared import Misuse

@@ -27,8 +27,11 @@ from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
-from orbit_lite._actors.queues.declaring import Ticket, queue_of
-from orbit_lite._actors.runs.rows import CANCEL, ENDED, MOST_WAITS, RunRow, RunRows, Signal
+from orbit_lite._actors.queues.declaring import queue_of
+from orbit_lite._actors.runs.links import Parent, Ticket
+from orbit_lite._actors.runs.rows import CANCEL, MAX_WAITS, RunRow, Signal
+from orbit_lite._actors.runs.spaces import RunRows
+from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.turns.writers import Turns, open_runs
 from orbit_lite._actors.workflows.control.stopping import Stops
@@ -64,7 +67,7 @@ from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.control.hosting import Workflows
 
-_View = dict[str, Any]
+_View = Any
 
 #: The name of the scheduled call that empties the inbox after a crash, and the milliseconds until it is due.
 _INBOX, _INBOX_DELAY = "signals of workflows", 1_000
@@ -244,7 +247,7 @@ class Runs:
     def halt(self, run: RunRow) -> None:
         """Save that an open run has paused or ended, as its status says. Nothing else may. `announce` must follow."""
         run.due, run.waits, run.children, run.look = 0, [], [], 0
-        if run.status == "paused":
+        if run.status == RunState.PAUSED:
             self.schedule(f"workflow {run.id}", 0, "resume", run.id)  # see `is_paused_run`
         else:
             run.ended = self.now()
@@ -252,17 +255,17 @@ class Runs:
             if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
                 run.arguments = ""
             self.schedule_run("expire", run.id, run.due)
-        if run.status == "failed":
+        if run.status == RunState.FAILED:
             self.schedule(FAILED_RUN + run.id, FAILED_RUN_DUE, "expire", run.id, run.due)
         if run.has_claims:
             Queueing(self).drop_claims_soon(run)
         self.rows.save(run)
-        tell_parents(self, run, [run.parent, *run.followers])
+        tell_parents(self, run, run.parents)
 
     def note_cancellation(self, run: RunRow, how: str) -> None:
         """Put into a run's row that it ends without a result. how: completes "run 1 was"."""
         reason = f"run {quote(run.id)!r} was {how}"
-        run.status, run.raised = "cancelled", ""
+        run.status, run.raised = RunState.CANCELLED, ""
         run.problem = InvocationFailed.of(run.method, self.cell.actor_type.name, reason).message
 
     # ------------------------------------------------------------ starting and waking
@@ -272,7 +275,7 @@ class Runs:
         method: str,
         id: str | None,
         arguments: str,
-        parent: list[str] | None = None,
+        parent: Parent | None = None,
         *,
         key: str = "",
         place: Any = None,
@@ -297,7 +300,7 @@ class Runs:
         now = self.now()
         uid = short_digest(actor_to_text(reference), id, activation.new_name(), now)
         text = render_arguments(values) if "\n" in arguments else arguments
-        run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent or [], launcher=launcher)
+        run = RunRow(id or uid, method, uid[:16], text, created=now, began=now, parent=parent, launcher=launcher)
         run.key = key
         run.within = place.get("within", "") if parent and place else ""
         run.stamps = [BLANK if parent and stamp == INPUT else stamp for stamp in called.stamps(values)]
@@ -318,16 +321,16 @@ class Runs:
             self.wake(id)
         elif (run := await self.rows.run(id)) is None:
             self.record(FAILED_RUN + id)  # its actor was deleted
-        elif run.status == "paused" or (run.is_claim and run.status != "queued"):
+        elif run.status == RunState.PAUSED or (run.is_claim and run.status != RunState.QUEUED):
             pass
-        elif run.status == "queued":
+        elif run.status == RunState.QUEUED:
             await Queueing(self).look(run)
         elif run.status not in ENDED:
-            self.wake(id, was_lost=was_lost and run.status == "running")
+            self.wake(id, was_lost=was_lost and run.status == RunState.RUNNING)
         elif run.due > self.now() + _INBOX_DELAY or not await self.rows.purge(run):
             self.schedule_run("expire", id, run.due)
         else:
-            if run.status == "failed":
+            if run.status == RunState.FAILED:
                 self.record(FAILED_RUN + run.id)
             if isinstance(self.turns.state.value, NoState) and await self.rows.is_all_gone():
                 del self.cell.instance.state
@@ -388,7 +391,7 @@ class Runs:
                     self.wake(id)
                 self.executions[id].poke(name)
             elif (run := await self.rows.run(id)) is not None and _is_woken(run, name, self.workflows.deploy):
-                if len(self.executions) < _MOST_WOKEN or run.status == "paused":
+                if len(self.executions) < _MOST_WOKEN or run.status == RunState.PAUSED:
                     self.wake(id)
                 else:
                     self.schedule_run("wake", id, self.now())
@@ -420,9 +423,9 @@ class Runs:
             release(end, run.view() if is_durable else None)
         self.workflows.observer.run_changed(self.cell.reference, run)
         if run.ticket and is_durable:
-            self.workflows.courier.tell("end", Ticket(*run.ticket))
+            self.workflows.courier.tell("end", run.ticket)
         elif run.ticket:
-            Queueing(self).report(Ticket(*run.ticket))
+            Queueing(self).report(run.ticket)
 
     def release_waiters(self) -> None:
         """Have the callers that wait ask again."""
@@ -475,8 +478,10 @@ def of_method(run: RunRow, method: str | None) -> RunRow:
 
 
 def _is_woken(run: RunRow, signal: str, deploy: str) -> bool:
-    if run.status == "paused":
+    if run.status == RunState.PAUSED:
         return signal == CANCEL
-    if run.status == "waiting" and run.deploy != deploy:  # today's code may wait for other signals
+    if run.status == RunState.WAITING and run.deploy != deploy:  # today's code may wait for other signals
         return True
-    return run.status == "running" or signal.startswith("\0") or signal in run.waits or len(run.waits) >= MOST_WAITS
+    return (
+        run.status == RunState.RUNNING or signal.startswith("\0") or signal in run.waits or len(run.waits) >= MAX_WAITS
+    )

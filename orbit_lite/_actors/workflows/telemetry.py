@@ -13,7 +13,8 @@ from contextlib import AbstractContextManager, contextmanager
 from hashlib import sha256
 from typing import Any
 
-from orbit_lite._actors.runs.rows import ENDED, RunRow
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite.model import AddressableReference
 from orbit_lite.telemetry import tracing
 from orbit_lite.telemetry.metrics import CallStats, Sample

@@ -8,7 +8,9 @@ from typing import Any, Final, cast
 
 from orbit_lite._actors.collections.discovery import Declarable
 from orbit_lite._actors.registry import ActorType
-from orbit_lite._actors.runs.rows import ENDED, INBOX, RUNS, SIGNALS, STEPS, RunRow, Signal, StepRow
+from orbit_lite._actors.runs.rows import RunRow, Signal, StepRow
+from orbit_lite._actors.runs.spaces import INBOX, RUNS, SIGNALS, STEPS
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.scheduled.schedule import without_key
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in

@@ -14,10 +14,12 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
+from orbit_lite._actors.runs.links import ChildRun, Parent
 from orbit_lite._actors.runs.reading import latest_rows
-from orbit_lite._actors.runs.rows import RUNS, STEPS, RunRow, StepRow
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.spaces import RUNS, STEPS
 from orbit_lite._actors.state import UNFINISHED
 from orbit_lite._admin.data.editor import Edit, Editor, Session
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
@@ -57,6 +59,9 @@ class _Moving:
     first: Change
     spaces: dict[str, SpaceChange] = field(default_factory=dict)
     copied: int | None = None
+
+
+_Relative = TypeVar("_Relative", Parent, ChildRun)
 
 
 class Rename:
@@ -203,10 +208,21 @@ class Rename:
         if data is None:
             return None
         row = RunRow.read(data) if space == RUNS else StepRow.read(data)
-        relatives = [row.parent, *row.followers, *row.children] if isinstance(row, RunRow) else [row.child]
-        for one in (stale := [one for one in relatives if one and one[0].startswith(f"{self._old}:")]):
-            one[0] = self._renamed_text(one[0])
-        return row.to_bytes() if stale else None
+        if isinstance(row, RunRow):
+            renamed: RunRow | StepRow = replace(
+                row,
+                parent=row.parent and self._renamed_relative(row.parent),
+                followers=[self._renamed_relative(follower) for follower in row.followers],
+                children=[self._renamed_relative(child) for child in row.children],
+            )
+        else:
+            renamed = replace(row, child=row.child and self._renamed_relative(row.child))
+        return None if renamed == row else renamed.to_bytes()
+
+    def _renamed_relative(self, relative: _Relative) -> _Relative:
+        if not relative.actor.startswith(f"{self._old}:"):
+            return relative
+        return relative._replace(actor=self._renamed_text(relative.actor))
 
     def _renamed_text(self, actor: str) -> str:
         return actor_to_text(self._renamed(actor_from_text(actor)))

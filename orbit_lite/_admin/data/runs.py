@@ -13,7 +13,9 @@ from orbit_lite._actors.queries.query import FindRuns
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
 from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.runs.reading import find_runs, latest_rows, saved_run
-from orbit_lite._actors.runs.rows import ENDED, STEPS, RunRow, StepRow, steps_range
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.spaces import STEPS, steps_range
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.transactions.stops import stop_run
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._part import Part

@@ -23,7 +23,7 @@ from math import inf
 from typing import Any
 from unittest.mock import patch
 
-from orbit_lite._actors.runs.rows import ENDED
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._store.entry import read_entry
 from orbit_lite._store.machine import ACTORS
 from orbit_lite.model import AddressableReference, NodeId

@@ -8,7 +8,7 @@ from orbit_lite._actors.runs.rows import Signal
 
 @dataclass
 class Later(Signal):
-    _added = ("sender",)
+    ADDED = ("sender",)
 
     sender: str = ""
 

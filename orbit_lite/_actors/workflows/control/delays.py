@@ -6,10 +6,10 @@ from binascii import crc32
 from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
+from orbit_lite._actors.runs.links import CLAIM
 from orbit_lite._actors.runs.reading import saved_run, saved_steps
-from orbit_lite._actors.runs.rows import CLAIM, ENDED
+from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.transactions.deadlocks import LONGEST_TRAIL, RUN
-from orbit_lite._actors.workflows.execution.children import ChildRun
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model import Records, Trail, Wait
 
@@ -34,21 +34,21 @@ async def is_delayed(around: Surroundings, id: str, trail: Trail, is_news_late: 
             return True
     if (is_news_late and not attempts) or (run := await saved_run(records, actor, id)) is None:
         return True
-    if run.status == "paused":
+    if run.status == RunState.PAUSED:
         return False
-    if run.status == "running" and not attempts:  # it runs elsewhere, or waits for its actor
+    if run.status == RunState.RUNNING and not attempts:  # it runs elsewhere, or waits for its actor
         home = await around.ownership.homes.resolve_addressable(actor)
         return home == around.node_id or bool(search.others and await search.others.follow(home, RUN + id, trail))
-    if run.status in ("queued", *ENDED) or (run.status == "waiting" and 0 < run.due < records.now()):
+    if run.status in ("queued", *ENDED) or (run.status == RunState.WAITING and 0 < run.due < records.now()):
         return True
-    if any(ChildRun(*child).method.endswith(CLAIM) for child in run.children):
+    if any(child.method.endswith(CLAIM) for child in run.children):
         return True  # a call waits in a queue
     children = []
     async for row in saved_steps(records, actor, run):
         if row.status == "retrying" and row.problem.startswith(OverloadedError.__name__):
             return True  # it waits on disk
         if row.status == "started" and row.child:
-            children.append(ChildRun(*row.child))
+            children.append(row.child)
     del children[_CHILDREN:-_CHILDREN]
     for child in reversed(children):
         if (found := await saved_run(records, child.reference, child.id, child.key)) is None:

@@ -18,7 +18,7 @@ from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.batcher import Courier
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.runs.reading import saved_run
-from orbit_lite._actors.runs.rows import ENDED
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.control.operations import Operations
 from orbit_lite._actors.workflows.control.stopping import Stop

@@ -8,9 +8,10 @@ from typing import Any, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
-from orbit_lite._actors.queues.declaring import Ticket
+from orbit_lite._actors.runs.links import Parent, Ticket
 from orbit_lite._actors.runs.reading import saved_run
-from orbit_lite._actors.runs.rows import ENDED, RunRow
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.transactions.stops import STOPPED
 from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._actors.turns.writers import open_runs
@@ -18,7 +19,7 @@ from orbit_lite._actors.workflows.control.schedules import take_proposal
 from orbit_lite._actors.workflows.control.steering import Steering
 from orbit_lite._actors.workflows.control.stopping import Stop
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.execution.children import ChildRun, look_at, stop_children
+from orbit_lite._actors.workflows.execution.children import look_at, stop_children
 from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.handle import run_id, start_id
 from orbit_lite._actors.workflows.service import Runs, of_method
@@ -36,7 +37,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import Attempt, Json
 
-_View = dict[str, Any]
+_View = Any
 
 
 class Operations:
@@ -55,7 +56,7 @@ class Operations:
             _check_launcher(found, caller)
         if asked.operation == "status":
             return await self._status(self._expect(found, id, method))
-        view = {} if asked.child else self._expect(found, id, method).view()
+        view: Any = {} if asked.child else self._expect(found, id, method).view()
         await runs.stops.save(stop := asked._replace(id=id, came=asked.came or runs.arrival(call)))
         return runs.stops.spread(call, stop, view)
 
@@ -101,7 +102,7 @@ class Operations:
         if run.status == "running" and (execution := runs.executions.get(run.id)) is not None:
             run.problem = next(filter(None, (one.problem for one in [*execution.under_way])), run.problem)
         elif run.waits_for_children and not run.problem.startswith("the step"):
-            findings = await look_at(runs, [ChildRun(*child) for child in run.children])
+            findings = await look_at(runs, run.children)
             run.problem = next((one.problem for one in findings if one.problem), "")
         if run.id in runs.stops.pending and run.status not in ENDED:
             run.problem = f"it stops once its actor is free; {run.problem}".removesuffix("; ")
@@ -132,10 +133,10 @@ class Operations:
                 await Steering(runs).hear_of_child(id, name, view)
             case "child", str(method), str(id), _, list(parent), True | "terminate" as how, *times:
                 stop = Stop(id, "cancel" if how is True else how, came=min([runs.arrival(call), *times]))
-                await Steering(runs).stop_child(id, stop.operation, method, parent, came=stop.came)
+                await Steering(runs).stop_child(id, stop.operation, method, Parent(*parent), came=stop.came)
                 return runs.stops.spread(call, stop, {})
             case "child", str(method), str(id), str(text), list(parent), False | "retry" | "force" as how, *more:
-                await Steering(runs).start_child(method, id, text, parent, *more, retry=how or "")
+                await Steering(runs).start_child(method, id, text, Parent(*parent), *more, retry=how or "")
             case "children", str(id), str(how), int(first):
                 if (found := await runs.rows.run(id)) is not None:
                     await stop_children(runs, found, how, first)

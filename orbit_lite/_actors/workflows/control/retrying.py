@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from orbit_lite._actors.runs.reading import saved_run, saved_steps
-from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.workflows.execution.children import ChildRun
+from orbit_lite._actors.runs.rows import Retry, RunRow, StepRow
+from orbit_lite._actors.runs.states import StepState
 from orbit_lite._actors.workflows.replay.history import LIMIT
 from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._actors.workflows.replay.requests import result_text
@@ -104,7 +104,7 @@ async def rows_for_retry(records: Records, run: RunRow, history: Sequence[StepRo
     if doubt and not force:
         problem = f"run {quote(run.id)!r} {doubt}. To retry it anyway, give force=True or --force"
         raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
-    for child in (ChildRun(*row.child) for row, _ in changes if row.child and not force):
+    for child in (row.child for row, _ in changes if row.child and not force):
         if (its := await saved_run(records, child.reference, child.id, child.key)) is None:
             problem = f"{child} is gone. To start it anew, give force=True or --force"
             raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
@@ -122,9 +122,11 @@ def _asked(row: StepRow) -> int:
 
 def reopen(row: StepRow, now: int, how: str) -> StepRow:
     """Return the row of a request that begins anew, with all its retries or the whole of its time limit."""
-    new = replace(row, status="started", error="", problem="", is_applied=False, attempts=0)
+    new = replace(row, status=StepState.STARTED, error="", problem="", is_applied=False, attempts=0)
     if row.is_work:
-        return replace(new, due=0, spent=row.spent + row.attempts + 1, retry=how if row.kind == "child" else "")
+        return replace(
+            new, due=0, spent=row.spent + row.attempts + 1, retry=Retry(how) if row.kind == "child" else None
+        )
     if (row.target == LIMIT or row.kind == "wait" or not row.branch) and (row.hint or row.due):
         new.due = now + int(row.hint or row.due - row.began)
     return new

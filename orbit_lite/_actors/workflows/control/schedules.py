@@ -3,7 +3,7 @@
 import logging
 from typing import Any
 
-from orbit_lite._actors.runs.rows import ENDED
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.workflows.service import Runs
 from orbit_lite.model.records import SCHEDULE_DUE
 

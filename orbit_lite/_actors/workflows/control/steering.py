@@ -7,8 +7,9 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from orbit_lite._actors.queues.declaring import Ticket
-from orbit_lite._actors.runs.rows import CANCEL, ENDED, RunRow, StepRow
+from orbit_lite._actors.runs.links import Parent
+from orbit_lite._actors.runs.rows import CANCEL, RunRow, StepRow
+from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.workflows.control.retrying import (
     RowChange,
     locate_failure,
@@ -56,7 +57,7 @@ class Steering:
     async def steer(self, operation: str, run: RunRow, *, came: int, is_repeat: bool = False) -> None:
         """is_repeat: it is the same request. Only a second one ends a paused run without its `finally` blocks."""
         if operation in ("retry", "force"):
-            if run.status != "failed":
+            if run.status != RunState.FAILED:
                 problem = f"run {quote(run.id)!r} is {run.status}, and only a failed one can be retried"
                 raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
             await self._retry(run, force=operation == "force")
@@ -64,26 +65,26 @@ class Steering:
             await self._terminate(run)
         elif run.status in ENDED:
             pass
-        elif run.status == "queued" and operation == "resume":
+        elif run.status == RunState.QUEUED and operation == "resume":
             await Queueing(self._runs).look(run)
-        elif run.status == "queued" and run.ticket and Ticket(*run.ticket).is_new:
+        elif run.status == RunState.QUEUED and run.ticket and run.ticket.is_new:
             self._runs.note_cancellation(run, "cancelled before it began")
             self._runs.halt(run)
             self._runs.announce(run, is_durable=False)
         elif operation == "resume":
-            signal = RESUME if run.status == "waiting" else LOOK
+            signal = RESUME if run.status == RunState.WAITING else LOOK
             if run.id not in self._runs.executions:
-                tell_parents(self._runs, run, [run.parent, *run.followers] if run.problem else [])
-                was_paused = run.status == "paused"
+                tell_parents(self._runs, run, run.parents if run.problem else [])
+                was_paused = run.status == RunState.PAUSED
                 if was_paused:
                     await self._lift_pause(run)
-                run.status, run.problem, run.losses = "running", "", 0
+                run.status, run.problem, run.losses = RunState.RUNNING, "", 0
                 if was_paused:
                     await Queueing(self._runs).enter(run)
                 self._runs.rows.save(run)
-            if run.status != "queued":
+            if run.status != RunState.QUEUED:
                 self._runs.wake(run.id, signal=signal)
-        elif not (is_repeat and run.status == "paused" and await self._runs.rows.first_signal(run, CANCEL)):
+        elif not (is_repeat and run.status == RunState.PAUSED and await self._runs.rows.first_signal(run, CANCEL)):
             if run.ticket and run.status in ("queued", "paused"):
                 Queueing(self._runs).leave(run)
             await self._runs.rows.cancel(run, came)
@@ -105,7 +106,7 @@ class Steering:
         """Raise InvocationFailed if the code would fail again with the changed rows, without running any step."""
         replacements = {old.number: new for old, new in changes}
         rows = [replacements.get(row.number, row) for row in history]
-        retried = replace(run, status="running", retried=self._runs.now())
+        retried = replace(run, status=RunState.RUNNING, retried=self._runs.now())
         try:
             replay = await replayed(partial(new_replay, self._runs, retried, list(filter(None, rows))))
         except OrbitError:  # the run will pause, and say why
@@ -117,7 +118,7 @@ class Steering:
         if run.due <= self._runs.now() + _LAST_MOMENT:  # some of its steps may be gone
             raise RunNotFound(f"run {quote(run.id)!r} has expired")
         history, replay = await self._runs.rows.steps(run), None
-        if run.status == "failed" and (not run.failed_at or any(row.status == "failed" for row in history)):
+        if run.status == RunState.FAILED and (not run.failed_at or any(row.status == "failed" for row in history)):
             with suppress(OrbitError):  # the run will pause, and say why
                 replay = new_replay(self._runs, run, history, Findings())
         if replay is not None:
@@ -125,18 +126,18 @@ class Steering:
                 await catch_up(replay)
                 locate_failure(run, history, replay)
         changes = await rows_for_retry(self._runs.turns.records, run, history, force=force)
-        if run.status == "failed":
+        if run.status == RunState.FAILED:
             await self._check_retry(run, history, changes)
         for old, new in changes:
             if new is None:
                 self._runs.rows.drop_step(run, old)
             else:
                 self._runs.rows.save_step(run, new, None)
-        while run.status == "cancelled" and (cancel := await self._runs.rows.first_signal(run, CANCEL)):
+        while run.status == RunState.CANCELLED and (cancel := await self._runs.rows.first_signal(run, CANCEL)):
             self._runs.rows.take_signal(cancel[0])
         if (terminated := self._runs.executions.pop(run.id, None)) is not None:
             terminated.stop()
-        run.status, run.problem, run.raised, run.retried = "running", "", "", self._runs.now()
+        run.status, run.problem, run.raised, run.retried = RunState.RUNNING, "", "", self._runs.now()
         run.ended = run.due = run.losses = run.failed_at = 0
         is_queued = await Queueing(self._runs).enter(run)
         self._runs.rows.add(run)
@@ -146,7 +147,7 @@ class Steering:
 
     async def _terminate(self, run: RunRow) -> None:
         how = "terminated" + await stop_children(self._runs, run, "terminate")
-        if run.status == "failed":
+        if run.status == RunState.FAILED:
             self._runs.record(FAILED_RUN + run.id)
             self._runs.rows.add(run)
             how += f" after it had failed: {run.problem}"
@@ -159,7 +160,7 @@ class Steering:
         self._runs.halt(run)
         self._runs.announce(run, is_durable=False)
 
-    async def start_child(self, method: str, id: str, text: str, parent: list[str], *more: Any, retry: str) -> None:
+    async def start_child(self, method: str, id: str, text: str, parent: Parent, *more: Any, retry: str) -> None:
         """Start or retry a child, and see that its parent hears of its end. more: see `ChildRun.call`."""
         key, place, *_ = *more, "", ""
         await self._runs.stops.load(id)
@@ -168,12 +169,12 @@ class Steering:
             if retry and run.status in ("failed", "cancelled"):
                 run.arguments = run.arguments or text
                 await self._retry(run, force=retry == "force")
-            elif retry and run.status != "completed" and await self._runs.rows.is_cancelled(run):
+            elif retry and run.status != RunState.COMPLETED and await self._runs.rows.is_cancelled(run):
                 raise InvocationFailed.because("it is still cleaning up after its cancellation")
         except InvocationFailed as error:
             if error.code is not Status.FAILED_PRECONDITION:  # a deploy may mend it
                 raise
-            run = RunRow(id, method, "", "", "failed", problem=error.message)
+            run = RunRow(id, method, "", "", RunState.FAILED, problem=error.message)
         if run.status in ENDED:
             tell_parents(self._runs, run, [parent])
         elif parent not in (run.parent, *run.followers):
@@ -184,7 +185,7 @@ class Steering:
                     row.followers = [*row.followers, parent][:_MOST_FOLLOWERS]
             self._runs.rows.save(run)
 
-    async def stop_child(self, id: str, operation: str, method: str, parent: list[str], *, came: int) -> None:
+    async def stop_child(self, id: str, operation: str, method: str, parent: Parent, *, came: int) -> None:
         """Cancel or terminate a child."""
         if (run := await self._runs.rows.run(id)) is None:  # its start may still be on its way
             now = self._runs.now()

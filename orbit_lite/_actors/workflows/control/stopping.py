@@ -16,10 +16,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.runs.links import Parent
 from orbit_lite._actors.runs.reading import saved_run, saved_steps
-from orbit_lite._actors.runs.rows import CANCEL, ENDED, RunRow, StepRow
+from orbit_lite._actors.runs.rows import CANCEL, RunRow, StepRow
+from orbit_lite._actors.runs.states import ENDED, RunState, StepKind
 from orbit_lite._actors.workflows.control.steering import Steering
-from orbit_lite._actors.workflows.execution.children import ChildRun
+from orbit_lite._actors.workflows.execution.children import child_call
 from orbit_lite._actors.workflows.execution.execution import new_replay
 from orbit_lite._actors.workflows.replay.proof import replayed
 from orbit_lite._values.arguments import render_arguments
@@ -88,7 +90,7 @@ class Stops:
             await runs.saved()  # which may delete it
             for one in await read():
                 stop, run = Stop(*json.loads(one.call.arguments)[1:]), await runs.rows.run(id)
-                if stop.passed and stop.operation == "cancel" and run is not None and run.status == "running":
+                if stop.passed and stop.operation == "cancel" and run is not None and run.status == RunState.RUNNING:
                     self.inherited[id] = stop
                 else:
                     self.apply_soon(stop)
@@ -100,7 +102,9 @@ class Stops:
 
         async def apply(latest: Stop, _: object) -> None:
             if latest.child:
-                await Steering(runs).stop_child(id, latest.operation, *latest.child, came=latest.came)
+                await Steering(runs).stop_child(
+                    id, latest.operation, latest.child[0], Parent(*latest.child[1]), came=latest.came
+                )
             elif (run := await runs.rows.run(id)) is not None:
                 await Steering(runs).steer(latest.operation, run, came=latest.came, is_repeat=latest.is_repeat)
             if self.pending[id] is latest:
@@ -126,7 +130,7 @@ class Stops:
         if is_first and not runs.is_closed:
             Context().run(runs.tasks.spawn, work(), f"stop a run of {runs.cell.reference}")
 
-    def spread(self, call: ActorCall, stop: Stop, view: dict[str, Any]) -> dict[str, Any]:
+    def spread(self, call: ActorCall, stop: Stop, view: Any) -> Any:
         """Let a call wait, after its turn, until a stop has reached all descendants."""
         runs, id, operation, came = self._runs, stop.id, stop.operation, self.pending.get(stop.id, stop).came
         if operation not in ("cancel", "terminate") or call.transaction is not None or delivery_of(call.id):
@@ -163,7 +167,7 @@ class Stops:
         came = next((row.came for row in rows if row.kind == "cancel"), came * runs.workflows.has_receipts())
         ended = {row.number for row in rows if not row.is_outcome and (row.child or row.kind == "step")}
         if ended and operation == "cancel" and run.status not in ENDED:
-            if is_seen and run.status != "paused" and (execution is not None or run.status != "running"):
+            if is_seen and run.status != RunState.PAUSED and (execution is not None or run.status != RunState.RUNNING):
                 ended = {row.number for row in rows if row.status == "cancelled"}
             else:
                 ended -= await self._spared(run, rows, came)
@@ -173,18 +177,18 @@ class Stops:
         async def work() -> None:
             while children:
                 child = children.pop()
-                call = child.call(runs, run, operation, came=came)
+                call = child_call(child, runs, run, operation, came=came)
                 with suppress(AddressableNotFound, InvocationFailed):  # it cannot run, and its scheduled call stays
                     while (await runs.system.invoke(child.reference, WORKFLOW, call) or {}).get("is_spreading"):
                         pass
 
-        children = [ChildRun(*row.child) for row in rows if row.child and row.number in ended]
+        children = [row.child for row in rows if row.child and row.number in ended]
         return not any(await asyncio.gather(*(work() for _ in children[:_AT_ONCE]), return_exceptions=True))
 
     async def _spared(self, run: RunRow, rows: list[StepRow], came: int) -> set[int]:
         """Return the numbers of the rows that the code still waits for once it is cancelled, as under a shield."""
         if (cancel := next((row for row in rows if row.kind == "cancel"), None)) is None:
-            cancel = StepRow("cancel", "cancel", 1, rows[-1].number + 1, at=self._runs.now(), came=came)
+            cancel = StepRow(StepKind.CANCEL, "cancel", 1, rows[-1].number + 1, at=self._runs.now(), came=came)
             cancel.by_structure = self._runs.workflows.is_upgraded()
             rows = [*rows, cancel]
         with suppress(OrbitError), closing(await replayed(partial(new_replay, self._runs, run, rows))) as copy:

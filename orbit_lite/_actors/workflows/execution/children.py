@@ -12,11 +12,13 @@ import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from orbit_lite._actors.runs.links import CLAIM, ChildRun, Parent
 from orbit_lite._actors.runs.reading import saved_run
-from orbit_lite._actors.runs.rows import CHILD, CLAIM, ENDED, RunRow, Signal
+from orbit_lite._actors.runs.rows import CHILD, RunRow, Signal
+from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite.errors import quote
-from orbit_lite.model import AddressableReference, Json, RecordedCall
+from orbit_lite.model import Json, RecordedCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
 
@@ -32,45 +34,27 @@ _IN_A_TURN = 1_000
 _STALE = 300_000
 
 
-class ChildRun(NamedTuple):
-    """`StepRow.child`. signal: the name under which its end comes. key: the `keyed_id` of its start, if any."""
-
-    actor: str
-    method: str
-    id: str
-    signal: str
-    key: str
-    place: Any = None  # see `place_of`, and `RunRow.within`
-
-    def __str__(self) -> str:
-        if self.method.endswith(CLAIM):
-            return f"the call of `{self.method.removesuffix(CLAIM)}`"
-        return f"the child run {quote(self.id, 100)!r} of {quote(str(self.reference))}.{self.method}"
-
-    @property
-    def reference(self) -> AddressableReference:
-        return actor_from_text(self.actor)
-
-    @property
-    def call_name(self) -> str:
-        return f"child {self.id[-32:]}"
-
-    def call(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]", came: int = 0) -> list[Json]:
-        """Return the arguments of WORKFLOW for "start", "cancel", "terminate", "retry" or "force". came: see `Stop`."""
-        origin: Json = [actor_to_text(runs.cell.reference), parent.id, self.signal]
-        how = {"start": False, "cancel": True}.get(operation, operation)  # as release 0.2.0 reads them
-        more = [self.key, self.place] if self.place else [self.key] if self.key else []
-        if how in (True, "terminate"):
-            more = [came] if came and runs.workflows.has_receipts() else []
-        return ["child", self.method, self.id, arguments, origin, how, *more]
-
-    def send(self, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]", came: int = 0) -> None:
-        """Schedule that call, in a turn."""
-        call = self.call(runs, parent, operation, arguments, came)
-        runs.schedule(self.call_name, runs.now(), *call, to=self.reference)
+def child_call(  # noqa: PLR0917
+    child: ChildRun, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]", came: int = 0
+) -> list[Json]:
+    """Return the arguments of WORKFLOW for "start", "cancel", "terminate", "retry" or "force". came: see `Stop`."""
+    origin: Json = [actor_to_text(runs.cell.reference), parent.id, child.signal]
+    how = {"start": False, "cancel": True}.get(operation, str(operation))  # as release 0.2.0 reads them
+    more: list[Any] = [child.key, child.placement] if child.placement else [child.key] if child.key else []
+    if how in (True, "terminate"):
+        more = [came] if came and runs.workflows.has_receipts() else []
+    return ["child", child.method, child.id, arguments, origin, how, *more]
 
 
-def tell_parents(runs: Runs, run: RunRow, parents: Sequence[list[str]]) -> None:
+def send_child(  # noqa: PLR0917
+    child: ChildRun, runs: Runs, parent: RunRow, operation: str, arguments: str = "[]", came: int = 0
+) -> None:
+    """Schedule that call, in a turn."""
+    call = child_call(child, runs, parent, operation, arguments, came)
+    runs.schedule(child.call_name, runs.now(), *call, to=child.reference)
+
+
+def tell_parents(runs: Runs, run: RunRow, parents: Sequence[Parent]) -> None:
     """Send the end of a child, or have its parents see why it does not end, in a turn."""
     for actor, id, signal in filter(None, parents):
         news = (signal, run.view()) if run.status in ENDED else (LOOK, None)
@@ -78,7 +62,7 @@ def tell_parents(runs: Runs, run: RunRow, parents: Sequence[list[str]]) -> None:
         runs.schedule(name, runs.now(), "signal", id, *news, to=actor_from_text(actor))
 
 
-def end_signal(name: str, parent: str, view: dict[str, Any]) -> Signal:
+def end_signal(name: str, parent: str, view: Any) -> Signal:
     """Return the signal of a child's end. A result that would not fit as a JSON string follows the view as it is."""
     if len(text := json.dumps(view)) > LARGEST_RUN_VALUE + 90_000:
         text = json.dumps(view | {"result": ""}) + view["result"]
@@ -123,7 +107,7 @@ async def look_at(runs: Runs, children: Sequence[ChildRun]) -> list[Finding]:
             found = Finding(f"{child} was deleted, has expired, or was lost in a restore: {advice}", is_gone=True)
         elif run.status in ENDED:
             found = Finding(end=run)
-        elif run.status == "queued":
+        elif run.status == RunState.QUEUED:
             problem = await Queueing(runs).problem(run)
             found = Finding(problem and f"{child} is queued: {problem}")
         else:
@@ -137,7 +121,7 @@ async def stop_children(runs: Runs, run: RunRow, operation: str, first: int = 0)
     rows = [row for row in await runs.rows.steps(run) if row.kind == "child" and not row.is_outcome]
     for row in rows[first : first + _IN_A_TURN]:
         if row.child:
-            ChildRun(*row.child).send(runs, run, operation)
+            send_child(row.child, runs, run, operation)
     if len(rows) > first + _IN_A_TURN:
         runs.schedule(f"children of {run.uid}", runs.now(), "children", run.id, operation, first + _IN_A_TURN)
     unknown = ", ".join(repr(row.name) for row in rows if not row.child and row.status == "started")

@@ -14,8 +14,8 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from orbit_lite._actors.queues.batcher import BATCH
-from orbit_lite._actors.runs.rows import CLAIM, RunRow
-from orbit_lite._actors.workflows.execution.children import ChildRun
+from orbit_lite._actors.runs.links import CLAIM, ChildRun, Parent
+from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.replay.queued_calls import call_around
 from orbit_lite.model._actor_text import actor_to_text
@@ -113,7 +113,7 @@ class Claims:
         ledger = self._ledger
         claim_id = ledger.claim_id(call)
         claim = RunRow(claim_id, call.name + CLAIM, claim_id[-16:], "", created=ledger.activation.now())
-        claim.parent = [actor_to_text(ledger.activation.cell.reference), ledger.run.id, ledger.signal_of(call)]
+        claim.parent = Parent(actor_to_text(ledger.activation.cell.reference), ledger.run.id, ledger.signal_of(call))
         outer = call_around(call)
         if outer is not None:
             claim.within = ledger.claim_id(outer)

@@ -7,7 +7,8 @@ from collections.abc import Callable
 from functools import partial
 
 from orbit_lite._actors.calls.failures import method_failed
-from orbit_lite._actors.runs.rows import CANCEL, ENDED
+from orbit_lite._actors.runs.rows import CANCEL
+from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.workflows.execution.children import stop_children
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
@@ -49,7 +50,7 @@ async def pause(ledger: Ledger, problem: str, leave: Callable[[], None], *, was_
     run, activation = ledger.run, ledger.activation
 
     async def save(_: object) -> None:
-        run.status, run.problem = "paused", quote(problem, 1000)
+        run.status, run.problem = RunState.PAUSED, quote(problem, 1000)
         is_asked = await activation.rows.first_signal(run, CANCEL) is not None
         if is_asked and (was_paused or all(row.kind != "cancel" for row in await activation.rows.steps(run))):
             remark = await stop_children(activation, run, "cancel")
@@ -95,7 +96,7 @@ def _note_outcome(ledger: Ledger) -> None:
     error = replay.flaw or replay.main.exception()
     if error is None:
         try:
-            run.status, run.result, run.problem = "completed", result_text(replay), ""
+            run.status, run.result, run.problem = RunState.COMPLETED, result_text(replay), ""
             run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
             return
         except OrbitError as unsaved:
@@ -103,7 +104,7 @@ def _note_outcome(ledger: Ledger) -> None:
     replay.onsets.mark(run, error, replay.history.position)
     replay.reveal_causes()
     failed = method_failed(cell.actor_type, cell.reference, run.method, error)
-    run.status, run.problem, run.raised = "failed", quote(failed.message, 2000), failed.raised
+    run.status, run.problem, run.raised = RunState.FAILED, quote(failed.message, 2000), failed.raised
 
 
 def write_end(ledger: Ledger, leave: Callable[[], None]) -> None:

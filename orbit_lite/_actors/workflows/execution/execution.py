@@ -16,7 +16,8 @@ from heapq import heappop
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import RUNNING, ActorCall
-from orbit_lite._actors.runs.rows import CANCEL, ENDED, RunRow, StepRow
+from orbit_lite._actors.runs.rows import CANCEL, RunRow, StepRow
+from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.ahead import commit_with, may_extend
 from orbit_lite._actors.workflows.execution.attempts import StepAttempt
@@ -242,7 +243,11 @@ class Execution:
             self._leave()
             return False
         history = [] if self._is_new else await rows.steps(run)
-        if run.status == "running" and not self._is_new and (left := await self.activation.receipts.left_by(run)):
+        if (
+            run.status == RunState.RUNNING
+            and not self._is_new
+            and (left := await self.activation.receipts.left_by(run))
+        ):
             earlier = {(row.kind, row.name, row.count): row for row in history}
             for row in left[:_RECEIPTS]:
                 rows.save_step(run, row, earlier.get((row.kind, row.name, row.count)))
@@ -250,7 +255,7 @@ class Execution:
             return True
         if not self._is_new:
             await self.activation.stops.load(run.id)
-        may_have_lost = run.ticket and run.status != "paused" and not self._is_new
+        may_have_lost = run.ticket and run.status != RunState.PAUSED and not self._is_new
         if may_have_lost and await Queueing(self.activation).requeue_if_lost(run):
             self._leave()
             return False
@@ -264,7 +269,7 @@ class Execution:
     def _take_up(self, run: RunRow, history: Sequence[StepRow]) -> None:
         self.run = self.ledger.run = run
         self._history, self._waiting.trouble = history, run.problem if run.children else ""
-        self._was_paused, self.is_parked = run.status == "paused", run.status != "running"
+        self._was_paused, self.is_parked = run.status == RunState.PAUSED, run.status != RunState.RUNNING
         self.ledger.next = history[-1].number + 1 if history else run.first
 
     async def _play(self, history: Sequence[StepRow]) -> None:
@@ -277,7 +282,7 @@ class Execution:
             await pause(self.ledger, error.message, self._leave, was_paused=self._was_paused)
             return
         try:
-            if not self._is_new and self.run.status == "running":
+            if not self._is_new and self.run.status == RunState.RUNNING:
                 self.doubtful = {*replay.pending, *replay.held}
             if replay.comparison.differences and not replay.misfit:
                 await keep_outcomes(self.ledger)
@@ -491,7 +496,7 @@ class Execution:
         if self._id in activation.stops.pending:
             return
         if self.is_parked:
-            run.status, run.due, run.waits, run.problem = "running", 0, [], ""
+            run.status, run.due, run.waits, run.problem = RunState.RUNNING, 0, [], ""
             self.is_parked, self.since = False, activation.now()
             activation.rows.save(run)
             activation.guard(run.id, self.since)

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from hashlib import sha256
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
-from orbit_lite._actors.runs.rows import CHILD, CLAIM, RunRow, Signal, StepRow
-from orbit_lite._actors.workflows.execution.children import ChildRun, view_in
+from orbit_lite._actors.runs.links import CLAIM, ChildRun
+from orbit_lite._actors.runs.rows import CHILD, RunRow, Signal, StepRow
+from orbit_lite._actors.runs.states import StepKind, StepState
+from orbit_lite._actors.workflows.execution.children import send_child, view_in
 from orbit_lite._actors.workflows.handle import failure_of
 from orbit_lite._actors.workflows.replay.failures import texts_of
 from orbit_lite._actors.workflows.replay.history import Request
@@ -78,7 +80,7 @@ class Ledger:
         target, id = request.work.target, f"{request.name[:64]}-{self.key_of(request)}"
         key = target.keyed_id(None, request.work.arguments)
         call = call_around(request)
-        place = target.place if call is None else {**(target.place or {}), "within": self.claim_id(call)}
+        place: Any = target.place if call is None else {**(target.place or {}), "within": self.claim_id(call)}
         return ChildRun(
             actor_to_text(target.reference),
             target.method.name,
@@ -91,7 +93,9 @@ class Ledger:
     def row_for(self, request: Request, status: str = "completed") -> StepRow:
         """Return the next row, for a request."""
         self.next += 1
-        row = StepRow(request.kind, request.name, request.count, self.next - 1, status, request.digest)
+        row = StepRow(
+            StepKind(request.kind), request.name, request.count, self.next - 1, StepState(status), request.digest
+        )
         row.began, row.at = request.began, request.began if status == "started" else self.activation.now()
         if request.row is not None:
             row.spent = request.row.spent
@@ -134,7 +138,7 @@ class Ledger:
             if (earlier := step.row) is not None and step in self.replay.pending:
                 outcome = step.outcome = earlier
                 if earlier is self._newest and earlier.number == self.next - 1 and not earlier.is_added:
-                    outcome.status, outcome.at = "completed", self.activation.now()
+                    outcome.status, outcome.at = StepState.COMPLETED, self.activation.now()
                 else:
                     outcome = step.outcome = self.row_for(step)
                 outcome.attempts, outcome.result = earlier.attempts + 1, result
@@ -158,7 +162,7 @@ class Ledger:
         """Save the end of a wait, a sleep or a child, or else the run's cancellation, in a turn."""
         if request is None:
             self.next += 1
-            row = StepRow("cancel", "cancel", 1, self.next - 1, at=self.activation.now())
+            row = StepRow(StepKind.CANCEL, "cancel", 1, self.next - 1, at=self.activation.now())
         else:
             row = self.row_for(request)
             row.result = value
@@ -168,7 +172,7 @@ class Ledger:
                 view = view_in(value)
                 row.result, row.stamp = view["result"], view.get("stamp", "")
                 if view["status"] != "completed":
-                    row.status, row.child = "failed", [*self.child_of(request)]
+                    row.status, row.child = StepState.FAILED, self.child_of(request)
                     row.problem, row.error = texts_of(failure_of(view, request.work.target.errors))
         self.date(request, row, cast(Request, request).due if signal is None else signal.came or signal.at)
         self.activation.rows.save_step(self.run, row, None if request is None else request.row)
@@ -204,11 +208,11 @@ class Ledger:
             is_cancelled, is_new = request not in self.replay.pending, request.row is None
             how = "cancel" if is_cancelled else "start" if request.row is None else request.row.retry
             if how and not request.has_outcome:
-                status = "completed" if request.kind == "patch" else "cancelled" if is_cancelled else "started"
+                status = StepState.COMPLETED if request.kind == "patch" else "cancelled" if is_cancelled else "started"
                 rows.append(self._progress(request, status))
                 if request.kind == "child" and not (is_new and is_cancelled):
                     child = self.child_of(request)
-                    child.send(self.activation, self.run, how, request.work.arguments, request.cancelled_at)
+                    send_child(child, self.activation, self.run, how, request.work.arguments, request.cancelled_at)
         if rows:
             self.activation.rows.save_steps(self.run, rows)
 
@@ -222,7 +226,7 @@ class Ledger:
         if request.kind == "slot":
             row.attempts = 1  # so release 0.3.0 pauses the run, instead of going past the queue
         if request.kind == "child" and (request.row is not None or status == "started"):
-            row.child = [*self.child_of(request)]
+            row.child = self.child_of(request)
         earlier, request.row = request.row, row
         self._newest = row if earlier is None else None
         return row, earlier

@@ -12,6 +12,7 @@ from typing import Any
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import call_digest
 from orbit_lite._actors.proxy import Proxy
+from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._store.answers import failure_in
 from orbit_lite._values.arguments import parse_result, render_arguments, render_json
@@ -25,7 +26,7 @@ _ROOM = 400_000
 class MadeCalls:
     """Those of one attempt. earlier: as in `StepRow.calls`."""
 
-    def __init__(self, system: Any, earlier: list[list[str]]) -> None:
+    def __init__(self, system: Any, earlier: list[MadeCall]) -> None:
         self._registry = system.registry
         self._records: Records = system.transactions.records
         self._began = self._records.now()
@@ -42,7 +43,7 @@ class MadeCalls:
             return await send()
         text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
         entry = [f"{actor_to_text(call.reference)}.{call.method}", call_digest(call.method, text), ""]
-        if same := next((one for one in self._left if one[:2] == entry[:2]), None):
+        if same := next((one for one in self._left if [*one[:2]] == entry[:2]), None):
             self._left.remove(same)
             return parse_result(same[2])
         if any(one[0] == entry[0] for one in self._left):
@@ -55,7 +56,7 @@ class MadeCalls:
         entry[2] = render_json(result := await send(), "the result")
         return result
 
-    async def to_save(self) -> list[list[str]] | None:
+    async def to_save(self) -> list[MadeCall] | None:
         """Return `StepRow.calls` after a failure; None: they are too large. Raises OrbitError.
 
         A callee's kept answer shows that a call without a reply has run, and its lack that a method has only read.
@@ -68,5 +69,5 @@ class MadeCalls:
             if kept is None and records.now() - self._began < 1000 * ANSWERS_KEPT:
                 continue
             if result or (kept and failure_in(kept) is None):
-                calls.append([*names, result or str(kept)])
+                calls.append(MadeCall(names[0], names[1], result or str(kept)))
         return calls if len(json.dumps(calls)) <= _ROOM else None

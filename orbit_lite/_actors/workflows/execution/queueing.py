@@ -9,15 +9,17 @@ from contextlib import suppress
 from contextvars import Context
 from itertools import islice
 from threading import get_ident
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.queues.batcher import BATCH
-from orbit_lite._actors.queues.declaring import Queue, Ticket, mark_time, place_of, queue_of
+from orbit_lite._actors.queues.declaring import Queue, mark_time, place_of, queue_of
 from orbit_lite._actors.queues.line import HOLDERS, SUMMARY
 from orbit_lite._actors.queues.listing import saved_row
+from orbit_lite._actors.runs.links import CLAIM, Parent, Ticket
 from orbit_lite._actors.runs.reading import saved_run
-from orbit_lite._actors.runs.rows import CANCEL, CLAIM, RunRow, Signal
+from orbit_lite._actors.runs.rows import CANCEL, RunRow, Signal
+from orbit_lite._actors.runs.states import RunState
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
@@ -58,7 +60,7 @@ class Queueing:
 
     async def enter(self, run: RunRow, place: Mapping[str, Any] | None = None, *, is_new: bool = False) -> bool:
         """Give a run a new ticket, and return False if it needs none. The caller saves its row."""
-        runs, earlier, run.ticket = self._runs, Ticket(*run.ticket) if run.ticket else None, []
+        runs, earlier, run.ticket = self._runs, run.ticket or None, None
         if (queue := self._queue(run)) is None:
             return False
         place = place_of(place.get("queue_key"), place.get("priority")) if place else {}
@@ -76,7 +78,7 @@ class Queueing:
             (lender.uid or lender.lender) if lender else "",
             is_new,
         )
-        run.status, run.ticket = "queued", [*ticket]
+        run.status, run.ticket = RunState.QUEUED, ticket
         self._guard(ticket)
         self.report(ticket)
         return True
@@ -88,9 +90,9 @@ class Queueing:
 
     async def _lender(self, run: RunRow | None, queue: str) -> Ticket | None:
         """Return the ticket for a queue of a run, or else of its next ancestor that has one."""
-        while run and run.ticket[:1] != [queue]:
+        while run and (run.ticket is None or run.ticket.queue != queue):
             run = await self._parent(run)
-        return Ticket(*run.ticket) if run else None
+        return run.ticket if run else None
 
     async def _parent(self, run: RunRow) -> RunRow | None:
         """Return the claim inside which a run was started, if that still exists, or else its parent."""
@@ -110,7 +112,7 @@ class Queueing:
                 continue
             found += [one for at, _, id, _, key, *_ in run.children if (one := (at, id, key)) not in found]
             if run.status == "queued" and run.ticket and (lender := await self._lender(waiter, run.ticket[0])):
-                self._courier.tell("enter", Ticket(*run.ticket)._replace(lender=lender.uid or lender.lender))
+                self._courier.tell("enter", run.ticket._replace(lender=lender.uid or lender.lender))
 
     def keep_lending(self, waiter: RunRow, awaited: tuple[AddressableReference, str] | ActorCall) -> Future[None]:
         """Repeat `lend` until the result is cancelled. Any thread may call this."""
@@ -130,23 +132,24 @@ class Queueing:
 
     def leave(self, run: RunRow) -> None:
         """Let a run clean up without a slot, since a cancellation must not wait for one."""
-        self.report(ticket := Ticket(*run.ticket))
-        run.status, run.ticket = "running" if run.status == "queued" else run.status, [*ticket._replace(id="")]
+        self.report(ticket := cast(Ticket, run.ticket))
+        run.status, run.ticket = RunState.RUNNING if run.status == "queued" else run.status, ticket._replace(id="")
         self._runs.rows.save(run)
 
     def _is_outdated(self, run: RunRow) -> bool:
         return not (
-            run.ticket and Ticket(*run.ticket).is_for(self._queue(run), actor_to_text(self._runs.cell.reference))
+            run.ticket
+            and run.ticket.is_for(getattr(self._queue(run), "name", None), actor_to_text(self._runs.cell.reference))
         )
 
     async def look(self, run: RunRow) -> None:
         """See that a queued run is known to the queue which its workflow has now."""
-        runs, ticket = self._runs, Ticket(*run.ticket) if run.ticket else None
+        runs, ticket = self._runs, run.ticket or None
         # A second report would void the answer to the first, so a slow queue would get ever more of them.
         if ticket and (self._is_outdated(run) or not runs.reports.get(ticket)):
             self.report(ticket)
         if not self._is_outdated(run):
-            self._guard(Ticket(*run.ticket))
+            self._guard(cast(Ticket, run.ticket))
         elif await self.enter(run, is_new=(is_new := bool(ticket and ticket.is_new))):
             runs.rows.save(run)
         else:
@@ -154,7 +157,7 @@ class Queueing:
 
     async def requeue_if_lost(self, run: RunRow) -> bool:
         """Queue a run that wakes without its slot, as after a restore. Return whether it must wait."""
-        runs, ticket = self._runs, Ticket(*run.ticket)
+        runs, ticket = self._runs, cast(Ticket, run.ticket)
         if not ticket.id or await saved_row(runs.turns.records, ticket.queue, HOLDERS + ticket.id):
             return False
         if await runs.rows.first_signal(run, CANCEL):
@@ -167,25 +170,28 @@ class Queueing:
         """Return why a queued run may not begin by itself, if so."""
         if not run.ticket:
             return ""
-        ticket = Ticket(*run.ticket)
+        ticket = run.ticket
         if (summary := await saved_row(self._runs.turns.records, ticket.queue, SUMMARY)) and summary["is_paused"]:
             return f"the queue {ticket.queue!r} is paused: see `orbit-lite queues resume`"
         holder = run if self._runs.now() - ticket.since >= _SUSPECT else None
-        while holder and holder.ticket[:1] in ([], [ticket.queue]):
+        while holder and (holder.ticket is None or holder.ticket.queue == ticket.queue):
             holder = await self._parent(holder)
         if holder is None:
             return ""
         return (
-            f"it waits for the queue {ticket.queue!r} while an ancestor holds a slot of {holder.ticket[0]!r}. If other "
+            f"it waits for the queue {ticket.queue!r} while an ancestor holds a slot of "
+            f"{cast(Ticket, holder.ticket).queue!r}. If other "
             "runs nest these queues the other way round, all wait until you cancel one"
         )
 
     async def take_slot(self, ticket: Ticket) -> str:
         """Begin the run of a ticket. Return the news for its queue; empty if the run has no such ticket."""
-        if (run := await self._runs.rows.run(ticket.run)) is None or run.ticket[:3] != [*ticket[:3]]:
+        if (run := await self._runs.rows.run(ticket.run)) is None or not (
+            run.ticket and run.ticket.is_same_stay(ticket)
+        ):
             return ""
-        ticket = Ticket(*run.ticket)
-        if run.is_claim and not is_under_way(await self._runs.rows.run(run.parent[1])):
+        ticket = run.ticket
+        if run.is_claim and not is_under_way(await self._runs.rows.run(cast(Parent, run.parent).run)):
             await self.drop_claim(run.id)
             return ""
         if run.status == "queued" and self._is_outdated(run):
@@ -202,7 +208,7 @@ class Queueing:
             self.grant_claim(run)
             return
         runs, now = self._runs, self._runs.now()
-        run.status, run.began = "running", now if is_new else run.began
+        run.status, run.began = RunState.RUNNING, now if is_new else run.began
         runs.rows.save(run)
         if is_new:
             runs.guard(run.id, now)
@@ -213,10 +219,10 @@ class Queueing:
 
     def grant_claim(self, claim: RunRow) -> None:
         """Save that a claim has its slot, and tell its run."""
-        claim.status = "waiting"
+        claim.status = RunState.WAITING
         self._runs.rows.save(claim)
         self._runs.schedule_run("wake", claim.id, 0)
-        self._runs.send(Signal(claim.parent[2], "null", run=claim.parent[1]))
+        self._runs.send(Signal(cast(Parent, claim.parent).signal, "null", run=cast(Parent, claim.parent).run))
 
     async def drop_claim(self, claim_id: str) -> None:
         """Delete a claim, and free its slot or its place in line."""
@@ -226,7 +232,7 @@ class Queueing:
         self._runs.rows.drop_claim(claim)
         self._runs.schedule_run("wake", claim.id, 0)
         if claim.ticket:
-            self.report(Ticket(*claim.ticket))
+            self.report(claim.ticket)
 
     async def drop_claims(self, run: RunRow, kept: Container[str] = ()) -> bool:
         """Drop a batch of a run's claims, except those with these ids. Return whether more are left."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import takewhile
 
-from orbit_lite._actors.workflows.execution.children import ChildRun
+from orbit_lite._actors.runs.links import ChildRun
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.replay.history import Request
 from orbit_lite.errors import InvocationFailed

@@ -7,9 +7,18 @@ from functools import partial
 from heapq import heappop, heappush
 from itertools import islice
 
-from orbit_lite._actors.runs.rows import CANCEL, MOST_WAITS, Signal
+from orbit_lite._actors.runs.rows import CANCEL, MAX_WAITS, Signal
+from orbit_lite._actors.runs.states import RunState
 from orbit_lite._actors.workflows.execution.agenda import Agenda
-from orbit_lite._actors.workflows.execution.children import LOOK, RESUME, Finding, end_signal, look_at, tell_parents
+from orbit_lite._actors.workflows.execution.children import (
+    LOOK,
+    RESUME,
+    Finding,
+    end_signal,
+    look_at,
+    send_child,
+    tell_parents,
+)
 from orbit_lite._actors.workflows.execution.claims import Claims
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.execution.queueing import Queueing
@@ -96,10 +105,10 @@ class Waiting:
                 heappush(self._come, (found[1].at, found[0][-8:], name))
             del self.unread[name]
         while self._come:
-            found = self._read.pop(name := heappop(self._come)[2])
+            first = self._read.pop(name := heappop(self._come)[2])
             if (request := taker_of(name)) is not None:
                 self.unread = {name: None, **self.unread}
-                return request, *found
+                return request, *first
         return None
 
     async def plan(self, due: int, now: int) -> tuple[int, Callable[[], None]]:
@@ -120,14 +129,14 @@ class Waiting:
         shown = [*self._troubled, *islice(children, _SHOWN)]
 
         def describe() -> None:
-            run.status, run.due, run.problem = "waiting", due, self.trouble
+            run.status, run.due, run.problem = RunState.WAITING, due, self.trouble
             if agenda.steps and (step := agenda.steps[0][2]).row is not None:
                 run.problem = f"the {step} is tried again: {step.row.problem}"
-            run.children = [[*self._ledger.child_of(one)] for one in shown]
-            run.children += map(list, self.claims.first_queued(_SHOWN))
+            run.children = [self._ledger.child_of(one) for one in shown]
+            run.children += self.claims.first_queued(_SHOWN)
             if bool(told) != bool(self.trouble):
-                tell_parents(self._ledger.activation, run, [run.parent, *run.followers])
-            run.waits, run.deploy = sorted(islice(agenda.waits, MOST_WAITS)), self._ledger.activation.workflows.deploy
+                tell_parents(self._ledger.activation, run, run.parents)
+            run.waits, run.deploy = sorted(islice(agenda.waits, MAX_WAITS)), self._ledger.activation.workflows.deploy
 
         return due, describe
 
@@ -138,7 +147,7 @@ class Waiting:
         async def mend(request: Request, found: Finding, _: object) -> None:
             if found.end is None:
                 how = "retry" if request.row and request.row.spent else "start"
-                self._ledger.child_of(request).send(activation, run, how, request.work.arguments)
+                send_child(self._ledger.child_of(request), activation, run, how, request.work.arguments)
             else:
                 activation.send(end_signal(request.signal, run.id, found.end.view()))
 

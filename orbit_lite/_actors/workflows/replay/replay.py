@@ -23,6 +23,7 @@ from uuid import UUID
 
 from orbit_lite._actors.queues.declaring import queue_of
 from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.states import StepKind
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.replay.branches import Branch, Cause
 from orbit_lite._actors.workflows.replay.defaults import call_with
@@ -226,7 +227,7 @@ class Replay:
             self.withdraw(marker := self.make("patch", name))
             marker.after = self._patches[name] = history.frontier + 1 if history.position <= history.frontier else 0
             self.fresh.append(marker)
-            self._rows.append(StepRow("patch", name, 1, after=marker.after))
+            self._rows.append(StepRow(StepKind.PATCH, name, 1, after=marker.after))
         place, answer = branch.patches.get(name) or self._last_patches.get(name, (here, False))
         if place == here:  # other places follow the first, so that a step can move from one to another
             answer = history.position >= self._patches[name]

@@ -7,7 +7,9 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 
-from orbit_lite._actors.runs.rows import ENDED, RUNS, STEPS, RunRow, StepRow
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.spaces import RUNS, STEPS
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite.model import Change
 from orbit_lite.testing.simulation._kernel.world import World
 

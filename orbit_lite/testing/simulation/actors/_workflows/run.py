@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from random import Random
 from typing import Any, TypeVar
 
-from orbit_lite._actors.runs.rows import ENDED
+from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._store.machine import ACTORS
 from orbit_lite.actors import ActorAccess
 from orbit_lite.errors import InvocationFailed, OrbitError, WorkflowCancelled

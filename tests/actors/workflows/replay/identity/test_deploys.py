@@ -89,7 +89,7 @@ def any_rows(request, new, monkeypatch):
     write = StepRow.to_bytes
 
     def as_released(row):
-        known = {name: getattr(row, name) for name in row.__slots__ if name not in row._added}
+        known = {name: getattr(row, name) for name in row.__slots__ if name not in row.ADDED}
         return write(row if new.is_new else StepRow(**known))
 
     if request.param != "now":

@@ -1,0 +1,132 @@
+"""The parts of a row that name something else: a parent, a child, a place in a queue, a call.
+
+Each is saved and sent as a JSON array of its fields, so the order of the fields is part of the format.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple, TypedDict
+
+from orbit_lite.errors import quote
+from orbit_lite.model import AddressableReference
+from orbit_lite.model._actor_text import actor_from_text
+
+#: Ends the `method` of a claim, and follows its run's uid in its id; see `workflows.execution.claims`.
+CLAIM: Final = "$slot"
+
+
+class Parent(NamedTuple):
+    """The run that waits for a child.
+
+    Attributes:
+        actor: the parent's actor, as text.
+        run: the parent's id.
+        signal: the name under which the parent gets the child's end.
+    """
+
+    actor: str
+    run: str
+    signal: str
+
+
+class Placement(TypedDict, total=False):
+    """What the launcher of a run says about the run's place in its queue.
+
+    Attributes:
+        within: see `RunRow.within`.
+    """
+
+    queue_key: str
+    priority: int
+    within: str
+
+
+class ChildRun(NamedTuple):
+    """A run that a step has started.
+
+    Attributes:
+        actor: the child's actor, as text.
+        signal: the name under which the parent gets the child's end.
+        key: the `keyed_id` of the child's start, if it has an idempotency key.
+    """
+
+    actor: str
+    method: str
+    id: str
+    signal: str
+    key: str
+    placement: Placement | None = None
+
+    def __str__(self) -> str:
+        if self.is_claim:
+            return f"the call of `{self.method.removesuffix(CLAIM)}`"
+        return f"the child run {quote(self.id, 100)!r} of {quote(str(self.reference))}.{self.method}"
+
+    @property
+    def is_claim(self) -> bool:
+        """Whether it only stands for a call of its parent in a queue."""
+        return self.method.endswith(CLAIM)
+
+    @property
+    def reference(self) -> AddressableReference:
+        """The child's actor."""
+        return actor_from_text(self.actor)
+
+    @property
+    def call_name(self) -> str:
+        """The name of the parent's scheduled call that starts, stops or retries the child."""
+        return f"child {self.id[-32:]}"
+
+
+class Ticket(NamedTuple):
+    """One stay of a run in a queue.
+
+    Attributes:
+        id: the time, a serial number and the run's uid, in hex digits. Empty while the run cleans up without a slot.
+        actor: the run's actor, as text.
+        run: the run's id.
+        key: the run's `queue_key`.
+        lender: the uid of the run's next ancestor in this queue. The queue's copy may name a run that awaits it.
+        is_new: the run has never begun.
+    """
+
+    queue: str
+    id: str
+    actor: str
+    run: str
+    key: str
+    priority: int
+    lender: str
+    is_new: bool
+
+    @property
+    def since(self) -> int:
+        """When the run has entered the queue."""
+        return int(self.id[:12], 16)
+
+    @property
+    def uid(self) -> str:
+        """The run's uid."""
+        return self.id[-16:]
+
+    def is_same_stay(self, other: Ticket) -> bool:
+        """Return whether two tickets are copies, which may differ in their lenders."""
+        return self.id == other.id and self.queue == other.queue and self.actor == other.actor
+
+    def is_for(self, queue: str | None, actor: str) -> bool:
+        """Return False if a deploy has changed the run's queue, or an operator has renamed the run's actor."""
+        return self.queue == queue and self.actor == actor
+
+
+class MadeCall(NamedTuple):
+    """A call that a failed attempt of a step has made.
+
+    Attributes:
+        callee: the actor and the method.
+        digest: the `call_digest` of the arguments.
+        result: as JSON text.
+    """
+
+    callee: str
+    digest: str
+    result: str

@@ -1,0 +1,53 @@
+"""Reads the facts that a row has only as a part of its `problem`, which is a sentence for people.
+
+Stored rows have these phrases for good, so the phrases are part of the format. No other module looks into a saved
+sentence. If a message is reworded, add its new phrase here, and keep the old one.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Final
+
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+
+_UNKNOWN_UPGRADE: Final = "if it has, `resume` the run; if not, let the run end under code without that upgrade"
+_RETRYING_STEP: Final = "the step"
+
+
+class Problem(Enum):
+    """What kind of problem an open run has."""
+
+    NONE = auto()
+    #: A saved value may or may not have had an upgrade. To resume the run is to say that it has.
+    UNKNOWN_UPGRADE = auto()
+    #: A step waits for its next attempt.
+    RETRYING_STEP = auto()
+    OTHER = auto()
+
+
+def problem_of_paused(run: RunRow) -> Problem:
+    """Return why a run is paused."""
+    return Problem.UNKNOWN_UPGRADE if _UNKNOWN_UPGRADE in run.problem else Problem.OTHER
+
+
+def problem_of_waiting(run: RunRow) -> Problem:
+    """Return what delays a waiting run. OTHER is the problem of a child."""
+    if not run.problem:
+        return Problem.NONE
+    return Problem.RETRYING_STEP if run.problem.startswith(_RETRYING_STEP) else Problem.OTHER
+
+
+def is_about_child(problem: str, step_key: str) -> bool:
+    """Return whether a run's problem names the child of a step. A child's id ends with the key of its step."""
+    return step_key in problem
+
+
+def exception_name(step: StepRow) -> str:
+    """Return the class name of the exception with which the step's last attempt has failed."""
+    return step.problem.partition(":")[0]
+
+
+def has_failed_like(run: RunRow, step: StepRow) -> bool:
+    """Return whether a run has failed with the class of a step's exception. Release 0.2.0 has saved no more."""
+    return exception_name(step) in run.problem

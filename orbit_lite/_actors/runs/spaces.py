@@ -1,0 +1,303 @@
+"""Keeps the runs of an actor's workflows as rows of that actor, so that they commit with the turn that changes them.
+
+    space       key                         value                       header
+    RUNS        the run's id                a `RunRow`                  how many runs are open
+    OPEN        the run's id                its uid and `since`
+    STEPS       uid, number                 a `StepRow`
+    INBOX       position                    a `Signal`                  the first position and the next one
+    SIGNALS     uid, name, position         a `Signal`
+    KEYS        an idempotency key's mark   the id of its last run
+    SCHEDULES   a workflow's name           see `workflows.control.schedules`
+
+A method sends a signal without `await`, so it cannot read which runs are open. It appends the signal to the inbox, and
+a later turn gives a copy to each run that began before it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator, Iterable, Mapping
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Any, Final, NamedTuple, cast
+
+from orbit_lite._actors.collections.access import Access
+from orbit_lite._actors.runs.encoding import to_json
+from orbit_lite._actors.runs.links import CLAIM
+from orbit_lite._actors.runs.rows import CANCEL, CHILD, RunRow, Signal, StepRow
+from orbit_lite._actors.runs.states import ENDED, StepKind
+from orbit_lite._actors.turns.declared import Declared, key_of_position, list_header, positions_in
+from orbit_lite._actors.turns.working_rows import WorkingRows
+from orbit_lite._actors.turns.writers import RUNS as RUNS  # noqa: PLC0414
+from orbit_lite._actors.turns.writers import Turns, open_runs
+from orbit_lite._store.keys import after
+from orbit_lite.errors import InvocationFailed
+from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
+
+OPEN: Final = "workflow open"
+STEPS: Final = "workflow steps"
+INBOX: Final = "workflow inbox"
+SIGNALS: Final = "workflow signals"
+KEYS: Final = "workflow keys"
+SCHEDULES: Final = "workflow schedules"
+#: The only space of a queue's actor.
+QUEUE: Final = "queue rows"
+
+#: The header of a space that needs none: a space without a header has no rows.
+_IN_USE: Final = b"1"
+#: It hides no row. But the store counts the rows of a space without a floor, which costs a read for each new row.
+_FLOOR: Final = b"\0"
+#: A signal counts as one more row for so many characters of its value, so that its copies fit into a turn.
+_CHARACTERS_PER_ROW: Final = 4_000
+
+
+class ReceivedSignal(NamedTuple):
+    """A run's copy of a signal, with the key of its row."""
+
+    key: bytes
+    signal: Signal
+
+
+def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:
+    """Return the start and the end of the keys of a run's steps."""
+    return _step_key(run.uid, run.first), after(bytes.fromhex(run.uid))
+
+
+def key_row(keyed_id: str) -> bytes:
+    """Return the key in KEYS for a `keyed_id`."""
+    return keyed_id.partition(":")[0].encode()
+
+
+def _step_key(uid: str, number: int) -> bytes:
+    return bytes.fromhex(uid) + key_of_position(number)
+
+
+def _signals_prefix(uid: str, name: str) -> bytes:
+    """The ends of children sort first, so that a run that starts over can delete them and keep its other signals."""
+    group = b"\0" if name.startswith(CHILD) else b"\1"
+    return bytes.fromhex(uid) + group + sha256(name.encode()).digest()[:16]
+
+
+@dataclass(frozen=True)
+class _Space:
+    """What `Access` needs of a collection to read its rows."""
+
+    space: str
+
+    def check_header(self, header: bytes) -> None:
+        pass
+
+
+class Spaces:
+    """Reads and writes the library's own spaces of an actor, for the running turn."""
+
+    def __init__(self, turns: Turns) -> None:
+        self._turns = turns
+        self._buffer = turns.activation.buffer
+        self._rows = WorkingRows(self._buffer)
+
+    def reader(self, space: str) -> Access:
+        """Return the rows of a space, as the turn sees them."""
+        return Access(cast(Declared, _Space(space)), self._rows, self._turns)
+
+    def write(self, space: str, rows: Mapping[bytes, bytes | None], header: bytes | None = None) -> None:
+        """Write rows, and delete those that are None. Raises InvocationFailed if the turn has no room for them."""
+        with self._buffer.lock:
+            if header is None and not self._buffer.header(space):
+                change = SpaceChange(rows, floor=_FLOOR if space in (STEPS, QUEUE) else b"", header=_IN_USE)
+            else:
+                change = SpaceChange(rows, header=header)
+            surely_fits = len(rows) <= 2 and not self._buffer.has_pending
+            if not surely_fits:
+                problem = self._buffer.problem_with(space, change)
+                if problem:
+                    raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
+            self._buffer.write(space, change)
+
+
+class RunRows(Spaces):
+    """The runs, steps and signals of an actor."""
+
+    # ------------------------------------------------------------ runs
+
+    async def run(self, run_id: str) -> RunRow | None:
+        """Return a run, unless there is none or it has expired."""
+        data = await self.reader(RUNS).get(run_id.encode())
+        return None if data is None else RunRow.read(data)
+
+    async def is_open(self, run_id: str) -> bool:
+        """Return whether there is such a run, and it has not ended."""
+        return await self.reader(OPEN).get(run_id.encode()) is not None
+
+    async def run_of_key(self, keyed_id: str) -> RunRow | None:
+        """Return the last run that has used the idempotency key in a `keyed_id`."""
+        run_id = await self.reader(KEYS).get(key_row(keyed_id))
+        return None if run_id is None else await self.run(run_id.decode())
+
+    def accepted_run(self, run_id: str) -> RunRow | None:
+        """Return a run whose last change is on its way to the store. This needs no turn: nothing rolls that back."""
+        with self._buffer.lock:
+            data = self._buffer.view(RUNS, with_pending=False).get(run_id.encode())
+        return RunRow.read(data) if isinstance(data, bytes) else None
+
+    def add(self, run: RunRow) -> None:
+        """Save a run that is new, or is open again. The signals from now on reach it."""
+        run.since = self.inbox.stop
+        self.write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (open_runs(self._turns) + 1))
+        self.write(OPEN, {run.id.encode(): f"{run.uid} {run.since}".encode()})
+        if run.key:
+            self.write(KEYS, {key_row(run.key): run.id.encode()})
+
+    def save(self, run: RunRow) -> None:
+        """Save a change of an open run, which may be its end."""
+        has_ended = run.status in ENDED
+        still_open = open_runs(self._turns)
+        if has_ended:
+            still_open -= 1
+        self.write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % still_open)
+        if has_ended:
+            self.write(OPEN, {run.id.encode(): None})
+
+    async def claim_ids(self, run: RunRow) -> AsyncIterator[str]:
+        """Yield the ids of a run's claims."""
+        prefix = (run.uid + CLAIM).encode()
+        async for key, _ in self.reader(RUNS).scan(prefix, after(prefix)):
+            yield key.decode()
+
+    def drop_claim(self, claim: RunRow) -> None:
+        """Delete a claim."""
+        self.write(RUNS, {claim.id.encode(): None})
+
+    async def purge(self, run: RunRow) -> bool:
+        """Delete some of an ended run, or of what an open run had before it started over. Return if that was all."""
+        start = bytes.fromhex(run.uid)
+        has_ended = run.status in ENDED
+        if has_ended:
+            ends = {STEPS: after(start), SIGNALS: after(start)}
+        else:
+            ends = {STEPS: _step_key(run.uid, run.first), SIGNALS: start + b"\1"}
+        for space, end in ends.items():
+            keys = [key async for key, _ in self.reader(space).scan(start, end, limit=PAGE_ITEMS)]
+            if keys:
+                self.write(space, dict.fromkeys(keys))
+            if len(keys) == PAGE_ITEMS:
+                return False
+        if has_ended:
+            if run.key and await self.run_of_key(run.key) == run:
+                self.write(KEYS, {key_row(run.key): None})
+            self.write(RUNS, {run.id.encode(): None})
+        return True
+
+    async def is_all_gone(self) -> bool:
+        """Return whether the actor has neither a run nor other rows."""
+        if {*self._buffer.names()} - {RUNS, OPEN, STEPS, INBOX, SIGNALS, KEYS}:
+            return False
+        return not [key async for key, _ in self.reader(RUNS).scan(b"", None, limit=1)]
+
+    async def schedule(self, method: str) -> Any:
+        """Return the JSON value that `save_schedule` has saved for a workflow, or None."""
+        return json.loads(await self.reader(SCHEDULES).get(method.encode()) or "null")
+
+    def save_schedule(self, method: str, row: list[Any]) -> None:
+        """Save how far a workflow's schedule has come."""
+        self.write(SCHEDULES, {method.encode(): to_json(row).encode()})
+
+    # ------------------------------------------------------------ steps
+
+    async def steps(self, run: RunRow) -> list[StepRow]:
+        """Return a run's steps since it last started over, in order."""
+        return [StepRow.read(data) async for _, data in self.reader(STEPS).scan(*steps_range(run))]
+
+    async def step(self, run: RunRow, number: int) -> StepRow | None:
+        """Return the step of this number, if there is one."""
+        data = await self.reader(STEPS).get(_step_key(run.uid, number))
+        return None if data is None else StepRow.read(data)
+
+    def save_step(self, run: RunRow, step: StepRow, replaced: StepRow | None) -> None:
+        """Save a step, and delete its earlier row, which may have another number."""
+        self.save_steps(run, [(step, replaced)])
+
+    def save_steps(self, run: RunRow, steps: Iterable[tuple[StepRow, StepRow | None]]) -> None:
+        """Save several steps, each with its earlier row."""
+        uid = bytes.fromhex(run.uid)
+        rows: dict[bytes, bytes | None] = {}
+        for step, replaced in steps:
+            if replaced is not None and replaced.number != step.number:
+                rows[uid + key_of_position(replaced.number)] = None
+            rows[uid + key_of_position(step.number)] = step.to_bytes()
+        self.write(STEPS, rows)
+
+    def drop_step(self, run: RunRow, step: StepRow) -> None:
+        """Delete a step."""
+        self.write(STEPS, {_step_key(run.uid, step.number): None})
+
+    # ------------------------------------------------------------ signals
+
+    @property
+    def inbox(self) -> range:
+        """The positions of the signals that have not reached all their runs."""
+        return positions_in(self._buffer.header(INBOX))
+
+    def send(self, signal: Signal) -> None:
+        """Append a signal to the inbox."""
+        with self._buffer.lock:
+            inbox = self.inbox
+            header = list_header(inbox.start, inbox.stop + 1)
+            self.write(INBOX, {key_of_position(inbox.stop): signal.to_bytes()}, header)
+
+    async def distribute(self, max_rows: int) -> AsyncIterator[tuple[str, str]]:
+        """Give signals of the inbox to runs. Yield the run's id and the signal's name for each copy."""
+        rows_left = max_rows
+        while rows_left > 0:
+            inbox = self.inbox
+            if not inbox:
+                return
+            key = key_of_position(inbox.start)
+            signal = Signal.read(cast(bytes, await self.reader(INBOX).get(key)))
+            weight = 1 + len(signal.value) // _CHARACTERS_PER_ROW
+            if signal.run:
+                start = signal.run.encode()
+                end = start + b"\0"
+            else:
+                start = signal.reached.encode() + b"\0"
+                end = None
+            page_size = max(2, rows_left // weight)
+            runs = [row async for row in self.reader(OPEN).scan(start, end, limit=page_size)]
+            for run_id, value in runs:
+                uid, since = value.decode().split()
+                if int(since) <= inbox.start:
+                    self.write(SIGNALS, {_signals_prefix(uid, signal.name) + key: signal.to_bytes()})
+                    yield run_id.decode(), signal.name
+            rows_left -= weight * max(1, len(runs))
+            if len(runs) == page_size:
+                signal.reached = runs[-1][0].decode()
+                self.write(INBOX, {key: signal.to_bytes()})
+            else:
+                self.write(INBOX, {key: None}, list_header(inbox.start + 1, inbox.stop))
+
+    async def cancel(self, run: RunRow, came: int) -> None:
+        """Give a run its cancellation, past the inbox. Of several cancellations, the first counts."""
+        earlier = await self.first_signal(run, CANCEL)
+        if earlier is not None:
+            came = min(came, earlier.signal.at)
+        signal = Signal(CANCEL, "null", came)
+        self.write(SIGNALS, {_signals_prefix(run.uid, CANCEL) + key_of_position(0): signal.to_bytes()})
+
+    async def is_cancelled(self, run: RunRow) -> bool:
+        """Return whether a run has got a cancellation."""
+        if await self.first_signal(run, CANCEL):
+            return True
+        return any(row.kind is StepKind.CANCEL for row in await self.steps(run))
+
+    async def first_signal(self, run: RunRow, name: str) -> ReceivedSignal | None:
+        """Return the oldest signal of a name that a run has not taken."""
+        prefix = _signals_prefix(run.uid, name)
+        rows = [row async for row in self.reader(SIGNALS).scan(prefix, after(prefix), limit=1)]
+        if not rows:
+            return None
+        key, data = rows[0]
+        return ReceivedSignal(key, Signal.read(data))
+
+    def take_signal(self, key: bytes) -> None:
+        """Delete a run's copy of a signal."""
+        self.write(SIGNALS, {key: None})

@@ -1,0 +1,194 @@
+"""The states of a run and of a step, and the events that change them.
+
+The values of the states are saved in rows and shown to users. An event that is missing from a table cannot happen in
+that state, and raises InternalError.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum, auto
+from typing import Final
+
+from orbit_lite.errors import InternalError
+
+# ---------------------------------------------------------------- runs
+
+
+class RunState(StrEnum):
+    """Where a run stands."""
+
+    #: It waits for a slot of its queue.
+    QUEUED = "queued"
+    #: An execution is at work on it, or was lost with its node.
+    RUNNING = "running"
+    #: Its code waits for a signal, a time or a child. It needs no memory.
+    WAITING = "waiting"
+    #: It needs an operator, usually because a deploy has changed its code.
+    PAUSED = "paused"
+    COMPLETED = "completed"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+
+
+class RunEvent(StrEnum):
+    """What happens to a run."""
+
+    #: It gets a new ticket for its queue.
+    ENQUEUE = auto()
+    #: It gets its slot, or needs none any more.
+    DEQUEUE = auto()
+    WAIT = auto()
+    #: Something has come for its code, or an operator has resumed it.
+    WAKE = auto()
+    PAUSE = auto()
+    COMPLETE = auto()
+    FAIL = auto()
+    #: Its code has ended with its cancellation, or it is ended without its code.
+    CANCEL = auto()
+    RETRY = auto()
+
+
+#: A run in any other state is open.
+ENDED: Final = (RunState.COMPLETED, RunState.FAILED, RunState.CANCELLED)
+#: The states of a run that has begun, and has neither paused nor ended.
+UNDER_WAY: Final = (RunState.RUNNING, RunState.WAITING)
+
+#: A replay can pause or end a run before anything has woken it, because changed code may do so at once.
+RUN_TRANSITIONS: Final[dict[RunState, dict[RunEvent, RunState]]] = {
+    RunState.QUEUED: {
+        RunEvent.ENQUEUE: RunState.QUEUED,  # a deploy has given it another queue
+        RunEvent.DEQUEUE: RunState.RUNNING,
+        RunEvent.CANCEL: RunState.CANCELLED,
+    },
+    RunState.RUNNING: {  # a new run begins here
+        RunEvent.ENQUEUE: RunState.QUEUED,
+        RunEvent.WAIT: RunState.WAITING,
+        RunEvent.WAKE: RunState.RUNNING,
+        RunEvent.PAUSE: RunState.PAUSED,
+        RunEvent.COMPLETE: RunState.COMPLETED,
+        RunEvent.FAIL: RunState.FAILED,
+        RunEvent.CANCEL: RunState.CANCELLED,
+    },
+    RunState.WAITING: {
+        RunEvent.ENQUEUE: RunState.QUEUED,  # it has lost its slot in a restore
+        RunEvent.WAIT: RunState.WAITING,
+        RunEvent.WAKE: RunState.RUNNING,
+        RunEvent.PAUSE: RunState.PAUSED,
+        RunEvent.COMPLETE: RunState.COMPLETED,
+        RunEvent.FAIL: RunState.FAILED,
+        RunEvent.CANCEL: RunState.CANCELLED,
+    },
+    RunState.PAUSED: {
+        RunEvent.WAKE: RunState.RUNNING,
+        RunEvent.PAUSE: RunState.PAUSED,
+        RunEvent.COMPLETE: RunState.COMPLETED,
+        RunEvent.FAIL: RunState.FAILED,
+        RunEvent.CANCEL: RunState.CANCELLED,
+    },
+    RunState.COMPLETED: {},
+    RunState.FAILED: {
+        RunEvent.RETRY: RunState.RUNNING,
+        RunEvent.CANCEL: RunState.CANCELLED,  # `terminate` gives it up
+    },
+    RunState.CANCELLED: {
+        RunEvent.RETRY: RunState.RUNNING,  # a child, whose parent is retried
+    },
+}
+
+
+def next_run_state(state: RunState, event: RunEvent) -> RunState:
+    """Return the state of a run after an event. Raises InternalError."""
+    try:
+        return RUN_TRANSITIONS[state][event]
+    except KeyError:
+        raise InternalError(f"a run that is {state} cannot {event}") from None
+
+
+# ---------------------------------------------------------------- steps
+
+
+class StepKind(StrEnum):
+    """What a workflow's code has asked for. Each kind has a `StepRow`."""
+
+    STEP = "step"
+    CHILD = "child"
+    WAIT = "wait"
+    SLEEP = "sleep"
+    #: A slot in the queue of another workflow of the actor, which the code calls.
+    SLOT = "slot"
+    PATCH = "patch"
+    #: No request: this row says when the code has got the run's cancellation.
+    CANCEL = "cancel"
+
+
+class StepState(StrEnum):
+    """Where a step stands."""
+
+    #: The code has asked for it. It may have had its effect, if that is outside the cluster.
+    STARTED = "started"
+    #: An attempt has failed, and the next one is due at `StepRow.due`.
+    RETRYING = "retrying"
+    #: The code no longer waits for it.
+    CANCELLED = "cancelled"
+    COMPLETED = "completed"
+    FAILED = "failed"
+
+
+class StepEvent(StrEnum):
+    """What happens to a step."""
+
+    START = auto()
+    #: An attempt has failed, and another will follow.
+    POSTPONE = auto()
+    CANCEL = auto()
+    COMPLETE = auto()
+    FAIL = auto()
+    #: An operator has retried or resumed its run.
+    REOPEN = auto()
+
+
+#: The states in which a step has an outcome. Each replay gives that to the code, and the step does not run again.
+OUTCOMES: Final = (StepState.COMPLETED, StepState.FAILED)
+
+#: The state None stands for a request that has no row yet.
+STEP_TRANSITIONS: Final[dict[StepState | None, dict[StepEvent, StepState]]] = {
+    None: {
+        StepEvent.START: StepState.STARTED,
+        StepEvent.CANCEL: StepState.CANCELLED,
+        StepEvent.COMPLETE: StepState.COMPLETED,  # a patch, or a wait whose signal was there already
+        StepEvent.FAIL: StepState.FAILED,
+    },
+    StepState.STARTED: {
+        StepEvent.START: StepState.STARTED,  # a reopened child is told of its retry
+        StepEvent.POSTPONE: StepState.RETRYING,
+        StepEvent.CANCEL: StepState.CANCELLED,
+        StepEvent.COMPLETE: StepState.COMPLETED,
+        StepEvent.FAIL: StepState.FAILED,
+        StepEvent.REOPEN: StepState.STARTED,
+    },
+    StepState.RETRYING: {
+        StepEvent.POSTPONE: StepState.RETRYING,
+        StepEvent.CANCEL: StepState.CANCELLED,
+        StepEvent.COMPLETE: StepState.COMPLETED,
+        StepEvent.FAIL: StepState.FAILED,
+        StepEvent.REOPEN: StepState.STARTED,
+    },
+    StepState.CANCELLED: {
+        StepEvent.CANCEL: StepState.CANCELLED,
+        StepEvent.REOPEN: StepState.STARTED,
+    },
+    StepState.COMPLETED: {
+        StepEvent.REOPEN: StepState.STARTED,  # the time limit that has failed its run
+    },
+    StepState.FAILED: {
+        StepEvent.REOPEN: StepState.STARTED,
+    },
+}
+
+
+def next_step_state(state: StepState | None, event: StepEvent) -> StepState:
+    """Return the state of a step after an event. Raises InternalError."""
+    try:
+        return STEP_TRANSITIONS[state][event]
+    except KeyError:
+        raise InternalError(f"a step that is {state or 'new'} cannot {event}") from None
