@@ -28,7 +28,9 @@ from orbit_lite._actors.calls.places import Places
 from orbit_lite._actors.calls.population import HOOKS_AT_ONCE, Population
 from orbit_lite._actors.ports import OtherCoordinators, OtherNodes
 from orbit_lite._actors.queries.answering import Queries
-from orbit_lite._actors.queues.actor import host_queues
+from orbit_lite._actors.queues.actor import QueueActor, host_queues
+from orbit_lite._actors.queues.batcher import Batcher
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorRef
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.subscriptions.subscribers import Subscribers
@@ -121,7 +123,8 @@ class ActorSystem(Dispatcher):
                 node_id, records, coordinators, owner=self, call=self._call_in_transaction, spawn=tasks.spawn
             )
         wound = lambda attempt: self.transactions.ask(attempt, wound=True)  # noqa: E731
-        flows = self._workflows = Workflows(self)
+        batcher = Batcher(self.invoke, lambda name: registry._queues.get(name))  # noqa: PLW0108  # it is replaced
+        flows = self._workflows = Workflows(self, batcher)
         asks = flows.lend, lambda *question: is_delayed(around, *question)
         self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound, tasks.spawn, *asks)
         host_queues(registry)
@@ -141,6 +144,7 @@ class ActorSystem(Dispatcher):
             records,
             Queries(records, registry._indexes),
             self._workflows.serve,
+            {QUEUE_TYPE: lambda: QueueActor(batcher)},
         )
         self._population: Population = Population(around, cells, tasks)
         self._threads = Threads(config.blocking_threads)  # `blocking` finds them through the owner of its call
@@ -330,7 +334,7 @@ class ActorSystem(Dispatcher):
         """Wait at most `timeout` seconds for the calls here. Streams need not ever end, so they get only a moment."""
         self._workflows.drain()
         self._threads.dismiss_steps()
-        await self._workflows.courier.close()
+        await self._workflows.batcher.close()
         await self._in_flight.quiet(min(timeout, STREAM_GRACE))
         if timeout <= STREAM_GRACE:
             return

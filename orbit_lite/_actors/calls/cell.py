@@ -7,7 +7,7 @@ runs the call that has the turn, and the `DurableTurn` of an actor with a `state
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any
@@ -59,6 +59,8 @@ class Surroundings:
     records: Records | None
     queries: Queries
     serve_workflow: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
+    #: By type, replaces `ActorType.make` for actors that need parts of this system: a registry may serve several.
+    makers: Mapping[str, Callable[[], Any]]
 
 
 class Cell:

@@ -115,7 +115,8 @@ class Lifecycle:
 
     def _make(self, claimed: Life | None) -> None:
         around = self._around
-        self._cell.instance = self._type.make()
+        make = around.makers.get(self._type.name, self._type.make)
+        self._cell.instance = make()
         self._cell.instance.context = ActorContext(
             self._cell.reference, around.node_id, around.caller, self.reactivate, epoch=self._cell.epoch or None
         )

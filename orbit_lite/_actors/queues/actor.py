@@ -1,4 +1,9 @@
-"""The actor of a queue. It takes news in batches, tells runs of their slots, and checks that these are still in use."""
+"""The actor of a queue: the one place in the cluster that gives out the queue's slots.
+
+A turn applies a batch of notifications to the `Line`, and takes from it the tickets that get a slot. Once that is
+durable, background tasks tell the runs of those tickets. Any of these calls may be lost. So while the queue has work,
+it has a scheduled call, the tick, at which it compares its holders with the rows of their runs.
+"""
 
 from __future__ import annotations
 
@@ -8,166 +13,279 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any, Final
 
+from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.queues.line import Line
+from orbit_lite._actors.queues.messages import Notification, QueueOperation, Reply, TicketEvent, parse_notifications
 from orbit_lite._actors.queues.table import Table
+from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, actor
 from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._actors.runs.spaces import RunRows
+from orbit_lite._actors.runs.spaces import Spaces
+from orbit_lite._actors.runs.states import UNDER_WAY, RunState
 from orbit_lite._actors.turns.writers import Turns
-from orbit_lite._actors.workflows.execution.queueing import is_under_way
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
 from orbit_lite.model import KeyKind, LaterCall
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
 
 #: Grants that are under way at once.
-_GRANTS = 128
-#: Milliseconds between two checks of the holders: at least, for each holder, at most while runs wait, and at most.
-_FIRST_CHECK, _PER_HOLDER, _URGENT_CHECK, _LAST_CHECK = 2_000, 10, 60_000, 3_600_000
-#: Milliseconds until a turn that has left work is continued.
-_SOON = 20
-#: The wait is short up to the first depth, and up to the second one if `_RECENT` grants took less than a second.
-_SHORT, _SHORT_IF_FAST, _RECENT = 100, 1_000, 32
+_MAX_GRANTS: Final = 128
+#: Milliseconds between two checks of the holders, at least.
+_MIN_CHECK_INTERVAL: Final = 2_000
+#: Milliseconds that each holder adds to that.
+_CHECK_INTERVAL_PER_HOLDER: Final = 10
+#: Milliseconds between two checks while runs wait, at most.
+_MAX_URGENT_CHECK_INTERVAL: Final = 60_000
+#: Milliseconds between two checks while no run waits, at most.
+_MAX_CHECK_INTERVAL: Final = 3_600_000
+#: Milliseconds until a turn that has left work is continued, at least.
+_MIN_PAUSE: Final = 20
+#: Waiting runs up to which their wait counts as short.
+_SHORT_DEPTH: Final = 100
+#: The same for a fast queue.
+_SHORT_DEPTH_IF_FAST: Final = 1_000
+#: A queue is fast if its last so many grants took less than a second.
+_FAST_GRANTS: Final = 32
+
+#: The arguments of the tick.
+_TICK: Final = json.dumps([QueueOperation.TICK])
 
 
 @dataclass
 class Pace:
-    """turns: how many have succeeded. changed: when the last one had news. due: that of the scheduled call."""
+    """The state of a queue's actor; its line is in rows.
+
+    Attributes:
+        turns: how many turns have succeeded.
+        changed: when the last turn with a notification or a grant was.
+        due: when the tick is due; 0 if there is none.
+    """
 
     turns: int = 0
     changed: int = 0
     due: int = 0
 
 
-class Keeper:
-    """Its only method is WORKFLOW, which only nodes may call."""
+class QueueActor:
+    """A queue, whose name is the actor's key. Its only method is WORKFLOW, which only nodes may call."""
 
-    context: Any
+    context: ActorContext
     state: Pace
     _line: Line
 
-    def __init__(self) -> None:
-        self._turns = -1  # differs from the state's after a rollback
+    def __init__(self, batcher: Batcher) -> None:
+        self._batcher = batcher
+        #: The `Pace.turns` that `_line` agrees with. A turn that is rolled back leaves the two different.
+        self._line_version: int | None = None
+        #: Whether the line had tickets when it was loaded. A restore may hold those.
+        self._has_old_runs = False
+        #: The ids of the tickets whose grants are under way.
         self._granting: set[str] = set()
         self._next_check = 0.0
-        self._recent = deque([0] * _RECENT, _RECENT)  # the times of the last grants
+        self._last_grant_times = deque([0] * _FAST_GRANTS, _FAST_GRANTS)
+
+    @property
+    def _turns(self) -> Turns:
+        assert self.context.recorder is not None  # noqa: S101  (the actor has a state)
+        return self.context.recorder
+
+    # ------------------------------------------------------------ in a turn
 
     async def _serve(self, operation: str, limits: Any = None, news: str = "") -> list[Any]:
-        """Serve "news", "pause", "unpause" or "tick". Return whether the wait is long, and the ids of the grants."""
-        state, turns = self.state, cast(Turns, self.context.recorder)
-        is_loaded, self._turns = self._turns == state.turns, -1
-        if not is_loaded:
-            self._line = Line(Table(RunRows(turns)))
-            await self._line.load()
-            self._has_old_runs = bool(self._line.summary.depth or self._line.holders)
-        line, self._courier = self._line, self.context._caller._workflows.courier
-        line.now, declared = turns.records.now(), self.context._registry._queues.get(self.context.key.value)
-        line.declare(vars(declared) if declared else limits or line.summary.limits)
-        if operation in ("pause", "unpause"):
-            line.summary.is_paused = operation == "pause"
-        takes = {"enter": line.enter, "begin": line.begin, "end": line.end, "drop": line.drop, "put off": self._put_off}
-        for what, fields in json.loads(news or "[]"):
-            await takes[what](Ticket(*fields))
-        ask = self._courier.ask_if_held
-        is_held = self._has_old_runs and (await ask() if ask else self._courier.is_held())
-        granted, due = await line.grant(0 if is_held else _GRANTS - len(self._granting))
+        """Serve a `QueueOperation`, and return the fields of a `Reply`.
+
+        Args:
+            limits: the `Limits` that the caller's code declares. They count if this node's code has none.
+            news: the notifications, as text.
+        """
+        is_fresh = self._line_version != self.state.turns
+        self._line_version = None
+        if is_fresh:
+            await self._load()
+        line = self._line
+        line.now = self._turns.records.now()
+        line.declare(self._batcher.declared_limits(str(self.context.key.value)) or limits or line.summary.limits)
+
+        if operation == QueueOperation.PAUSE:
+            line.summary.is_paused = True
+        elif operation == QueueOperation.UNPAUSE:
+            line.summary.is_paused = False
+        for notification in parse_notifications(news):
+            await self._apply(notification)
+
+        is_held = self._has_old_runs and await self._is_held_by_restore()
+        granted, due = await line.grant(0 if is_held else _MAX_GRANTS - len(self._granting))
         line.save()
         if granted or news:
-            state.changed = line.now
-        self._plan(line.now + _FIRST_CHECK if is_held else due, is_tick=operation == "tick")
-        is_check = (operation == "tick" or not is_loaded) and line.now >= self._next_check and not is_held
-        checked = [*line.holders.values()] if is_check else []
-        if granted or checked:
-            self._courier.spawn(self._after_turn(line, turns.activation.version, granted, checked))
-        self._turns = state.turns = state.turns + 1
-        self._recent += [line.now] * len(granted)
-        short = _SHORT_IF_FAST if line.now - self._recent[0] < 1_000 else _SHORT
-        return [line.summary.depth > short, [ticket.id for ticket in granted]]
+            self.state.changed = line.now
+
+        is_tick = operation == QueueOperation.TICK
+        self._schedule_tick(line.now + _MIN_CHECK_INTERVAL if is_held else due, is_tick=is_tick)
+        to_check: list[Ticket] = []
+        if (is_tick or is_fresh) and line.now >= self._next_check and not is_held:
+            to_check = list(line.holders)
+        if granted or to_check:
+            self._batcher.spawn(self._after_turn(line, self._turns.activation.version, granted, to_check))
+
+        self.state.turns += 1
+        self._line_version = self.state.turns
+        self._last_grant_times += [line.now] * len(granted)
+        return list(Reply(self._is_wait_long(), [ticket.id for ticket in granted]))
+
+    async def _load(self) -> None:
+        self._line = Line(Table(Spaces(self._turns)))
+        await self._line.load()
+        self._has_old_runs = bool(self._line.summary.depth or self._line.holders)
+
+    async def _apply(self, notification: Notification) -> None:
+        ticket = notification.ticket
+        match notification.event:
+            case TicketEvent.ENTER:
+                await self._line.enter(ticket)
+            case TicketEvent.BEGIN:
+                await self._line.begin(ticket)
+            case TicketEvent.END:
+                await self._line.end(ticket)
+            case TicketEvent.DROP:
+                await self._line.drop(ticket)
+            case TicketEvent.PUT_OFF:
+                await self._put_off(ticket)
 
     async def _put_off(self, ticket: Ticket) -> None:
-        """Let others go before a run whose actor cannot be activated. A scheduled call has it enter again."""
+        """Let others go before a run whose actor cannot be activated. A scheduled call has the run enter again."""
         await self._line.drop(ticket)
-        wake, due = json.dumps(["wake", ticket.run]), self._line.now + _FIRST_CHECK
-        self.context.recorder.schedule(LaterCall(ticket.id, actor_from_text(ticket.actor), WORKFLOW, wake, due))
+        arguments = json.dumps(["wake", ticket.run])
+        due = self._line.now + _MIN_CHECK_INTERVAL
+        self._turns.schedule(LaterCall(ticket.id, actor_from_text(ticket.actor), WORKFLOW, arguments, due))
 
-    def _plan(self, due: float, *, is_tick: bool) -> None:
-        """Schedule the next tick, which also brings the queue back after a crash."""
-        state, line = self.state, self._line
-        longest = _URGENT_CHECK if line.summary.depth else _LAST_CHECK
-        if line.holders or (line.summary.depth and not line.summary.is_paused):
-            due = min(due, line.now + min(max((line.now - state.changed) // 4, _FIRST_CHECK), longest))
-        if is_tick or state.due < line.now - _URGENT_CHECK:
+    async def _is_held_by_restore(self) -> bool:
+        if self._batcher.ask_if_held is not None:
+            return await self._batcher.ask_if_held()
+        return self._batcher.is_held()
+
+    def _schedule_tick(self, due: float, *, is_tick: bool) -> None:
+        """Schedule the next tick, unless an earlier one is scheduled. It also brings the queue back after a crash.
+
+        Args:
+            due: when the line can grant more without a notification; infinite for never.
+            is_tick: this turn uses up the scheduled tick.
+        """
+        state = self.state
+        now = self._line.now
+        is_lost = state.due < now - _MAX_URGENT_CHECK_INTERVAL
+        if is_tick or is_lost:
             state.due = 0
-        if due <= line.now:
-            due = line.now + _SOON + min(abs(line.now - state.changed), _FIRST_CHECK)
+        due = min(due, self._check_time())
+        if due <= now:
+            due = now + _MIN_PAUSE + min(abs(now - state.changed), _MIN_CHECK_INTERVAL)
         if due < (state.due or math.inf):
             state.due = int(due)
-            self.context.recorder.schedule(LaterCall("tick", self.context.reference, WORKFLOW, '["tick"]', state.due))
+            self._turns.schedule(LaterCall("tick", self.context.reference, WORKFLOW, _TICK, state.due))
 
-    async def _after_turn(self, line: Line, version: int, granted: Sequence[Ticket], checked: Sequence[Ticket]) -> None:
-        turns: Turns = self.context.recorder
-        if line is not self._line or turns.activation.version == version:  # it was rolled back
+    def _check_time(self) -> float:
+        """Return when to check the holders: the longer nothing has changed, the later. An idle queue needs no check."""
+        line = self._line
+        has_work = line.holders or (line.summary.depth and not line.summary.is_paused)
+        if not has_work:
+            return math.inf
+        interval = max((line.now - self.state.changed) // 4, _MIN_CHECK_INTERVAL)
+        max_interval = _MAX_URGENT_CHECK_INTERVAL if line.summary.depth else _MAX_CHECK_INTERVAL
+        return line.now + min(interval, max_interval)
+
+    def _is_wait_long(self) -> bool:
+        is_fast = self._line.now - self._last_grant_times[0] < 1_000
+        return self._line.summary.depth > (_SHORT_DEPTH_IF_FAST if is_fast else _SHORT_DEPTH)
+
+    # ------------------------------------------------------------ in background tasks, which may raise OrbitError
+
+    async def _after_turn(
+        self, line: Line, version: int, granted: Sequence[Ticket], to_check: Sequence[Ticket]
+    ) -> None:
+        """Send the grants of a turn once it is durable, and then check holders.
+
+        Args:
+            line: the one that the turn has used.
+            version: of the activation, before the turn.
+        """
+        turns = self._turns
+        was_rolled_back = line is not self._line or turns.activation.version == version
+        if was_rolled_back:
             return
         self._granting.update(ticket.id for ticket in granted)
         await turns.commits.saved()
         turns.commits.check_alive()
         for ticket in granted:
-            self._courier.spawn(self._grant(ticket))
-        if checked:
-            self._next_check = line.now + _FIRST_CHECK / 2 + _PER_HOLDER * len(checked)
-        for ticket in checked:
+            self._batcher.spawn(self._grant(ticket))
+        if to_check:
+            self._next_check = line.now + _MIN_CHECK_INTERVAL / 2 + _CHECK_INTERVAL_PER_HOLDER * len(to_check)
+        for ticket in to_check:
             if ticket.id in line.holders and ticket.id not in self._granting and turns.commits.is_alive:
                 with suppress(OrbitError):
                     await self._check(ticket)
 
+    async def _grant(self, ticket: Ticket) -> None:
+        """Tell a run of its slot, and tell the queue what has come of that."""
+        try:
+            answer = await self._batcher.invoke(actor_from_text(ticket.actor), WORKFLOW, ["grant", list(ticket)])
+            event = TicketEvent(answer) if answer else TicketEvent.DROP
+        except (AddressableNotFound, InvocationFailed):
+            event = await self._event_after_failed_grant(ticket)
+        finally:
+            self._granting.discard(ticket.id)
+        if event is not TicketEvent.BEGIN or self._line.holders.is_starting(ticket.id):  # only rates need a start
+            self._batcher.notify(event, ticket)
+
+    async def _event_after_failed_grant(self, ticket: Ticket) -> TicketEvent:
+        run = await self._saved_run(ticket, ticket.run)
+        if run is None:
+            return TicketEvent.DROP
+        if run.status is RunState.QUEUED:
+            return TicketEvent.PUT_OFF
+        return TicketEvent.BEGIN
+
     async def _check(self, ticket: Ticket) -> None:
-        """Make up for a lost call, by the run's row."""
-        run = await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), ticket.run)
+        """Compare a holder with its run's row, and make up for a lost call."""
+        run = await self._saved_run(ticket, ticket.run)
         if run is None or not run.has_ticket(ticket):
-            self._courier.tell("end", ticket)
-        elif run.status != "queued" and not await self._is_orphan(ticket, run):
-            if ticket.id in self._line.starting:
-                self._courier.tell("begin", ticket)
+            self._batcher.notify(TicketEvent.END, ticket)
+        elif run.status is not RunState.QUEUED and not await self._is_orphan(ticket, run):
+            if self._line.holders.is_starting(ticket.id):
+                self._batcher.notify(TicketEvent.BEGIN, ticket)
         elif ticket.id in self._line.holders and ticket.id not in self._granting:
             self._granting.add(ticket.id)
-            self._courier.spawn(self._grant(ticket))
+            self._batcher.spawn(self._grant(ticket))
 
     async def _is_orphan(self, ticket: Ticket, run: RunRow) -> bool:
         """Return whether it is a claim whose run has halted, as on release 0.3.0. Another grant removes it."""
         if not run.is_claim or run.parent is None:
             return False
-        return not is_under_way(
-            await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), run.parent[1])
-        )
+        owner = await self._saved_run(ticket, run.parent.run)
+        return owner is None or owner.status not in UNDER_WAY
 
-    async def _grant(self, ticket: Ticket) -> None:
-        try:
-            news = await self.context._caller.invoke(actor_from_text(ticket.actor), WORKFLOW, ["grant", [*ticket]])
-        except (AddressableNotFound, InvocationFailed):
-            run = await saved_run(self.context.recorder.records, actor_from_text(ticket.actor), ticket.run)
-            news = "drop" if run is None else "put off" if run.status == "queued" else "begin"
-        finally:
-            self._granting.discard(ticket.id)
-        if news != "begin" or ticket.id in self._line.starting:
-            self._courier.tell(news or "drop", ticket)
+    async def _saved_run(self, ticket: Ticket, run_id: str) -> RunRow | None:
+        """Return a run of a ticket's actor."""
+        return await saved_run(self._turns.records, actor_from_text(ticket.actor), run_id)
 
 
-setattr(Keeper, WORKFLOW, Keeper._serve)
-actor(QUEUE_TYPE, key=KeyKind.STRING)(Keeper)
+setattr(QueueActor, WORKFLOW, QueueActor._serve)
+actor(QUEUE_TYPE, key=KeyKind.STRING)(QueueActor)
 
 
 def host_queues(registry: ActorRegistry) -> None:
-    """Let a registry have the type of the queues, from its first queue on."""
+    """Let a registry have the type of the queues, from its first queue on.
+
+    A registry may serve several actor systems. So it keeps no batcher: each system makes the instances with its own.
+    """
 
     def add() -> None:
         if registry._queues:
             registry._watchers.pop(add, None)
-            registry._register_here(Keeper, {})
+            registry._register_here(QueueActor, {"batcher": None})
 
     registry._watchers[add] = None
     add()

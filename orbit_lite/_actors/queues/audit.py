@@ -1,21 +1,21 @@
 """Wakes the queued runs that their queue would never begin: after a deploy, a renaming, or the loss of its rows.
 
-A run that waits for long has a mark: a scheduled call that never falls due, at a time that stands for its workflow. A
-mark that no grant removes becomes the oldest. So a node reads only the oldest, however many runs wait: a batch of them,
-since a rolling deploy mixes those of two queues.
+No run polls. One that waits for long has a mark: a scheduled call that never falls due, at a time that stands for its
+workflow. A mark that no grant removes becomes the oldest. So a node reads only the oldest marks, however many runs
+wait: a batch of them, since a rolling deploy mixes the marks of two queues.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
-from orbit_lite._actors.queues.batcher import BATCH
+from orbit_lite._actors.queues.batcher import MAX_BATCH
 from orbit_lite._actors.queues.declaring import mark_time, queue_of
-from orbit_lite._actors.queues.line import AGES, HOLDERS
-from orbit_lite._actors.queues.listing import saved_row
+from orbit_lite._actors.queues.listing import is_known
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._values.methods import Method
@@ -23,45 +23,74 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import LaterCall, Records
 from orbit_lite.model._actor_text import actor_to_text
 
-#: Seconds between two audits, at first and at most, and between two batches, since nodes disagree during a deploy.
-_FIRST, _LONGEST, _PER_BATCH = 2.0, 60.0, 1.0
+#: Seconds before the first audit. Each later one waits twice as long.
+_MIN_INTERVAL: Final = 2.0
+#: Seconds between two audits, at most.
+_MAX_INTERVAL: Final = 60.0
+#: Seconds between two batches of one audit, since nodes disagree during a deploy.
+_BATCH_INTERVAL: Final = 1.0
 
 
 async def audit(
     records: Records, marks: Deliveries, workflows: Sequence[Method], has_queues: Callable[[], bool]
 ) -> None:
-    """Follow the marks of these workflows, for as long as there may be some."""
-    pause, fitting = _FIRST, {method.label: set[int]() for method in workflows}
+    """Follow the marks of these workflows, for as long as there may be some.
+
+    Args:
+        has_queues: returns whether any member of the cluster declares a queue.
+    """
+    audits = [_WorkflowAudit(records, marks, workflow) for workflow in workflows]
+    interval = _MIN_INTERVAL
     while True:
-        await asyncio.sleep(pause)
-        pause, goes_on = min(2 * pause, _LONGEST), has_queues()
+        await asyncio.sleep(interval)
+        interval = min(2 * interval, _MAX_INTERVAL)
+        may_get_marks = has_queues()
         with suppress(OrbitError):
-            woken = sum([await _wake_lost(records, marks, method, fitting[method.label]) for method in workflows])
-            if not (woken or goes_on or pause < _LONGEST):
+            woken = 0
+            for workflow_audit in audits:
+                woken += await workflow_audit.wake_lost_runs()
+            if not woken and not may_get_marks and interval >= _MAX_INTERVAL:
                 return
 
 
-async def _wake_lost(records: Records, marks: Deliveries, method: Method, fitting: set[int]) -> int:
-    """Wake the runs of the oldest marks for as long as one is lost. Return how many."""
-    due, woken = mark_time(method), 0
-    while (found := await marks._find(due, BATCH)) and await _is_any_lost(records, method, found, fitting):
-        woken += len(await asyncio.gather(*(marks._fire(number, due) for number in found)))
-        if len(found) < BATCH:
-            break
-        await asyncio.sleep(_PER_BATCH)
-    return woken
+class _WorkflowAudit:
+    """The audit of one workflow's queued runs. Its methods may raise OrbitError."""
 
+    def __init__(self, records: Records, marks: Deliveries, workflow: Method) -> None:
+        self._records = records
+        self._marks = marks
+        self._due = mark_time(workflow)
+        queue = queue_of(workflow)
+        self._queue = None if queue is None else queue.name
+        #: The numbers of the marks whose runs are known to name the right queue.
+        self._checked: set[int] = set()
 
-async def _is_any_lost(records: Records, method: Method, marks: dict[int, LaterCall], fitting: set[int]) -> bool:
-    """fitting: the marks whose runs are known to name the right queue. Only the first is looked up there."""
-    fitting.intersection_update(marks)
-    for number in sorted(marks.keys() - fitting | {first := min(marks)}):
-        mark = marks[number]
-        run = await saved_run(records, mark.target, json.loads(mark.arguments)[1])
-        ticket = run.ticket if run and run.ticket else None
-        if ticket is None or not ticket.is_for(getattr(queue_of(method), "name", None), actor_to_text(mark.target)):
-            return True
-        if number == first and await saved_row(records, ticket.queue, AGES + ticket.id, HOLDERS + ticket.id) is None:
-            return True
-        fitting.add(number)
-    return False
+    async def wake_lost_runs(self) -> int:
+        """Wake the runs of the oldest marks for as long as one of them is lost. Return how many were woken."""
+        woken = 0
+        while True:
+            oldest = await self._marks._find(self._due, MAX_BATCH)
+            if not oldest or not await self._is_any_lost(oldest):
+                return woken
+            await asyncio.gather(*(self._marks._fire(number, self._due) for number in oldest))
+            woken += len(oldest)
+            if len(oldest) < MAX_BATCH:
+                return woken
+            await asyncio.sleep(_BATCH_INTERVAL)
+
+    async def _is_any_lost(self, marks: Mapping[int, LaterCall]) -> bool:
+        """Return whether the run of one of these marks names the wrong queue, or the queue lacks the oldest run."""
+        self._checked.intersection_update(marks)
+        oldest = min(marks)
+        for number in sorted(marks):
+            if number in self._checked and number != oldest:
+                continue
+            mark = marks[number]
+            run_id = json.loads(mark.arguments)[1]  # the call is ["wake", id]
+            run = await saved_run(self._records, mark.target, run_id)
+            if run is None or run.ticket is None or not run.ticket.is_for(self._queue, actor_to_text(mark.target)):
+                return True
+            if number == oldest and not await is_known(self._records, run.ticket):
+                return True
+            self._checked.add(number)
+        return False

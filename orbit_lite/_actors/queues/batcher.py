@@ -1,15 +1,27 @@
-"""Takes the news of one actor system's runs to their queues, in one call at a time for each queue."""
+"""Keeps a queue's actor from becoming the hot actor of the cluster.
+
+Each actor system has at most one call under way to each queue. The notifications that come meanwhile leave together in
+the next call, so a queue has fewer turns for each run as its load grows.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import Context
-from typing import Any
+from typing import Any, Final, NamedTuple
 
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue
+from orbit_lite._actors.queues.messages import (
+    Notification,
+    QueueOperation,
+    Reply,
+    TicketEvent,
+    Wait,
+    render_notifications,
+)
+from orbit_lite._actors.queues.rows import Limits, limits_of
 from orbit_lite._actors.runs.links import Ticket
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError
@@ -19,63 +31,101 @@ from orbit_lite.model.messages import WORKFLOW
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Tickets that surely fit into a call and its turn.
-BATCH = 100
+MAX_BATCH: Final = 100
+
+#: Calls a method of an actor anywhere in the cluster, and returns its result.
+Invoke = Callable[[AddressableReference, str, Sequence[Any]], Awaitable[Any]]
 
 
-class Courier:
-    """serial: of the last ticket, which orders those of one millisecond. news: by queue, what is unanswered."""
+class _Pending(NamedTuple):
+    """A notification that its queue has not answered."""
 
-    def __init__(self, system: Any) -> None:
-        self.serial = 0
-        #: Whether a restore has paused the work that it brought back.
+    notification: Notification
+    answer: asyncio.Future[Wait]
+
+    def settle(self, wait: Wait) -> None:
+        if not self.answer.done():
+            self.answer.set_result(wait)
+
+
+class Batcher:
+    """Takes the notifications of one actor system's runs to their queues, and owns the background tasks of both.
+
+    Args:
+        find_queue: returns the queue of a name, if this node's code declares it.
+
+    Attributes:
+        is_held: returns whether a restore has paused the work that it has brought back. The node replaces it.
+        ask_if_held: takes the place of `is_held` in a shard that must ask shard 0.
+    """
+
+    def __init__(self, invoke: Invoke, find_queue: Callable[[str], Queue | None]) -> None:
+        self.invoke = invoke
         self.is_held: Callable[[], bool] = lambda: False
-        #: The same for a shard that must ask shard 0.
         self.ask_if_held: Callable[[], Awaitable[bool]] | None = None
-        self._system = system
+        self._find_queue = find_queue
         self._tasks = Tasks()
-        self.news: dict[str, list[tuple[str, Ticket, asyncio.Future[bool | None]]]] = {}
+        self._is_closed = False
+        self._serial = 0
+        #: By queue. A queue is here for as long as a task sends to it.
+        self._pending: dict[str, list[_Pending]] = {}
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do work outside of any turn. If it fails, a scheduled call makes up for it."""
+    def next_serial(self) -> int:
+        """Return the number of a new ticket, which orders the tickets of one millisecond."""
+        self._serial += 1
+        return self._serial
 
-        async def attempt() -> None:
-            try:
-                await work
-            except OrbitError as error:
-                _log.debug("= work of a queue is left to its recovery: %s", error)
+    def declared_limits(self, queue: str) -> Limits | None:
+        """Return the limits of a queue, if this node's code declares it."""
+        declared = self._find_queue(queue)
+        return None if declared is None else limits_of(declared)
 
-        if self._system._workflows.is_draining:
-            work.close()
-        else:
-            task = Context().run(self._tasks.spawn, attempt(), "queues")
-            task.add_done_callback(lambda _: work.close(), context=Context())  # it may never begin
+    def unanswered(self, queue: str) -> int:
+        """Return how many notifications a queue has yet to answer."""
+        return len(self._pending.get(queue, ()))
 
-    async def close(self) -> None:
-        """End all work."""
-        await self._tasks.cancel()
-
-    def tell(self, what: str, ticket: Ticket) -> asyncio.Future[bool | None]:
-        """Give news to `Keeper._serve`. The result: whether the wait is long; None: there may be none."""
-        if ticket.queue not in self.news:
-            self.news[ticket.queue] = []
+    def notify(self, event: TicketEvent, ticket: Ticket) -> asyncio.Future[Wait]:
+        """Tell a ticket's queue of an event. Nobody needs to await the answer."""
+        if ticket.queue not in self._pending:
+            self._pending[ticket.queue] = []
             self.spawn(self._send(ticket.queue))
-        self.news[ticket.queue].append((what, ticket, answer := asyncio.get_running_loop().create_future()))
+        answer: asyncio.Future[Wait] = asyncio.get_running_loop().create_future()
+        self._pending[ticket.queue].append(_Pending(Notification(event, ticket), answer))
         return answer
 
-    async def _send(self, name: str) -> None:
-        left, queue = self.news[name], AddressableReference.of(QUEUE_TYPE, name)
-        declared = self._system.registry._queues.get(name)
+    async def _send(self, queue: str) -> None:
+        """Send batches until none is left, or a call fails."""
+        actor = AddressableReference.of(QUEUE_TYPE, queue)
+        limits = self.declared_limits(queue)
+        backlog = self._pending[queue]
         try:
-            while batch := left[:BATCH]:
-                news = json.dumps([one[:2] for one in batch])  # as text, it is cheaper to copy
-                is_far, granted = await self._system.invoke(
-                    queue, WORKFLOW, ["news", declared and vars(declared), news]
-                )
-                del left[: len(batch)]
-                for _, ticket, answer in batch:
-                    if not answer.done():
-                        answer.set_result(None if ticket.id in granted else is_far)
+            while backlog:
+                batch = backlog[:MAX_BATCH]
+                text = render_notifications(pending.notification for pending in batch)
+                reply = Reply(*await self.invoke(actor, WORKFLOW, [QueueOperation.NOTIFY.value, limits, text]))
+                del backlog[: len(batch)]
+                for pending in batch:
+                    pending.settle(reply.wait_of(pending.notification.ticket))
         finally:
-            for *_, answer in self.news.pop(name):
-                if not answer.done():
-                    answer.set_result(None)
+            for pending in self._pending.pop(queue):
+                pending.settle(Wait.UNKNOWN)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Do work outside of any turn. If it fails or the batcher is closed, a scheduled call makes up for it."""
+        if self._is_closed:
+            work.close()
+            return
+        task = Context().run(self._tasks.spawn, _leave_failure_to_recovery(work), "queues")
+        task.add_done_callback(lambda _: work.close(), context=Context())  # it may never begin
+
+    async def close(self) -> None:
+        """End all work, and take no more."""
+        self._is_closed = True
+        await self._tasks.cancel()
+
+
+async def _leave_failure_to_recovery(work: Awaitable[None]) -> None:
+    try:
+        await work
+    except OrbitError as error:
+        _log.debug("= work of a queue is left to its recovery: %s", error)

@@ -23,7 +23,8 @@ __all__ = ["Queue"]
 QUEUE_TYPE: Final = "orbit.Queue"
 #: The attribute of a workflow that has its queue.
 QUEUE: Final = "__orbit_queue__"
-HIGHEST_PRIORITY: Final = 2**31 - 1
+#: Priorities go from its negative to it.
+MAX_PRIORITY: Final = 2**31 - 1
 
 
 @dataclass(frozen=True)
@@ -67,7 +68,7 @@ def read_rate(rate: str) -> tuple[int, int]:
 
 
 def mark_time(workflow: Method) -> int:
-    """Return the time of the scheduled calls that mark a workflow's queued runs; see `scheduled.audit`."""
+    """Return the time of the scheduled calls that mark a workflow's queued runs; see `audit`."""
     return QUEUED_RUN_DUES[crc32(workflow.label.encode())]
 
 
@@ -86,7 +87,7 @@ def place_of(key: object, priority: object) -> dict[str, Any]:
             raise ParseError(f"queue_key={quote(repr(key))}: {problem}")
         place["queue_key"] = json_copy(key, "queue_key")
     if priority is not None:
-        if not isinstance(priority, int) or abs(priority) > HIGHEST_PRIORITY:
-            raise ParseError(f"priority={quote(repr(priority))}: must be a whole number within ±{HIGHEST_PRIORITY:,}")
+        if not isinstance(priority, int) or abs(priority) > MAX_PRIORITY:
+            raise ParseError(f"priority={quote(repr(priority))}: must be a whole number within ±{MAX_PRIORITY:,}")
         place["priority"] = int(priority)
     return place

@@ -1,120 +1,122 @@
 """The rules of one queue: who waits, who holds a slot, and who is next. Times are Unix milliseconds.
 
-    group               key                     value
-    SUMMARY                                     a `Summary`
-    AGES                a waiting ticket's id   when it came
-    _WAITING + lane     priority, id            the ticket
-    _CHILDREN + lender  priority, id            the ticket again, if it has a lender
-    HOLDERS             id                      the ticket, and whether the rates have yet to count it
-    _LANES              lane                    its group and key in one of the next two, and its last starts
-    _READY              priority, turn          a queue key whose limits let its first ticket go
-    _TIMED              edition, time, lane     a queue key that waits for its rate, or to be forgotten
+Each queue key has its own line of tickets, and the keys themselves stand in one of two orders (see `rows`): READY if
+their first ticket may go, and TIMED if it waits for the key's rate. A key without a free slot is in neither. So a grant
+never skips anything, and neither its cost nor the queue's memory grows with the runs or keys that wait.
 
-A lane is the digest of a queue key. A key without a free slot is in neither order, so nothing is ever skipped.
+A child may also go ahead in the slot of its lender; see `holders`.
 """
 
 from __future__ import annotations
 
 import math
-from collections import Counter
-from dataclasses import dataclass, field
-from hashlib import sha256
-from typing import Any, Final
+from typing import Final, NamedTuple
 
-from orbit_lite._actors.queues.declaring import HIGHEST_PRIORITY, read_rate
+from orbit_lite._actors.queues.holders import Holders, Need
+from orbit_lite._actors.queues.rates import Rate, Starts
+from orbit_lite._actors.queues.rows import (
+    AGES,
+    CHILDREN,
+    HOLDERS,
+    LANES,
+    READY,
+    SUMMARY,
+    TIMED,
+    Group,
+    Holder,
+    Lane,
+    Limits,
+    ReadyPosition,
+    Summary,
+    TimedPosition,
+    lane_of,
+    rank,
+    waiting_for,
+    waiting_in,
+)
 from orbit_lite._actors.queues.table import Table
 from orbit_lite._actors.runs.links import Ticket
 
-SUMMARY: Final = "a"
-AGES: Final = "b"
-HOLDERS: Final = "h"
-_WAITING, _CHILDREN, _LANES, _READY, _TIMED = "wclrt"
-
-#: The starts in one such part of a rate's period count as if they were all its last, which bounds their list.
-_PARTS = 50
-#: Times, each with a number of runs that began.
-_Starts = list[list[int]]
-#: What a lender's first child needs: its key, and whether a slot of that. None: not read yet.
-_Need = tuple[str, bool] | None
+#: The groups that order the queue keys, by `Lane.order`.
+_ORDERS: Final = {READY.name: READY, TIMED.name: TIMED}
 
 
-@dataclass
-class Summary:
-    """limits: the fields of its `Queue`. edition: grows when they change. turn: the last one that a key has drawn."""
+class Grants(NamedTuple):
+    """The tickets that have got a slot, and when more may follow without a notification; infinite for never."""
 
-    limits: dict[str, Any] = field(default_factory=dict)
-    is_paused: bool = False
-    depth: int = 0
-    running: int = 0
-    edition: int = 0
-    turn: int = 0
-    starts: _Starts = field(default_factory=list)
+    tickets: list[Ticket]
+    due: float
+
+
+class _Timer(NamedTuple):
+    """When a queue key must be placed again."""
+
+    due: float
+    key: str
 
 
 class Line:
-    """`load` comes first. holders: by id. starting: the keys of those that may begin at any moment, if rates care."""
+    """One queue, over several turns. `load` comes first, and `save` ends each turn.
 
-    summary: Summary
+    Attributes:
+        now: the time of the running turn, which the caller sets.
+    """
 
     def __init__(self, table: Table) -> None:
         self.now = 0
-        self.holders: dict[str, Ticket] = {}
-        self.starting: dict[str, str] = {}
+        self.summary = Summary()
+        self.holders = Holders()
         self._table = table
-        self._keys: dict[str, set[str]] = {}  # the ids of each key's holders
-        self._by_uid: dict[str, Ticket] = {}
-        self._waiting_children = Counter[str]()  # by lender
-        self._children: dict[str, set[str]] = {}  # by lender, the ids of those that are holders
-        self._lending: set[str] = set()  # the uids of the holders that have such a child
-        self._idle: dict[str, _Need] = {}  # of those whose children all wait
-        self._by_need: dict[_Need, dict[str, None]] = {}  # the same uids, in turn
-        self._not_before: dict[_Need, float] = {}  # by the key's rate
-        self._was_child = False  # the last grant
-        self._changed: dict[str, None] = {}  # the keys to `_place`
+        #: The queue keys that `_place` must look at, in order.
+        self._changed_keys: dict[str, None] = {}
+        self._last_grant_was_lent = False
 
     async def load(self) -> None:
         """Read what stays in memory."""
-        self.summary = Summary(**await self._table.get(SUMMARY) or {})
-        async for _, fields in self._table.scan(_CHILDREN):
-            self._waiting_children[Ticket(*fields).lender] += 1
-        async for _, (fields, is_starting) in self._table.scan(HOLDERS):
-            self._hold(Ticket(*fields), is_starting=is_starting)
+        self.summary = await self._table.get(SUMMARY) or Summary()
+        async for child in self._table.scan(CHILDREN):
+            self.holders.count_waiting_children(child.value.lender, 1)
+        async for holder in self._table.scan(HOLDERS):
+            self.holders.add(holder.value.ticket, is_starting=holder.value.is_starting)
 
     def save(self) -> None:
-        """End a turn."""
+        """Give the changes to the running turn."""
         self.summary.running = len(self.holders)
-        self._table.put(SUMMARY, "", vars(self.summary))
+        self._table.put(SUMMARY, "", self.summary)
         self._table.flush()
 
-    def declare(self, limits: dict[str, Any]) -> None:
+    def declare(self, limits: Limits) -> None:
         """Apply these limits from now on."""
         if limits != self.summary.limits:
             self.summary.limits = limits
             self.summary.edition += 1
-            self._changed |= dict.fromkeys(self._keys)
-            self._not_before.clear()
+            self._changed_keys |= dict.fromkeys(self.holders.queue_keys)
+            self.holders.idle.end_postponements()
 
-    # ------------------------------------------------------------ news of runs, which may come twice
+    # ------------------------------------------------------------ notifications, which may come twice
 
     async def enter(self, ticket: Ticket) -> None:
-        """Let a ticket wait. If it does, it may get a lender in place of one that has no slot."""
+        """Let a ticket wait. If it waits already, it may get a lender in place of one that has no slot."""
         if ticket.id in self.holders:
             return
-        if (old := await self._waiting(ticket)) is not None:
-            if old.lender in self._by_uid or ticket.lender not in self._by_uid:
+        waiting = await self._waiting_copy(ticket)
+        if waiting is not None:
+            if self.holders.has_run(waiting.lender) or not self.holders.has_run(ticket.lender):
                 return
-            self._set_waiting(old, waits=False)
-        self._set_waiting(ticket, waits=True)
+            self._remove_waiting(waiting)
+        self._add_waiting(ticket)
 
     async def begin(self, ticket: Ticket) -> None:
-        """Count a start. Counted at its grant, a delayed one could fall into a period that is full."""
-        if self.starting.pop(ticket.id, None) is not None:
-            summary, lane = self.summary, _lane(ticket.key)
-            group, key, starts = await self._table.get(_LANES, lane) or ("", "", [])
-            summary.starts = self._with_start("rate", summary.starts)
-            self._table.put(_LANES, lane, [group, key, self._with_start("rate_per_key", starts)])
-            self._table.put(HOLDERS, ticket.id, [self.holders[ticket.id], False])
-            self._changed[ticket.key] = None
+        """Count a start. Counted at its grant, a delayed start could fall into a period that is full."""
+        if not self.holders.is_starting(ticket.id):
+            return
+        self.holders.note_start(ticket.id)
+        self._table.put(HOLDERS, ticket.id, Holder(self.holders[ticket.id], is_starting=False))
+        self.summary.starts = self._queue_rate.with_start(self.summary.starts, self.now)
+        lane_id = lane_of(ticket.key)
+        lane = await self._lane(lane_id)
+        self._table.put(LANES, lane_id, lane._replace(starts=self._key_rate.with_start(lane.starts, self.now)))
+        self._changed_keys[ticket.key] = None
 
     async def end(self, ticket: Ticket) -> None:
         """Remove a ticket whose run may have begun."""
@@ -123,196 +125,197 @@ class Line:
 
     async def drop(self, ticket: Ticket) -> None:
         """Remove a ticket."""
-        if (held := self.holders.pop(ticket.id, None)) is not None:
-            self._table.put(HOLDERS, held.id, None)
-            self.starting.pop(held.id, None)
-            for groups, name in ((self._keys, held.key), (self._children, held.lender)):
-                groups[name].remove(held.id)
-                if not groups[name]:
-                    del groups[name]
-            if self._by_uid.get(held.uid) == held:
-                del self._by_uid[held.uid]
-            self._classify(held.uid, held.lender)
-            self._changed[held.key] = None
-        elif (old := await self._waiting(ticket)) is not None:
-            self._set_waiting(old, waits=False)
+        if ticket.id in self.holders:
+            holder = self.holders.remove(ticket.id)
+            self._table.delete(HOLDERS, ticket.id)
+            self._changed_keys[holder.key] = None
+            return
+        waiting = await self._waiting_copy(ticket)
+        if waiting is not None:
+            self._remove_waiting(waiting)
 
-    async def _waiting(self, ticket: Ticket) -> Ticket | None:
-        fields = await self._table.get(_WAITING + _lane(ticket.key), _rank(ticket))
-        return Ticket(*fields) if fields else None
+    # ------------------------------------------------------------ rows
 
-    def _set_waiting(self, ticket: Ticket, *, waits: bool) -> None:
-        key = _rank(ticket)
-        self._table.put(AGES, ticket.id, ticket.since if waits else None)
-        self._table.put(_WAITING + _lane(ticket.key), key, ticket if waits else None)
+    async def _waiting_copy(self, ticket: Ticket) -> Ticket | None:
+        """Return the queue's copy of a ticket, if it waits. That may have another lender."""
+        return await self._table.get(waiting_in(lane_of(ticket.key)), rank(ticket))
+
+    def _add_waiting(self, ticket: Ticket) -> None:
+        self._table.put(AGES, ticket.id, ticket.since)
+        self._table.put(waiting_in(lane_of(ticket.key)), rank(ticket), ticket)
         if ticket.lender:
-            self._table.put(_CHILDREN + ticket.lender, key, ticket if waits else None)
-            self._waiting_children[ticket.lender] += 1 if waits else -1
-            self._classify(ticket.lender)
-        self.summary.depth += 1 if waits else -1
-        self._changed[ticket.key] = None
+            self._table.put(waiting_for(ticket.lender), rank(ticket), ticket)
+            self.holders.count_waiting_children(ticket.lender, 1)
+        self.summary.depth += 1
+        self._changed_keys[ticket.key] = None
 
-    def _hold(self, ticket: Ticket, *, is_starting: bool) -> None:
-        self.holders[ticket.id] = ticket
-        self._by_uid[ticket.uid] = max(ticket, self._by_uid.get(ticket.uid, ticket))
-        self._keys.setdefault(ticket.key, set()).add(ticket.id)
-        self._children.setdefault(ticket.lender, set()).add(ticket.id)
-        self._classify(ticket.uid, ticket.lender)
-        if is_starting:
-            self.starting[ticket.id] = ticket.key
+    def _remove_waiting(self, ticket: Ticket) -> None:
+        self._table.delete(AGES, ticket.id)
+        self._table.delete(waiting_in(lane_of(ticket.key)), rank(ticket))
+        if ticket.lender:
+            self._table.delete(waiting_for(ticket.lender), rank(ticket))
+            self.holders.count_waiting_children(ticket.lender, -1)
+        self.summary.depth -= 1
+        self._changed_keys[ticket.key] = None
 
-    def _classify(self, *uids: str) -> None:
-        for uid in uids:
-            self._lending.discard(uid)
-            if uid in self._idle:
-                del self._by_need[need := self._idle.pop(uid)][uid]
-                if not self._by_need[need]:
-                    del self._by_need[need]
-                    self._not_before.pop(need, None)
-            if not self._waiting_children[uid]:
-                del self._waiting_children[uid]
-            if uid in self._by_uid and uid in self._children:
-                self._lending.add(uid)
-            elif uid in self._by_uid and uid in self._waiting_children:
-                self._idle[uid] = self._by_need.setdefault(None, {})[uid] = None
+    async def _lane(self, lane_id: str) -> Lane:
+        return await self._table.get(LANES, lane_id) or Lane("", "", [])
+
+    async def _first(self, group: Group[Ticket]) -> Ticket:
+        """Return the first ticket of a group that has one."""
+        row = await self._table.first(group)
+        assert row is not None  # noqa: S101
+        return row.value
 
     # ------------------------------------------------------------ limits
 
-    def _has_slot(self, key: str | None = None) -> bool:
-        """Return whether a key has a free slot, or else the queue. A holder and one of its children share theirs."""
-        if (limit := self.summary.limits.get("concurrency" if key is None else "concurrency_per_key")) is None:
-            return True
-        if key is None:
-            return bool(len(self.holders) - len(self._lending) < limit)
-        ids = self._keys.get(key, ())
-        lenders = self._lending and self._lending.intersection(self.holders[id].lender for id in ids)
-        return bool(len(ids) - sum(self._by_uid[uid].key == key for uid in lenders) < limit)
+    @property
+    def _queue_rate(self) -> Rate:
+        return Rate.of(self.summary.limits.get("rate"))
 
-    def _rate(self, name: str) -> tuple[float, int]:
-        return read_rate(rate) if (rate := self.summary.limits.get(name)) else (math.inf, 0)
+    @property
+    def _key_rate(self) -> Rate:
+        return Rate.of(self.summary.limits.get("rate_per_key"))
 
-    def _with_start(self, rate: str, starts: _Starts) -> _Starts:
-        if not (period := self._rate(rate)[1]):
-            return []
-        kept = [one for one in starts if one[0] + period >= self.now]
-        is_near = kept and kept[-1][0] * _PARTS // period >= self.now * _PARTS // period
-        time, count = kept.pop() if is_near else (0, 0)
-        return [*kept, [max(time, self.now), count + 1]]
+    @property
+    def _slots_per_key(self) -> int | None:
+        return self.summary.limits.get("concurrency_per_key")
 
-    def _free_at(self, starts: _Starts, key: str | None = None) -> float:
-        """Return from when the rate of a key, or else of the queue, allows another start."""
-        left, period = self._rate("rate" if key is None else "rate_per_key")
-        starting = sum(key in (None, its) for its in self.starting.values())
+    def _queue_has_slot(self) -> bool:
+        limit = self.summary.limits.get("concurrency")
+        return limit is None or self.holders.slots() < limit
+
+    def _key_has_slot(self, key: str) -> bool:
+        return not self.holders.is_full(key, self._slots_per_key)
+
+    def _next_start_of_key(self, key: str, starts: list[Starts]) -> float:
+        """Return from when another run of a queue key may begin."""
+        starting = self.holders.starting_with(key)
         # A grant to a busy actor holds a share of the queue's rate, so each key leaves half of that to the others.
-        if (left := left - starting) <= 0 or (key is not None and 2 * starting >= self._rate("rate")[0]):
+        if 2 * starting >= self._queue_rate.runs:
             return math.inf
-        for time, count in reversed(starts):
-            if (left := left - count) <= 0:
-                return time + period + 1
-        return 0
+        return self._key_rate.next_start(starts, starting)
+
+    # ------------------------------------------------------------ the orders of the queue keys
+
+    async def _place(self, key: str, *, was_served: bool = False) -> bool:
+        """Put a queue key into the order in which it belongs now, and return whether it is ready.
+
+        Args:
+            was_served: it goes behind the other ready keys of its priority, instead of keeping its turn.
+        """
+        lane_id = lane_of(key)
+        old = await self._lane(lane_id)
+        first = await self._table.first(waiting_in(lane_id))
+        if first is not None:
+            due = self._next_start_of_key(key, old.starts)
+        elif old.starts:  # the lane is forgotten then
+            due = self._key_rate.expiry(old.starts[-1])
+        else:
+            due = 0
+
+        if self.now < due < math.inf:
+            new = Lane(TIMED.name, TimedPosition(self.summary.edition, int(due), lane_id).render(), old.starts)
+        elif first is not None and due <= self.now and self._key_has_slot(key):
+            self.summary.turn += 1
+            position = ReadyPosition.of(first.key, self.summary.turn)
+            if old.order == READY.name and not was_served:
+                position = ReadyPosition(position.priority, ReadyPosition.parse(old.position).turn)
+            new = Lane(READY.name, position.render(), old.starts)
+        else:
+            new = Lane("", "", old.starts)
+
+        if new != old or first is None:
+            if old.order:
+                self._table.delete(_ORDERS[old.order], old.position)
+            if new.order:
+                self._table.put(_ORDERS[new.order], new.position, key)
+            if new.order or first is not None:
+                self._table.put(LANES, lane_id, new)
+            else:
+                self._table.delete(LANES, lane_id)
+        self._changed_keys.pop(key, None)
+        return new.order == READY.name
+
+    async def _next_timer(self) -> _Timer:
+        row = await self._table.first(TIMED)
+        if row is None:
+            return _Timer(math.inf, "")
+        position = TimedPosition.parse(row.key)
+        if position.edition != self.summary.edition:
+            return _Timer(0, row.value)
+        return _Timer(position.due, row.value)
 
     # ------------------------------------------------------------ who is next
 
-    async def _place(self, key: str, *, was_served: bool = False) -> bool:
-        """Put a key into the order in which it belongs now, and return whether it is ready."""
-        table, lane = self._table, _lane(key)
-        group, position, starts = await table.get(_LANES, lane) or ("", "", [])
-        first, _ = await table.first(_WAITING + lane)
-        forgotten = starts[-1][0] + self._rate("rate_per_key")[1] + 1 if starts else 0
-        due, new = self._free_at(starts, key) if first else forgotten, ("", "")
-        if self.now < due < math.inf:
-            new = _TIMED, f"{self.summary.edition:08x}{int(due):012x}{lane}"
-        elif first and due <= self.now and self._has_slot(key):
-            self.summary.turn += 1
-            turn = position[8:] if group == _READY and not was_served else f"{self.summary.turn:016x}"
-            new = _READY, first[:8] + turn
-        if new != (group, position) or not first:
-            if group:
-                table.put(group, position, None)
-            if new[0]:
-                table.put(*new, key)
-            table.put(_LANES, lane, [*new, starts] if first or new[0] else None)
-        self._changed.pop(key, None)
-        return new[0] == _READY
-
-    async def _next_timed(self) -> tuple[float, str]:
-        position, key = await self._table.first(_TIMED)
-        if not position:
-            return math.inf, ""
-        return int(position[8:20], 16) if int(position[:8], 16) == self.summary.edition else 0, key
-
-    async def _first(self, group: str) -> Ticket:
-        return Ticket(*(await self._table.first(group))[1])
-
-    def _in_deadlock(self, key: str) -> str:
-        """Return a lender that waits for itself through this full key, and for no holder that can go on, if any."""
-        left, seen = [self._keys[key]], set[str]()
-        while left:
-            for uid in {self.holders[id].uid for id in left.pop()} - seen:
-                seen.add(uid)
-                if uid in self._lending:
-                    left.append(self._children[uid])
-                elif (need := self._idle.get(uid)) and need[1] and not self._has_slot(need[0]):
-                    left.append(self._keys[need[0]])
-                else:
-                    return ""
-        return min((uid for uid in seen if self._idle.get(uid) == (key, True)), default="")
-
-    async def _next_child(self) -> Ticket | None:
-        """Return a child that can share its lender's slot. One look serves all lenders with the same need."""
-        for uid in self._by_need.pop(None, ()):
-            key = (await self._first(_CHILDREN + uid)).key
-            self._idle[uid] = key, key != self._by_uid[uid].key
-            self._by_need.setdefault(self._idle[uid], {})[uid] = None
-        for need in (one for one in self._by_need if one and self._not_before.get(one, 0) <= self.now):
-            key, is_full = need[0], need[1] and not self._has_slot(need[0])
-            if lender := self._in_deadlock(key) if is_full else next(iter(self._by_need[need])):
-                *_, starts = await self._table.get(_LANES, _lane(key)) or ("", "", [])
-                if (due := self._free_at(starts, key)) <= self.now:
-                    return await self._first(_CHILDREN + lender)
-                self._not_before[need] = 0 if key in self.starting.values() else due
-        return None
-
-    async def grant(self, most: int) -> tuple[list[Ticket], float]:
-        """Give slots to at most so many tickets. Return them, and when more may follow without any news."""
-        summary, granted = self.summary, list[Ticket]()
-        for key in list(self._changed):
+    async def grant(self, limit: int) -> Grants:
+        """Give slots to at most so many tickets."""
+        summary = self.summary
+        granted: list[Ticket] = []
+        for key in list(self._changed_keys):
             await self._place(key)
-        for _ in range(most):
-            due, key = await self._next_timed()
-            if due <= self.now:
-                await self._place(key)
+        for _ in range(limit):  # placing a key counts too, which bounds the turn
+            timer = await self._next_timer()
+            if timer.due <= self.now:
+                await self._place(timer.key)
                 continue
             if summary.is_paused or not summary.depth:
-                return granted, due
-            if (free := self._free_at(summary.starts)) > self.now:
-                return granted, free
-            ticket = child = await self._next_child()
-            position, key = await self._table.first(_READY)
-            if position and self._has_slot():
-                if not await self._place(key):  # its limits have changed
+                return Grants(granted, timer.due)
+            next_start = self._queue_rate.next_start(summary.starts, self.holders.starting())
+            if next_start > self.now:
+                return Grants(granted, next_start)
+
+            child = await self._next_child()
+            ticket = child
+            ready = await self._table.first(READY)
+            if ready is not None and self._queue_has_slot():
+                if not await self._place(ready.value):  # its limits have changed
                     continue
-                ticket = await self._first(_WAITING + _lane(key))
-                # Both need the rate, so equals take turns.
-                if child and (child.priority, not self._was_child) > (ticket.priority, False):
+                ticket = await self._first(waiting_in(lane_of(ready.value)))
+                if child is not None and self._goes_before(child, ticket):
                     ticket = child
             if ticket is None:
-                return granted, due
-            self._was_child = ticket == child
-            if need := self._idle.get(ticket.lender):  # it has had its turn
-                self._by_need[need] = self._by_need.pop(need)
-            is_counted = bool(summary.limits["rate"] or summary.limits["rate_per_key"])
-            self._set_waiting(ticket, waits=False)
-            self._hold(ticket, is_starting=is_counted)
-            self._table.put(HOLDERS, ticket.id, [ticket, is_counted])
-            await self._place(ticket.key, was_served=True)
+                return Grants(granted, timer.due)
+            self._last_grant_was_lent = ticket == child
+            await self._give_slot(ticket)
             granted.append(ticket)
-        return granted, self.now
+        return Grants(granted, self.now)
 
+    def _goes_before(self, child: Ticket, other: Ticket) -> bool:
+        """Return whether a child goes before a ticket that gets a slot of its own. Both need the rate."""
+        if child.priority == other.priority:  # they take turns
+            return not self._last_grant_was_lent
+        return child.priority > other.priority
 
-def _lane(key: str) -> str:
-    return sha256(key.encode()).hexdigest()[:24]
+    async def _give_slot(self, ticket: Ticket) -> None:
+        limits = self.summary.limits
+        has_rate = bool(limits["rate"] or limits["rate_per_key"])
+        self.holders.idle.note_served(ticket.lender)
+        self._remove_waiting(ticket)
+        self.holders.add(ticket, is_starting=has_rate)
+        self._table.put(HOLDERS, ticket.id, Holder(ticket, is_starting=has_rate))
+        await self._place(ticket.key, was_served=True)
 
+    async def _next_child(self) -> Ticket | None:
+        """Return a child that can share the slot of its lender now, if there is one."""
+        idle = self.holders.idle
+        for uid in idle.take_unread():
+            child = await self._first(waiting_for(uid))
+            idle.add(uid, Need(child.key, needs_slot=child.key != self.holders.key_of_run(uid)))
+        for need in idle.due_needs(self.now):
+            lender = self._lender_for(need)
+            if lender is None:
+                continue
+            lane = await self._lane(lane_of(need.key))
+            next_start = self._next_start_of_key(need.key, lane.starts)
+            if next_start <= self.now:
+                return await self._first(waiting_for(lender))
+            # While runs of the key are starting, that time may change with any notification.
+            idle.postpone(need, 0 if self.holders.starting_with(need.key) else next_start)
+        return None
 
-def _rank(ticket: Ticket) -> str:
-    return f"{HIGHEST_PRIORITY - ticket.priority:08x}{ticket.id}"
+    def _lender_for(self, need: Need) -> str | None:
+        """Return the lender whose child is next for a need. A child exceeds a key's limit only to end a deadlock."""
+        if need.needs_slot and not self._key_has_slot(need.key):
+            return self.holders.deadlocked_lender(need.key, self._slots_per_key)
+        return self.holders.idle.first_with(need)

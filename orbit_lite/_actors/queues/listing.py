@@ -1,50 +1,96 @@
-"""Reads the queues from the store. It activates no actor."""
+"""Reads what queues have saved, for operators and for runs. It activates no actor, and may raise OrbitError."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue
-from orbit_lite._actors.queues.line import AGES, SUMMARY, Summary
+from orbit_lite._actors.queues.rows import AGES, HOLDERS, SUMMARY, Limits, Summary, limits_of
+from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.reading import latest_rows
 from orbit_lite._actors.runs.spaces import QUEUE
 from orbit_lite.model import AddressableReference, Records
 from orbit_lite.model._rows import ActorPage, GetRows, ScanActors, ScanRows
 
 
-async def saved_row(records: Records, queue: str, *keys: str) -> Any:
-    """Return the value of the first of these rows that a queue has, or None. Raises OrbitError."""
-    question = partial(GetRows, space=QUEUE, keys=[key.encode() for key in keys])
-    page = await latest_rows(records, AddressableReference.of(QUEUE_TYPE, queue), question)
-    return next((json.loads(data) for _, data in page.rows if data), None)
+class _SavedQueue(NamedTuple):
+    summary: Summary
+    oldest_wait_ms: int
+
+
+async def holds_slot(records: Records, ticket: Ticket) -> bool:
+    """Return whether its queue has saved a slot for a ticket."""
+    return await _first_saved(records, ticket.queue, HOLDERS.name + ticket.id) is not None
+
+
+async def is_known(records: Records, ticket: Ticket) -> bool:
+    """Return whether its queue has saved that a ticket waits, or that it holds a slot."""
+    return await _first_saved(records, ticket.queue, AGES.name + ticket.id, HOLDERS.name + ticket.id) is not None
+
+
+async def is_paused(records: Records, queue: str) -> bool:
+    """Return whether an operator has paused a queue."""
+    data = await _first_saved(records, queue, SUMMARY.name)
+    return data is not None and SUMMARY.parse(json.loads(data)).is_paused
+
+
+async def _first_saved(records: Records, queue: str, *keys: str) -> bytes | None:
+    """Return the first of these rows that a queue has."""
+    query = partial(GetRows, space=QUEUE, keys=[key.encode() for key in keys])
+    page = await latest_rows(records, AddressableReference.of(QUEUE_TYPE, queue), query)
+    return next((data for _, data in page.rows if data), None)
 
 
 async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[dict[str, Any]]:
-    """Return the fields of `RunQueue` for each queue that is saved or declared. Raises OrbitError."""
-    limits = {name: vars(queue) for name, queue in declared.items()}  # a queue saves new ones only in its next turn
-    found = dict.fromkeys(declared, (Summary(), 0))
-    last, has_more = None, True
+    """Return the fields of the message `RunQueue` for each queue that is saved or declared, ordered by name."""
+    queues = dict.fromkeys(declared, _SavedQueue(Summary(), 0))
+    async for actor in _queue_actors(records):
+        queues[str(actor.key.value)] = await _read_queue(records, actor)
+    listing = []
+    for name in sorted(queues):
+        summary, oldest_wait_ms = queues[name]
+        # A queue saves new limits only in its next turn.
+        limits = limits_of(declared[name]) if name in declared else summary.limits
+        listing.append(
+            {
+                "name": name,
+                "is_paused": summary.is_paused,
+                "depth": summary.depth,
+                "running": summary.running,
+                "oldest_wait_ms": oldest_wait_ms,
+                "limits": _describe(limits),
+            }
+        )
+    return listing
+
+
+async def _queue_actors(records: Records) -> AsyncIterator[AddressableReference]:
+    last = None
+    has_more = True
     while has_more:
         [page] = cast("list[ActorPage]", await records.read([ScanActors(QUEUE_TYPE, after=last)]))
         has_more = page.has_more
-        for last in (one.actor for one in page.actors):
-            first = await latest_rows(records, last, partial(ScanRows, space=QUEUE, limit=2))
-            groups = {key[:1].decode(): json.loads(data) for key, data in first.rows if data}
-            wait = max(0, records.now() - groups[AGES]) if AGES in groups else 0
-            found[str(last.key.value)] = Summary(**groups.get(SUMMARY, {})), wait
-    return [
-        {
-            "name": name,
-            "is_paused": one.is_paused,
-            "depth": one.depth,
-            "running": one.running,
-            "oldest_wait_ms": wait,
-            "limits": " ".join(
-                f"{key}={to}" for key, to in limits.get(name, one.limits).items() if to and key != "name"
-            ),
-        }
-        for name, (one, wait) in sorted(found.items())
-    ]
+        for saved in page.actors:
+            last = saved.actor
+            yield last
+
+
+async def _read_queue(records: Records, actor: AddressableReference) -> _SavedQueue:
+    """Read the first two rows of a queue: its summary, and the age of its oldest ticket if one waits."""
+    summary = Summary()
+    oldest_wait_ms = 0
+    page = await latest_rows(records, actor, partial(ScanRows, space=QUEUE, limit=2))
+    for key, data in page.rows:
+        group = key[:1].decode()
+        if data and group == SUMMARY.name:
+            summary = SUMMARY.parse(json.loads(data))
+        elif data and group == AGES.name:
+            oldest_wait_ms = max(0, records.now() - AGES.parse(json.loads(data)))
+    return _SavedQueue(summary, oldest_wait_ms)
+
+
+def _describe(limits: Limits) -> str:
+    return " ".join(f"{name}={limit}" for name, limit in limits.items() if limit and name != "name")

@@ -1,81 +1,127 @@
-"""The rows of a queue's actor: JSON values in ordered groups, whose first rows stay in memory."""
+"""Reads and writes the rows of a queue's actor, so that most turns need not read the store.
+
+A queue mostly asks for the first row of a group. So the first rows of the groups that it has used last stay in memory.
+"""
 
 from __future__ import annotations
 
 import json
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from orbit_lite._actors.runs.spaces import QUEUE, RunRows
+from orbit_lite._actors.queues.rows import Group
+from orbit_lite._actors.runs.spaces import QUEUE, Spaces
 from orbit_lite._store.keys import after
 
-#: Rows in memory for a group, and groups in memory.
-_ROWS, _GROUPS = 64, 128
-#: After all keys.
-_TOP = "~"
+_Value = TypeVar("_Value")
+
+#: Rows of one group in memory.
+_MAX_PAGE_ROWS: Final = 64
+#: Rows that the first use of a group reads. Among many queue keys, a page is dropped before its second use.
+_FIRST_PAGE_ROWS: Final = 2
+#: Groups in memory.
+_MAX_PAGES: Final = 128
+#: It sorts after all keys, which are ASCII.
+_AFTER_ALL: Final = "~"
+
+#: Writes a named tuple as an array, and a dataclass as an object.
+_ENCODER: Final = json.JSONEncoder(default=vars)
+
+
+class Row(NamedTuple, Generic[_Value]):
+    """A value, and its key within its group."""
+
+    key: str
+    value: _Value
 
 
 @dataclass(slots=True)
-class _Page:
+class _Page(Generic[_Value]):
     """All rows of a group whose keys are below `end`."""
 
-    rows: dict[str, Any]
+    rows: dict[str, _Value]
     end: str
 
 
 class Table:
-    """Keys are ASCII, and no group's name begins another's. A turn ends with `flush`, or else the table is void."""
+    """The rows of one queue, over several turns. Each turn must end with `flush`, or else the table is void."""
 
-    def __init__(self, rows: RunRows) -> None:
-        self._rows = rows
-        self._pages: dict[str, _Page] = {}
-        self._written: dict[str, Any] = {}
+    def __init__(self, spaces: Spaces) -> None:
+        self._spaces = spaces
+        #: By the name of their group; the last one was used last.
+        self._pages: dict[str, _Page[Any]] = {}
+        #: The changes since the last flush, by the whole key. None stands for a deleted row.
+        self._unflushed: dict[str, Any] = {}
 
-    async def scan(self, group: str, limit: int | None = None) -> AsyncIterator[tuple[str, Any]]:
-        """Yield the keys and values of a group."""
+    async def get(self, group: Group[_Value], key: str = "") -> _Value | None:
+        """Return the value of a row, if there is one."""
+        page = await self._page(group)
+        if key < page.end:
+            return page.rows.get(key)
+        whole_key = group.name + key
+        if whole_key in self._unflushed:
+            value: _Value | None = self._unflushed[whole_key]
+            return value
+        data = await self._spaces.reader(QUEUE).get(whole_key.encode())
+        return group.parse(json.loads(data)) if data else None
+
+    async def first(self, group: Group[_Value]) -> Row[_Value] | None:
+        """Return the first row of a group, if it has one."""
+        rows = (await self._page(group)).rows
+        if not rows:
+            return None
+        key = min(rows)
+        return Row(key, rows[key])
+
+    async def scan(self, group: Group[_Value], limit: int | None = None) -> AsyncIterator[Row[_Value]]:
+        """Yield the rows of a group, in order."""
         self.flush()
-        async for key, data in self._rows.reader(QUEUE).scan(group.encode(), after(group.encode()), limit=limit):
-            yield key[len(group) :].decode(), json.loads(data)
+        prefix = group.name.encode()
+        async for whole_key, data in self._spaces.reader(QUEUE).scan(prefix, after(prefix), limit=limit):
+            yield Row(whole_key[len(prefix) :].decode(), group.parse(json.loads(data)))
 
-    async def _page(self, group: str) -> _Page:
-        page = self._pages.pop(group, None)
-        if page is None or (not page.rows and page.end != _TOP):
-            size = 2 if page is None else _ROWS  # among many keys, a page is dropped before its second use
-            rows = {key: value async for key, value in self.scan(group, size)}
-            page = _Page(rows, max(rows) + "\0" if len(rows) == size else _TOP)
-        if len(self._pages) >= _GROUPS:
+    async def _page(self, group: Group[_Value]) -> _Page[_Value]:
+        """Return the page of a group, which has its first row if there is one."""
+        page = self._pages.pop(group.name, None)
+        if page is None:
+            page = await self._read_page(group, _FIRST_PAGE_ROWS)
+        elif not page.rows and page.end != _AFTER_ALL:
+            page = await self._read_page(group, _MAX_PAGE_ROWS)
+        if len(self._pages) >= _MAX_PAGES:
             del self._pages[next(iter(self._pages))]
-        self._pages[group] = page
+        self._pages[group.name] = page
         return page
 
-    async def first(self, group: str) -> tuple[str, Any]:
-        """Return the first key of a group and its value. The key is empty if there is none."""
-        rows = (await self._page(group)).rows
-        return (key := min(rows, default="")), rows.get(key)
+    async def _read_page(self, group: Group[_Value], size: int) -> _Page[_Value]:
+        rows = {row.key: row.value async for row in self.scan(group, size)}
+        if len(rows) < size:
+            return _Page(rows, _AFTER_ALL)
+        return _Page(rows, max(rows) + "\0")
 
-    async def get(self, group: str, key: str = "") -> Any:
-        """Return a value, or None."""
-        if key < (page := await self._page(group)).end:
-            return page.rows.get(key)
-        if group + key in self._written:
-            return self._written[group + key]
-        return json.loads(await self._rows.reader(QUEUE).get((group + key).encode()) or "null")
-
-    def put(self, group: str, key: str, value: Any) -> None:
-        """Write a row. None deletes it."""
-        self._written[group + key] = value
-        if (page := self._pages.get(group)) is None or key >= page.end:
+    def put(self, group: Group[_Value], key: str, value: _Value) -> None:
+        """Write a row."""
+        self._unflushed[group.name + key] = value
+        page = self._pages.get(group.name)
+        if page is None or key >= page.end:
             return
         page.rows[key] = value
-        if value is None:
-            del page.rows[key]
-        elif len(page.rows) > _ROWS:
+        if len(page.rows) > _MAX_PAGE_ROWS:
             page.end = max(page.rows)
             del page.rows[page.end]
 
+    def delete(self, group: Group[_Value], key: str) -> None:
+        """Delete a row, if there is one."""
+        self._unflushed[group.name + key] = None
+        page = self._pages.get(group.name)
+        if page is not None:
+            page.rows.pop(key, None)
+
     def flush(self) -> None:
         """Give the changes to the running turn."""
-        written, self._written = self._written, {}
-        if rows := {key.encode(): None if one is None else json.dumps(one).encode() for key, one in written.items()}:
-            self._rows.write(QUEUE, rows)
+        rows: dict[bytes, bytes | None] = {}
+        for whole_key, value in self._unflushed.items():
+            rows[whole_key.encode()] = None if value is None else _ENCODER.encode(value).encode()
+        self._unflushed.clear()
+        if rows:
+            self._spaces.write(QUEUE, rows)

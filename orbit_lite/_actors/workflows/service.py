@@ -28,6 +28,7 @@ from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.declaring import queue_of
+from orbit_lite._actors.queues.messages import TicketEvent
 from orbit_lite._actors.runs.links import Parent, Ticket
 from orbit_lite._actors.runs.rows import CANCEL, MAX_WAITS, RunRow, Signal
 from orbit_lite._actors.runs.spaces import RunRows
@@ -423,7 +424,7 @@ class Runs:
             release(end, run.view() if is_durable else None)
         self.workflows.observer.run_changed(self.cell.reference, run)
         if run.ticket and is_durable:
-            self.workflows.courier.tell("end", run.ticket)
+            self.workflows.batcher.notify(TicketEvent.END, run.ticket)
         elif run.ticket:
             Queueing(self).report(run.ticket)
 

@@ -12,6 +12,7 @@ from typing import Any, cast
 from orbit_lite._actors.queries.query import FindRuns
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
 from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite._actors.queues.messages import QueueOperation
 from orbit_lite._actors.runs.reading import find_runs, latest_rows, saved_run
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.spaces import STEPS, steps_range
@@ -190,7 +191,8 @@ class Runs(lite.RunsBase):
             raise ClusterError(f"there is no queue {quote(name)!r}{suggestion(name, names)}", code=Status.NOT_FOUND)
         _log_request(f"{'pause' if pause else 'resume'} the queue {name!r}")
         queue = AddressableReference.of(QUEUE_TYPE, name)
-        await self._system.invoke(queue, WORKFLOW, ["pause" if pause else "unpause"])
+        operation = QueueOperation.PAUSE if pause else QueueOperation.UNPAUSE
+        await self._system.invoke(queue, WORKFLOW, [operation.value])
         return lite.ChangeRunResponse()
 
     def _queue_samples(self) -> Iterator[Sample]:

@@ -96,7 +96,7 @@ class Supervisor:
         """Let the actor system of shard 0 speak for all shards, which use this directory and these records."""
         self._directory, self._records, self._ports = directory, records, hosting.ports
         cast(NodeActors, hosting.actors).others = self
-        self._courier = hosting.actors._workflows.courier
+        self._batcher = hosting.actors._workflows.batcher
         hosting.routes.sockets = self._sockets
         hosting.routes.on_members = self._tell_members
         hosting.peers.on_forget = lambda node_id: self._tell("forget", node_id)
@@ -158,7 +158,7 @@ class Supervisor:
             self._register(slot, registration)
 
     def _holds_queues(self) -> bool:
-        return self._courier.is_held()
+        return self._batcher.is_held()
 
     def _plan(self, index: int) -> Plan:
         files = self._certificates.files

@@ -263,11 +263,11 @@ async def test_new_work_does_not_set_off_the_runs_that_a_restore_holds():
         runs = await launch(node, cls, "ab")
         await runs[0].result()
         await node.restart()
-        node.system._workflows.courier.is_held = lambda: True
+        node.system._workflows.batcher.is_held = lambda: True
         runs += await launch(node, cls, "c")
         await asyncio.sleep(100)
         assert seen.order == "a"
-        node.system._workflows.courier.is_held = lambda: False
+        node.system._workflows.batcher.is_held = lambda: False
         await finish(runs)
 
 
@@ -349,7 +349,7 @@ async def test_runs_follow_a_deploy_from_behind_those_that_have_and_keep_their_a
         await launch(node, new, "aa")
         await asyncio.sleep(20)
         with monkeypatch.context() as patch:  # leave the marks as a rolling deploy does
-            patch.setattr(audit, "_FIRST", 100)
+            patch.setattr(audit, "_MIN_INTERVAL", 100)
             await node.restart(actors=[old])
             await launch(node, old, "bbb")
             await asyncio.sleep(20)

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from orbit_lite import OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.queues import actor as keeper
+from orbit_lite._actors.queues import actor as queue_actor
 from orbit_lite._actors.queues import audit
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.queues.listing import list_queues
@@ -88,9 +88,9 @@ async def test_marked_runs_survive_an_import_and_the_loss_of_their_queue(kind, o
         [one] = await node.actors.transactions.records.recorded(AddressableReference.of("Mail", "b"))
         return one.call.due in QUEUED_RUN_DUES
 
-    monkeypatch.setattr(keeper, "_SHORT", 0)
-    monkeypatch.setattr(audit, "_FIRST", 0.2)
-    monkeypatch.setattr(audit, "_LONGEST", 0.2)
+    monkeypatch.setattr(queue_actor, "_SHORT_DEPTH", 0)
+    monkeypatch.setattr(audit, "_MIN_INTERVAL", 0.2)
+    monkeypatch.setattr(audit, "_MAX_INTERVAL", 0.2)
     store = {"state": request.getfixturevalue("database_url")} if kind == "postgres" else {"data_dir": tmp_path / "n"}
     async with OrbitNode(port=0, actors=[Mail], **store) as node:
         await ask("queues pause mail")

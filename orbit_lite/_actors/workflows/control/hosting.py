@@ -15,7 +15,7 @@ from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.idempotency import key_mark
-from orbit_lite._actors.queues.batcher import Courier
+from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.states import ENDED
@@ -80,10 +80,10 @@ class Workflows:
     #: For the methods that `workflow_calls` adds, which clients load without the engine.
     operations = Operations
 
-    def __init__(self, system: Any) -> None:
+    def __init__(self, system: Any, batcher: Batcher) -> None:
         self.observer = Telemetry(None)
         self.launchers = Launchers()
-        self.courier = Courier(system)
+        self.batcher = batcher
         #: Whether all members know the receipts of steps.
         self.has_receipts: Callable[[], bool] = lambda: False
         #: Whether all members replay the rows of `STEPS_VERSION`.

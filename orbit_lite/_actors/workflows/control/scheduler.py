@@ -1,12 +1,17 @@
-"""Starts the runs of schedules.
+"""Starts the runs of `@workflow(every=…)`, once in the cluster for each time.
 
-A schedule's actor has one row for it: the version of the rule in force, its next time, and its last run. Each node
-whose code has that version waits for that time, and then asks for a compare-and-set of the row. The one that succeeds
-starts the run in the same commit. So a schedule stops with the last node that has it, wherever its actor lives. A node
-with another version replaces the saved one only once no member has that any more.
+In a rolling deploy, the node of a schedule's actor cannot tell whether the schedule is new or has left the code. So
+each node times the schedules in its own code, and one row of the schedule's actor decides. That row has the version of
+the rule in force, its next time, and its last run.
 
-A scheduled call that never falls due marks a schedule. A node that sees it leave the code cancels that mark. So one
-that comes back makes up for downtime, but not for its absence.
+Each node whose code has that version waits for that time, and then proposes a compare-and-set of the row. The one that
+succeeds starts the run in the same commit; see `schedules`. So a schedule stops with the last node that has it,
+wherever its actor lives. A node with another version replaces the saved one only once no member has that any more.
+
+A scheduled call that never falls due marks a schedule. A node that sees the schedule leave the code cancels that mark.
+So a schedule that comes back makes up for downtime, but not for its absence.
+
+Times are Unix milliseconds.
 """
 
 from __future__ import annotations
@@ -15,13 +20,13 @@ import asyncio
 import json
 import logging
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from orbit_lite._actors.queues.audit import audit
+from orbit_lite._actors.queues.batcher import Invoke
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.scheduled.declared import TAG, Schedule
@@ -31,121 +36,219 @@ from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import AddressableReference, LaterCall, NodeView, Records
+from orbit_lite.model import LaterCall, NodeView, Records
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import SCHEDULE_DUE
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Seconds between two looks at the clock, which may be set, and at what else holds a schedule back.
-_LONGEST_SLEEP, _LOOK_AGAIN = 60.0, 1.0
-_PAUSES: Final = Backoff(0.2, 10.0, growth=2.0)
-#: Failures in a row before the first warning, and between two warnings.
-_QUIET, _BETWEEN = 6, 60
-_MOST_MARKS = 10_000
+#: Seconds between two looks at the clock, at most, since it may be set.
+_MAX_SLEEP: Final = 60.0
+#: Seconds between two looks at what else holds a schedule back.
+_POLL_INTERVAL: Final = 1.0
+#: Milliseconds after its start in which a node may still register the class of a schedule.
+_REGISTRATION_PERIOD: Final = 60_000
+#: The pauses after failed proposals.
+_BACKOFF: Final = Backoff(0.2, 10.0, growth=2.0)
+#: Failures in a row before the first warning.
+_FAILURES_BEFORE_WARNING: Final = 6
+#: Failures between two warnings.
+_FAILURES_BETWEEN_WARNINGS: Final = 60
+#: Marks that one look reads.
+_MAX_MARKS: Final = 10_000
 
 
-@dataclass(eq=False, repr=False)
-class Scheduler:
-    """Follows the schedules of one node, and audits its queued runs. is_held: whether a restore has paused all."""
+class Progress(NamedTuple):
+    """How far a schedule has come: the `Schedule.version` in force, and its next time. It travels as an array."""
 
+    version: str
+    due: int
+
+
+class _Mark(NamedTuple):
+    """The arguments of the scheduled call that marks a schedule.
+
+    Attributes:
+        method: the name of the workflow.
+        node: the one whose proposal was the last to succeed.
+    """
+
+    operation: str
+    method: str
+    version: str
+    due: int
     node: str
-    registry: ActorRegistry
-    invoke: Callable[[AddressableReference, str, list[Any]], Awaitable[Any]]
-    records: Records
-    marks: Deliveries
-    check_clock: Callable[[], Awaitable[None]]
-    members: Callable[[], Sequence[NodeView]]
-    is_held: Callable[[], bool]
 
-    def __post_init__(self) -> None:
+
+class Scheduler:
+    """Follows the schedules of one node, and starts the audit of its queued runs.
+
+    Args:
+        node: the node's id, as text.
+        marks: finds and cancels scheduled calls.
+        check_clock: returns once the node's clock agrees with the cluster's.
+        is_held: returns whether a restore has paused all scheduled work.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        registry: ActorRegistry,
+        invoke: Invoke,
+        records: Records,
+        marks: Deliveries,
+        *,
+        check_clock: Callable[[], Awaitable[None]],
+        members: Callable[[], Sequence[NodeView]],
+        is_held: Callable[[], bool],
+    ) -> None:
+        self._node = node
+        self._registry = registry
+        self._invoke = invoke
+        self._records = records
+        self._marks = marks
+        self._check_clock = check_clock
+        self._members = members
+        self._is_held = is_held
+        self._now = records.now
         self._tasks = Tasks()
-        self.now = self.records.now
-        self._followed = 0  # types
+        #: How many of the registry's types it follows.
+        self._followed = 0
 
     def start(self) -> None:
         """Follow the schedules of the registered types, and of those to come."""
-        if self.start not in self.registry._watchers:
-            Context().run(self._tasks.spawn, self._note_removals(), "removed schedules")
-        self.registry._watchers[self.start] = None
-        types, self._followed = self.registry.types[self._followed :], len(self.registry.types)
-        for schedule in self.registry._schedules:
-            if schedule.actor.addressable_type in types:
-                Context().run(self._tasks.spawn, self._follow(schedule), f"schedule of {schedule.method.label}")
-        methods = (method for name in types for method in self.registry._types[name].methods.values())
-        if workflows := [method for method in methods if is_workflow(method.function)]:
-            work = audit(self.records, self.marks, workflows, self._has_queues)
-            Context().run(self._tasks.spawn, work, "audit of queued runs")
-
-    def _has_queues(self) -> bool:
-        others = (one.node.capabilities.addressable_types for one in self.members())
-        return any(QUEUE_TYPE in types for types in (self.registry.types, *others))
+        self._spawn(self._cancel_removed(), "removed schedules")
+        self._registry._watchers[self._follow_new_types] = None
+        self._follow_new_types()
 
     async def close(self) -> None:
         """Start no more runs."""
-        self.registry._watchers.pop(self.start, None)
+        self._registry._watchers.pop(self._follow_new_types, None)
         await self._tasks.cancel()
 
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        Context().run(self._tasks.spawn, work, name)  # a type may be registered within a call
+
+    def _follow_new_types(self) -> None:
+        new_types = self._registry.types[self._followed :]
+        self._followed += len(new_types)
+        for schedule in self._registry._schedules:
+            if schedule.actor.addressable_type in new_types:
+                self._spawn(self._follow(schedule), f"schedule of {schedule.method.label}")
+        workflows = []
+        for name in new_types:
+            methods = self._registry._types[name].methods.values()
+            workflows += [method for method in methods if is_workflow(method.function)]
+        if workflows:
+            self._spawn(audit(self._records, self._marks, workflows, self._has_queues), "audit of queued runs")
+
+    def _has_queues(self) -> bool:
+        """Return whether this node or another member declares a queue."""
+        if QUEUE_TYPE in self._registry:
+            return True
+        return any(QUEUE_TYPE in member.node.capabilities.addressable_types for member in self._members())
+
+    def _is_declared(self, version: str) -> bool:
+        """Return whether a member that can be reached has a version of a schedule in its code."""
+        for member in self._members():
+            tags = member.node.capabilities.tags
+            if member.reachable and any(name.startswith(TAG) and version in tags[name] for name in tags):
+                return True
+        return False
+
+    # ------------------------------------------------------------ starting runs
+
     async def _follow(self, schedule: Schedule) -> None:
-        await self.check_clock()
-        began, failures = self.now(), 0
-        saved: Any = None
+        await self._check_clock()
+        began = self._now()
+        saved: Progress | None = None
+        failures = 0
         while True:
             try:
                 if saved is None:
                     saved = await self._propose(schedule, None, schedule.next(began, began))
-                    _log.info("%s is next due at %s", schedule.method.label, moment_of(saved[1], schedule.zone))
-                saved, failures = await self._advance(schedule, *saved), 0
+                    _log.info("%s is next due at %s", schedule.method.label, moment_of(saved.due, schedule.zone))
+                saved = await self._advance(schedule, saved)
+                failures = 0
             except OrbitError as error:
                 failures += 1
-                if failures % _BETWEEN == _QUIET:
+                if failures % _FAILURES_BETWEEN_WARNINGS == _FAILURES_BEFORE_WARNING:
                     _log.warning("the schedule of %s is held up, and tries again: %s", schedule.method.label, error)
-                await asyncio.sleep(_PAUSES.after(min(failures, _BETWEEN), random.random()))
+                await asyncio.sleep(_BACKOFF.after(min(failures, _FAILURES_BETWEEN_WARNINGS), random.random()))
 
-    async def _advance(self, schedule: Schedule, version: str, due: int) -> Any:
-        """Wait until this node should change the row, and propose that."""
-        is_ours, seen = version == schedule.version, [version, due]
-        if not is_ours:  # a missed time of the old rule may be no time of this one
+    async def _advance(self, schedule: Schedule, saved: Progress) -> Progress:
+        """Wait until this node should change the row, and propose that. Return what is in force then."""
+        is_in_force = saved.version == schedule.version
+        due = saved.due
+        if not is_in_force:  # a missed time of the old rule may be no time of this one
             due = schedule.next(due - 1, due - 1)
         while True:
-            if self.is_held() or (not is_ours and self._is_declared(version)):
-                await asyncio.sleep(_LOOK_AGAIN)
-            elif is_ours and (left := due - self.now()) > 0:
-                await asyncio.sleep(min(left / 1000, _LONGEST_SLEEP))
-            else:
-                await self.check_clock()
-                if due <= (now := self.now()):
-                    last = schedule.latest(due, now)
-                    return await self._propose(schedule, seen, schedule.next(due, now), last, *schedule.run_at(last))
-                if not is_ours:
-                    return await self._propose(schedule, seen, schedule.next(now, now))
+            if self._is_held() or (not is_in_force and self._is_declared(saved.version)):
+                await asyncio.sleep(_POLL_INTERVAL)
+                continue
+            time_left = due - self._now()
+            if is_in_force and time_left > 0:
+                await asyncio.sleep(min(time_left / 1000, _MAX_SLEEP))
+                continue
+            await self._check_clock()
+            now = self._now()
+            if due <= now:
+                return await self._propose(schedule, saved, schedule.next(due, now), run_at=schedule.latest(due, now))
+            if not is_in_force:
+                return await self._propose(schedule, saved, schedule.next(now, now))
 
-    async def _note_removals(self) -> None:
+    async def _propose(
+        self, schedule: Schedule, seen: Progress | None, next_due: int, *, run_at: int | None = None
+    ) -> Progress:
+        """Ask the schedule's actor to put this version in force, and return what is in force then. Raises OrbitError.
+
+        Args:
+            seen: what the row must have for that; None if this node has not seen it yet.
+            run_at: the time whose run starts in the same commit, if any.
+        """
+        expected = None if seen is None else list(seen)
+        proposed = list(Progress(schedule.version, next_due))
+        arguments: list[Any] = ["schedule", self._node, schedule.method.name, expected, proposed]
+        if run_at is not None:
+            run_id, run_arguments = schedule.run_at(run_at)
+            arguments += [run_at, run_id, run_arguments]
+        return Progress(*await self._invoke(schedule.actor, WORKFLOW, arguments))
+
+    # ------------------------------------------------------------ schedules that have left the code
+
+    async def _cancel_removed(self) -> None:
         """Cancel the marks of schedules that no member has, if this node has their class or has fired them last."""
-        began, is_done = self.now(), False
-        while not is_done:
-            await asyncio.sleep(min(max((self.now() - began) / 4000, _LOOK_AGAIN), _LONGEST_SLEEP))
+        began = self._now()
+        while True:
+            uptime = (self._now() - began) / 1000
+            await asyncio.sleep(min(max(uptime / 4, _POLL_INTERVAL), _MAX_SLEEP))
             with suppress(OrbitError):
-                marks = await self.marks._find(SCHEDULE_DUE, _MOST_MARKS)
-                is_done = all([await self._note_removal(number, mark, began) for number, mark in marks.items()])
+                marks = await self._marks._find(SCHEDULE_DUE, _MAX_MARKS)
+                decided = [await self._cancel_if_removed(number, call, began) for number, call in marks.items()]
+                if all(decided):
+                    return
 
-    async def _note_removal(self, number: int, mark: LaterCall, began: int) -> bool:
-        """Return whether this node is done with a mark."""
-        _, method, version, due, node = json.loads(mark.arguments)
-        owner = mark.target.addressable_type
-        is_ours = any((one.method.owner, one.method.name) == (owner, method) for one in self.registry._schedules)
-        if is_ours or (owner not in self.registry and node != self.node):
+    async def _cancel_if_removed(self, number: int, call: LaterCall, began: int) -> bool:
+        """Return whether this node is done with a mark. Raises OrbitError.
+
+        Args:
+            began: when this node has started.
+        """
+        mark = _Mark(*json.loads(call.arguments))
+        actor_type = call.target.addressable_type
+        has_class = actor_type in self._registry
+        if self._has_schedule(actor_type, mark.method) or (not has_class and mark.node != self._node):
             return True
-        may_be_registered = self.now() < began + 1000 * _LONGEST_SLEEP and not began < due <= self.now()
-        if self._is_declared(version) or (owner not in self.registry and may_be_registered):
+        if self._is_declared(mark.version):
             return False
-        await self.marks._cancel(number)
+        if not has_class:
+            now = self._now()
+            is_missed = began < mark.due <= now
+            if now < began + _REGISTRATION_PERIOD and not is_missed:
+                return False
+        await self._marks._cancel(number)
         return True
 
-    def _is_declared(self, version: str) -> bool:
-        tags = (tag for one in self.members() if one.reachable for tag in one.node.capabilities.tags.items())
-        return any(name.startswith(TAG) and version in value for name, value in tags)
-
-    async def _propose(self, schedule: Schedule, seen: Any, following: int, *run: Any) -> Any:
-        proposal = ["schedule", self.node, schedule.method.name, seen, [schedule.version, following], *run]
-        return await self.invoke(schedule.actor, WORKFLOW, proposal)
+    def _has_schedule(self, actor_type: str, method: str) -> bool:
+        methods = (schedule.method for schedule in self._registry._schedules)
+        return any(declared.owner == actor_type and declared.name == method for declared in methods)

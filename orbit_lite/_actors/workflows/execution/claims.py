@@ -13,7 +13,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from orbit_lite._actors.queues.batcher import BATCH
+from orbit_lite._actors.queues.batcher import MAX_BATCH
 from orbit_lite._actors.runs.links import CLAIM, ChildRun, Parent
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.workflows.execution.queueing import Queueing
@@ -77,7 +77,7 @@ class Claims:
             kept = {self._ledger.claim_id(call) for call in open_calls}
             self._may_have_leftovers = await queueing.drop_claims(self._ledger.run, kept)
             return
-        for call in list(islice(self._changed, BATCH)):
+        for call in list(islice(self._changed, MAX_BATCH)):
             del self._changed[call]
             if not call.work.is_open:
                 if call.row is not None or call.has_outcome:  # otherwise it was cancelled before it had an id

@@ -12,10 +12,10 @@ from threading import get_ident
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.queues.batcher import BATCH
+from orbit_lite._actors.queues.batcher import MAX_BATCH
 from orbit_lite._actors.queues.declaring import Queue, mark_time, place_of, queue_of
-from orbit_lite._actors.queues.line import HOLDERS, SUMMARY
-from orbit_lite._actors.queues.listing import saved_row
+from orbit_lite._actors.queues.listing import holds_slot, is_paused
+from orbit_lite._actors.queues.messages import TicketEvent, Wait
 from orbit_lite._actors.runs.links import CLAIM, Parent, Ticket
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import CANCEL, RunRow, Signal
@@ -50,7 +50,7 @@ class Queueing:
 
     def __init__(self, runs: Runs) -> None:
         self._runs = runs
-        self._courier = runs.workflows.courier
+        self._batcher = runs.workflows.batcher
 
     def _queue(self, run: RunRow) -> Queue | None:
         return queue_of(self._workflow(run))
@@ -67,10 +67,9 @@ class Queueing:
         lender = await self._lender(run, queue.name)
         model = earlier or lender
         kept = earlier.id if earlier and earlier.queue != queue.name and run.status == "queued" else ""  # its place
-        self._courier.serial += 1
         ticket = Ticket(
             queue.name,
-            kept or f"{runs.now():012x}{self._courier.serial % 2**32:08x}{run.uid}",
+            kept or f"{runs.now():012x}{self._batcher.next_serial() % 2**32:08x}{run.uid}",
             actor_to_text(runs.cell.reference),
             run.id,
             place.get("queue_key", model.key if model else ""),
@@ -85,7 +84,7 @@ class Queueing:
 
     def _guard(self, ticket: Ticket) -> None:
         runs = self._runs
-        before = len(runs.reports) + len(self._courier.news.get(ticket.queue, ()))
+        before = len(runs.reports) + self._batcher.unanswered(ticket.queue)
         runs.schedule_run("wake", ticket.run, runs.now() + _UNANSWERED + _PER_REPORT * before)
 
     async def _lender(self, run: RunRow | None, queue: str) -> Ticket | None:
@@ -112,7 +111,7 @@ class Queueing:
                 continue
             found += [one for at, _, id, _, key, *_ in run.children if (one := (at, id, key)) not in found]
             if run.status == "queued" and run.ticket and (lender := await self._lender(waiter, run.ticket[0])):
-                self._courier.tell("enter", run.ticket._replace(lender=lender.uid or lender.lender))
+                self._batcher.notify(TicketEvent.ENTER, run.ticket._replace(lender=lender.uid or lender.lender))
 
     def keep_lending(self, waiter: RunRow, awaited: tuple[AddressableReference, str] | ActorCall) -> Future[None]:
         """Repeat `lend` until the result is cancelled. Any thread may call this."""
@@ -158,7 +157,7 @@ class Queueing:
     async def requeue_if_lost(self, run: RunRow) -> bool:
         """Queue a run that wakes without its slot, as after a restore. Return whether it must wait."""
         runs, ticket = self._runs, cast(Ticket, run.ticket)
-        if not ticket.id or await saved_row(runs.turns.records, ticket.queue, HOLDERS + ticket.id):
+        if not ticket.id or await holds_slot(runs.turns.records, ticket):
             return False
         if await runs.rows.first_signal(run, CANCEL):
             self.leave(run)
@@ -171,7 +170,7 @@ class Queueing:
         if not run.ticket:
             return ""
         ticket = run.ticket
-        if (summary := await saved_row(self._runs.turns.records, ticket.queue, SUMMARY)) and summary["is_paused"]:
+        if await is_paused(self._runs.turns.records, ticket.queue):
             return f"the queue {ticket.queue!r} is paused: see `orbit-lite queues resume`"
         holder = run if self._runs.now() - ticket.since >= _SUSPECT else None
         while holder and (holder.ticket is None or holder.ticket.queue == ticket.queue):
@@ -258,14 +257,14 @@ class Queueing:
             runs.cell.loop.call_soon_threadsafe(self.report, ticket, context=Context())
             return
         if not runs.reports:
-            self._courier.spawn(self._report_all())
+            self._batcher.spawn(self._report_all())
         runs.reports[ticket] = object()
 
     async def _report_all(self) -> None:
         """One task for the actor keeps its runs in order, and its mailbox free."""
         reports, is_soon = self._runs.reports, False
         try:
-            while batch := dict(islice(reports.items(), BATCH)):
+            while batch := dict(islice(reports.items(), MAX_BATCH)):
                 is_soon = await self._report(batch)
                 for ticket, token in batch.items():
                     if reports[ticket] in (token, None):
@@ -294,12 +293,12 @@ class Queueing:
         await runs.saved()
         for ticket, run in rows.items():
             if run is None or not run.has_ticket(ticket):
-                self._courier.tell("end", ticket)
+                self._batcher.notify(TicketEvent.END, ticket)
             elif run.status == "queued":
-                answers[ticket] = self._courier.tell("enter", ticket), self._workflow(run)
+                answers[ticket] = self._batcher.notify(TicketEvent.ENTER, ticket), self._workflow(run)
         for ticket, (answer, method) in answers.items():
-            is_far, age = await answer, runs.now() - ticket.since
-            if method and is_far is not None and (is_far or age >= _UNANSWERED):
+            wait, age = await answer, runs.now() - ticket.since
+            if method and (wait is Wait.LONG or (wait is Wait.SHORT and age >= _UNANSWERED)):
                 is_audited = runs.workflows.has_receipts()
                 marks[ticket] = mark_time(method) if is_audited else runs.now() + max(age, _FOR_ROLLBACK)
         if marks:

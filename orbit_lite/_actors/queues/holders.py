@@ -1,0 +1,239 @@
+"""Counts the slots that are in use, so that a run which awaits its child in the same queue cannot starve that child.
+
+Such a run is a lender: it shares its slot with one child at a time. A holder is
+
+    lending     while one of its children is a holder too. The two count as one.
+    idle        while it has children, and they all wait. Its first child may have its slot.
+
+All this is in memory only. It follows from the rows of the holders and of the waiting children.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from orbit_lite._actors.runs.links import Ticket
+
+
+class Need(NamedTuple):
+    """What the first child of an idle lender needs besides the lender's slot.
+
+    Attributes:
+        key: the child's queue key, whose rate must allow it.
+        needs_slot: that is not the lender's key, so the child needs a free slot of it.
+    """
+
+    key: str
+    needs_slot: bool
+
+
+class IdleLenders:
+    """The uids of the idle lenders, grouped by need, so that one look at a key serves all who wait for it."""
+
+    def __init__(self) -> None:
+        #: None until the lender's first child has been read.
+        self._needs: dict[str, Need | None] = {}
+        #: Both the needs and the lenders of each are in the order of their turns.
+        self._by_need: dict[Need | None, dict[str, None]] = {}
+        #: From when the rate of its key may allow a need.
+        self._not_before: dict[Need | None, float] = {}
+
+    def add(self, uid: str, need: Need | None = None) -> None:
+        """Add a lender that is new, or that `take_unread` has returned."""
+        self._needs[uid] = need
+        self._by_need.setdefault(need, {})[uid] = None
+
+    def discard(self, uid: str) -> None:
+        """Remove a lender, if it is here."""
+        if uid not in self._needs:
+            return
+        need = self._needs.pop(uid)
+        del self._by_need[need][uid]
+        if not self._by_need[need]:
+            del self._by_need[need]
+            self._not_before.pop(need, None)
+
+    def take_unread(self) -> Iterable[str]:
+        """Return the lenders whose needs are not known. The caller must `add` each with its need."""
+        return self._by_need.pop(None, ())
+
+    def need_of(self, uid: str) -> Need | None:
+        """Return the need of a run, if it is an idle lender and its need is known."""
+        return self._needs.get(uid)
+
+    def due_needs(self, now: int) -> Iterator[Need]:
+        """Yield the needs that are not postponed, in turn."""
+        for need in self._by_need:
+            if need is not None and self._not_before.get(need, 0) <= now:
+                yield need
+
+    def first_with(self, need: Need) -> str:
+        """Return the lender that has had a need for longest."""
+        return next(iter(self._by_need[need]))
+
+    def postpone(self, need: Need, until: float) -> None:
+        """Leave a need out of `due_needs` until a time."""
+        self._not_before[need] = until
+
+    def end_postponements(self) -> None:
+        """Let all needs be due."""
+        self._not_before.clear()
+
+    def note_served(self, uid: str) -> None:
+        """Let all other needs go before that of this lender, if it is one."""
+        need = self._needs.get(uid)
+        if need is not None:
+            self._by_need[need] = self._by_need.pop(need)
+
+
+class Holders:
+    """The tickets that have a slot. `in` takes a ticket's id."""
+
+    def __init__(self) -> None:
+        self.idle = IdleLenders()
+        self._by_id: dict[str, Ticket] = {}
+        #: By its uid, the newest ticket of each run.
+        self._by_uid: dict[str, Ticket] = {}
+        self._ids_by_key: dict[str, set[str]] = {}
+        self._ids_by_lender: dict[str, set[str]] = {}
+        #: By id, the queue keys of the holders whose start the rates have yet to count.
+        self._starting: dict[str, str] = {}
+        #: By lender, which need not be a holder.
+        self._waiting_children = Counter[str]()
+        #: The uids of the holders that are lending.
+        self._lending: set[str] = set()
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def __iter__(self) -> Iterator[Ticket]:
+        return iter(self._by_id.values())
+
+    def __contains__(self, ticket_id: str) -> bool:
+        return ticket_id in self._by_id
+
+    def __getitem__(self, ticket_id: str) -> Ticket:
+        return self._by_id[ticket_id]
+
+    @property
+    def queue_keys(self) -> Iterable[str]:
+        """The queue keys that have a holder."""
+        return self._ids_by_key
+
+    def has_run(self, uid: str) -> bool:
+        """Return whether a run holds a slot."""
+        return uid in self._by_uid
+
+    def key_of_run(self, uid: str) -> str:
+        """Return the queue key of a run that holds a slot."""
+        return self._by_uid[uid].key
+
+    # ------------------------------------------------------------ changes
+
+    def add(self, ticket: Ticket, *, is_starting: bool) -> None:
+        """Give a ticket a slot."""
+        self._by_id[ticket.id] = ticket
+        self._by_uid[ticket.uid] = max(ticket, self._by_uid.get(ticket.uid, ticket))
+        self._ids_by_key.setdefault(ticket.key, set()).add(ticket.id)
+        self._ids_by_lender.setdefault(ticket.lender, set()).add(ticket.id)
+        if is_starting:
+            self._starting[ticket.id] = ticket.key
+        self._classify(ticket.uid)
+        self._classify(ticket.lender)
+
+    def remove(self, ticket_id: str) -> Ticket:
+        """Free the slot of a holder, and return its ticket."""
+        ticket = self._by_id.pop(ticket_id)
+        if self._by_uid.get(ticket.uid) == ticket:
+            del self._by_uid[ticket.uid]
+        _remove_member(self._ids_by_key, ticket.key, ticket_id)
+        _remove_member(self._ids_by_lender, ticket.lender, ticket_id)
+        self._starting.pop(ticket_id, None)
+        self._classify(ticket.uid)
+        self._classify(ticket.lender)
+        return ticket
+
+    def count_waiting_children(self, lender: str, change: int) -> None:
+        """Note that more or fewer children of a run wait."""
+        self._waiting_children[lender] += change
+        if not self._waiting_children[lender]:
+            del self._waiting_children[lender]
+        self._classify(lender)
+
+    def _classify(self, uid: str) -> None:
+        """Note whether a run is lending, idle or neither. An idle one may have a new first child."""
+        self._lending.discard(uid)
+        self.idle.discard(uid)
+        if uid not in self._by_uid:
+            return
+        if uid in self._ids_by_lender:
+            self._lending.add(uid)
+        elif uid in self._waiting_children:
+            self.idle.add(uid)
+
+    # ------------------------------------------------------------ starts that the rates have yet to count
+
+    def is_starting(self, ticket_id: str) -> bool:
+        """Return whether a ticket has a slot, and the rates have yet to count its start."""
+        return ticket_id in self._starting
+
+    def note_start(self, ticket_id: str) -> None:
+        """Note that the rates have counted a start."""
+        del self._starting[ticket_id]
+
+    def starting(self) -> int:
+        """Return how many holders are starting."""
+        return len(self._starting)
+
+    def starting_with(self, key: str) -> int:
+        """Return how many holders of a queue key are starting."""
+        return sum(starting_key == key for starting_key in self._starting.values())
+
+    # ------------------------------------------------------------ slots
+
+    def slots(self) -> int:
+        """Return how many slots of the queue are in use."""
+        return len(self._by_id) - len(self._lending)
+
+    def slots_of(self, key: str) -> int:
+        """Return how many slots of a queue key are in use."""
+        ids = self._ids_by_key.get(key, ())
+        if not self._lending:
+            return len(ids)
+        lenders = self._lending.intersection(self._by_id[ticket_id].lender for ticket_id in ids)
+        shared = sum(self._by_uid[uid].key == key for uid in lenders)
+        return len(ids) - shared
+
+    def is_full(self, key: str, limit: int | None) -> bool:
+        """Return whether a queue key has no free slot."""
+        return limit is not None and self.slots_of(key) >= limit
+
+    def deadlocked_lender(self, key: str, limit: int | None) -> str | None:
+        """Return a lender that waits for itself through a full key, and for no holder that can go on, if there is one.
+
+        Args:
+            limit: the slots of each key.
+        """
+        awaited = [self._ids_by_key[key]]
+        seen: set[str] = set()
+        while awaited:
+            uids = {self._by_id[ticket_id].uid for ticket_id in awaited.pop()}
+            for uid in uids - seen:
+                seen.add(uid)
+                need = self.idle.need_of(uid)
+                if uid in self._lending:
+                    awaited.append(self._ids_by_lender[uid])
+                elif need is not None and need.needs_slot and self.is_full(need.key, limit):
+                    awaited.append(self._ids_by_key[need.key])
+                else:
+                    return None
+        need = Need(key, needs_slot=True)
+        return min((uid for uid in seen if self.idle.need_of(uid) == need), default=None)
+
+
+def _remove_member(sets: dict[str, set[str]], name: str, member: str) -> None:
+    sets[name].remove(member)
+    if not sets[name]:
+        del sets[name]

@@ -1,0 +1,193 @@
+"""What a queue's actor saves: JSON values in groups, each ordered by key. Times are Unix milliseconds.
+
+    group                   key                     value
+    SUMMARY                                         the `Summary`
+    AGES                    a waiting ticket's id   when it came
+    waiting_in(lane)        its `rank`              a waiting ticket
+    waiting_for(lender)     its `rank`              the ticket again, if it has a lender
+    HOLDERS                 the ticket's id         a `Holder`
+    LANES                   lane                    a `Lane`
+    READY                   a `ReadyPosition`       a queue key whose limits let its first ticket go
+    TIMED                   a `TimedPosition`       a queue key that waits for its rate, or to be forgotten
+
+A lane is the digest of a queue key. The named tuples are saved as arrays, so the order of their fields is part of the
+format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Any, Final, Generic, NamedTuple, TypedDict, TypeVar, cast
+
+from orbit_lite._actors.queues.declaring import MAX_PRIORITY, Queue
+from orbit_lite._actors.queues.rates import Starts
+from orbit_lite._actors.runs.links import Ticket
+
+_Value = TypeVar("_Value")
+
+
+class Limits(TypedDict, total=False):
+    """The fields of a `Queue`, as they are sent and saved. Empty if no node has declared the queue."""
+
+    name: str
+    concurrency: int | None
+    concurrency_per_key: int | None
+    rate: str | None
+    rate_per_key: str | None
+
+
+def limits_of(queue: Queue) -> Limits:
+    """Return the fields of a queue."""
+    return cast(Limits, vars(queue))
+
+
+@dataclass
+class Summary:
+    """The queue as a whole.
+
+    Attributes:
+        depth: how many tickets wait.
+        running: how many hold a slot.
+        edition: grows when the limits change.
+        turn: the last number that a key has drawn; see `ReadyPosition`.
+        starts: those that count for the queue's rate.
+    """
+
+    limits: Limits = field(default_factory=Limits)
+    is_paused: bool = False
+    depth: int = 0
+    running: int = 0
+    edition: int = 0
+    turn: int = 0
+    starts: list[Starts] = field(default_factory=list)
+
+
+class Holder(NamedTuple):
+    """A ticket that has a slot.
+
+    Attributes:
+        is_starting: the queue has a rate, which has yet to count the start of this run.
+    """
+
+    ticket: Ticket
+    is_starting: bool
+
+
+class Lane(NamedTuple):
+    """What the queue knows of one queue key.
+
+    Attributes:
+        order: the name of READY or TIMED, whichever has the key. Empty if neither has.
+        position: the key of its row there.
+        starts: those that count for the key's rate.
+    """
+
+    order: str
+    position: str
+    starts: list[Starts]
+
+
+class ReadyPosition(NamedTuple):
+    """Orders the ready keys: by the priority of their first tickets, and equals take turns. Both are in hex digits."""
+
+    priority: str
+    turn: str
+
+    @classmethod
+    def parse(cls, text: str) -> ReadyPosition:
+        return cls(text[:8], text[8:])
+
+    @classmethod
+    def of(cls, first_rank: str, turn: int) -> ReadyPosition:
+        """Return the position of a key whose first ticket has this `rank`."""
+        return cls(first_rank[:8], f"{turn:016x}")
+
+    def render(self) -> str:
+        return self.priority + self.turn
+
+
+class TimedPosition(NamedTuple):
+    """Orders the keys that wait for a time. Those of an earlier edition come first, since their times are void."""
+
+    edition: int
+    due: int
+    lane: str
+
+    @classmethod
+    def parse(cls, text: str) -> TimedPosition:
+        return cls(int(text[:8], 16), int(text[8:20], 16), text[20:])
+
+    def render(self) -> str:
+        return f"{self.edition:08x}{self.due:012x}{self.lane}"
+
+
+def lane_of(key: str) -> str:
+    """Return the lane of a queue key."""
+    return sha256(key.encode()).hexdigest()[:24]
+
+
+def rank(ticket: Ticket) -> str:
+    """Return the key that orders a waiting ticket: the highest priority first, and then the oldest."""
+    return f"{MAX_PRIORITY - ticket.priority:08x}{ticket.id}"
+
+
+# ---------------------------------------------------------------- groups
+
+
+class Group(NamedTuple, Generic[_Value]):
+    """Rows of one type.
+
+    Attributes:
+        name: begins the keys of its rows. No group's name begins that of another.
+        parse: makes the value of a row from its JSON value.
+    """
+
+    name: str
+    parse: Callable[[Any], _Value]
+
+
+def _parse_summary(fields: dict[str, Any]) -> Summary:
+    summary = Summary(**fields)
+    summary.starts = _parse_starts(fields.get("starts", []))
+    return summary
+
+
+def _parse_starts(pairs: list[Any]) -> list[Starts]:
+    return [Starts(*pair) for pair in pairs]
+
+
+def _parse_ticket(fields: list[Any]) -> Ticket:
+    return Ticket(*fields)
+
+
+def _parse_holder(fields: list[Any]) -> Holder:
+    ticket, is_starting = fields
+    return Holder(Ticket(*ticket), is_starting)
+
+
+def _parse_lane(fields: list[Any]) -> Lane:
+    order, position, starts = fields
+    return Lane(order, position, _parse_starts(starts))
+
+
+#: It sorts first, and AGES second, so that a listing gets both from the first two rows.
+SUMMARY: Final = Group("a", _parse_summary)
+AGES: Final[Group[int]] = Group("b", int)
+#: The groups `waiting_for` of all lenders.
+CHILDREN: Final = Group("c", _parse_ticket)
+HOLDERS: Final = Group("h", _parse_holder)
+LANES: Final = Group("l", _parse_lane)
+READY: Final[Group[str]] = Group("r", str)
+TIMED: Final[Group[str]] = Group("t", str)
+
+
+def waiting_in(lane: str) -> Group[Ticket]:
+    """Return the group with the waiting tickets of a queue key."""
+    return Group("w" + lane, _parse_ticket)
+
+
+def waiting_for(lender: str) -> Group[Ticket]:
+    """Return the group with the waiting tickets that may share the slot of a run, by that run's uid."""
+    return Group(CHILDREN.name + lender, _parse_ticket)
