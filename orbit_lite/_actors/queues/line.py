@@ -111,11 +111,11 @@ class Line:
         if not self.holders.is_starting(ticket.id):
             return
         self.holders.note_start(ticket.id)
-        self._table.put(HOLDERS, ticket.id, Holder(self.holders[ticket.id], is_starting=False))
         self.summary.starts = self._queue_rate.with_start(self.summary.starts, self.now)
         lane_id = lane_of(ticket.key)
         lane = await self._lane(lane_id)
         self._table.put(LANES, lane_id, lane._replace(starts=self._key_rate.with_start(lane.starts, self.now)))
+        self._table.put(HOLDERS, ticket.id, Holder(self.holders[ticket.id], is_starting=False))
         self._changed_keys[ticket.key] = None
 
     async def end(self, ticket: Ticket) -> None:
