@@ -22,6 +22,7 @@ from benchmarks.actors.burst import burst
 from benchmarks.actors.commit import commit, cost, release, stages
 from benchmarks.actors.durable import durable, many, records, state_in_database, transactions
 from benchmarks.actors.live import live
+from benchmarks.actors.queued_jobs import queued_jobs
 from benchmarks.actors.queues import queues
 from benchmarks.actors.rows import rows
 from benchmarks.actors.shards import shards
@@ -87,6 +88,7 @@ SCENARIOS = {
     "runs": runs,
     "burst": burst,
     "queues": queues,
+    "jobs": queued_jobs,
     "state": state_in_database,
     "failover": failover,
     "foreign": foreign,
@@ -107,7 +109,7 @@ def arguments() -> argparse.Namespace:
     add("scenarios", nargs="*", metavar="SCENARIO", help="only these; the same as --scenario")
     add("--contender", action="append", choices=(OURS, *PEERS), metavar="NAME", help="only this, may be repeated")
     add("--python", action="append", default=[], metavar="PATH", help="orbit-lite on this interpreter too")
-    add("--against", metavar="PYTHON", help="compare `release` and the idle cluster with this interpreter's orbit-lite")
+    add("--against", metavar="PYTHON", help="compare `release`, `jobs` and the idle cluster with its orbit-lite")
     add("--etcd", type=Path, metavar="PATH", help="the program for `raft`, `etcd` and `failover` (default: from PATH)")
     add("--repeats", type=int, default=5, metavar="N", help="interleaved repeats of everything (default: %(default)s)")
     add("--seconds", type=float, default=1.0, metavar="S", help="of each measurement (default: %(default)s)")

@@ -14,6 +14,7 @@ from importlib import metadata
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.actors import queued_jobs
 from benchmarks.actors.commit import COUNTS
 from benchmarks.processes import available, halves
 from benchmarks.results import Results, Spread
@@ -102,6 +103,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     ),
     "runs": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "queues": (("figure", "ratio, or MiB", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
+    "jobs": tuple((metric, heading, 1) for metric, heading in queued_jobs.METRICS.items()),
     "live": (("figure", "ratio", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "rows": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "scaling": (
@@ -133,6 +135,7 @@ PEER = {
     "commit": "PostgreSQL",
     "release": "the other installation",
     "cost": "the other installation",
+    "jobs": "the other installation",
     "follow": "no backup",
     "transactions": "PostgreSQL",
     "workflows": "Restate",

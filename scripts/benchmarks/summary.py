@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks.actors import actors, burst, durable, live, queues, shards, workflows
+from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import etcd, failover, raft
 from benchmarks.network import balancing, drop_in, first_reply, memory, stream, telemetry, tls, unary
@@ -117,6 +117,11 @@ TABLES = {
         ),
         *(Figure(case, queues.SCENARIO, case, "figure") for case in (*queues.COST.values(), queues.RATE)),
         *(Figure(f"{case}, MiB", queues.SCENARIO, case, "figure") for case in queues.MEMORY.values()),
+    ),
+    "jobs": tuple(
+        Figure(f"{case}: {heading}", queued_jobs.SCENARIO, case, metric)
+        for case in queued_jobs.CASES
+        for metric, heading in queued_jobs.METRICS.items()
     ),
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in FAULTS),

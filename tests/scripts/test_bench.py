@@ -15,7 +15,17 @@ from xml.etree import ElementTree
 import pytest
 
 from benchmarks import report, summary, targets, works
-from benchmarks.actors import commit, durable, durable_side, live, postgres, rows, workflows
+from benchmarks.actors import (
+    commit,
+    durable,
+    durable_side,
+    live,
+    postgres,
+    queued_jobs,
+    queued_jobs_side,
+    rows,
+    workflows,
+)
 from benchmarks.cluster import raft, raft_side
 from benchmarks.load import turns
 from benchmarks.network import foreign
@@ -24,6 +34,7 @@ from benchmarks.plot import svg
 from benchmarks.processes import Contender, halves
 from benchmarks.results import Results, Spread, percentile, ratio_of
 from benchmarks.run import Run
+from orbit_proto.orbit import lite
 
 OURS, REFERENCE = "orbit-lite", "grpc.aio"
 TINY = "tiny, 16 in flight"
@@ -295,6 +306,32 @@ def test_without_restate_workflows_are_measured_alone_with_a_note(monkeypatch: p
     assert "Restate is not installed" in run.results.notes[workflows.SPEED, OURS]
     measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
     assert measured == [workflows.MEMORY, workflows.STEP_COST]
+
+
+@pytest.mark.slow
+def test_queued_jobs_are_measured_with_their_entries_and_messages() -> None:
+    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
+    try:
+        for _, step in queued_jobs.queued_jobs(run):
+            step()
+    finally:
+        run.end()
+    for case in queued_jobs.CASES:
+        for metric in queued_jobs.METRICS:
+            [figure] = run.results.get(queued_jobs.SCENARIO, case, OURS, metric)
+            assert figure > 0
+
+
+def test_the_calls_of_clients_are_no_messages_between_nodes() -> None:
+    counts = [
+        ("rpc_server_request_size_bytes_count", "RaftPeer/Append", 1),
+        ("rpc_server_response_size_bytes_count", "RaftPeer/Append", 2),
+        ("rpc_client_call_duration_seconds_count", "Actors/Invoke", 10),
+        ("rpc_server_request_size_bytes_count", "Actors/Invoke", 100),
+        ("rpc_server_request_size_bytes_count", "NodeAdmin/GetStatus", 1000),
+    ]
+    samples = [lite.Sample(name, {"rpc_method": f"orbit.lite.{method}"}, count) for name, method, count in counts]
+    assert queued_jobs_side.messages_between_nodes(samples) == 23
 
 
 def test_the_log_of_h2load_gives_speed_and_percentiles() -> None:
