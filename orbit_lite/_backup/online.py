@@ -157,7 +157,7 @@ class LogFeedService(lite.LogFeedBase):
         self._backups[name] = _Backup(after, time.monotonic(), time.time() - request.behind_ms / 1000)
         if len(self._backups) > _BACKUPS:
             del self._backups[next(iter(self._backups))]
-        self.consensus.core._needed_by_backups = self._needed
+        self.consensus.core.needed_by_backups = self._needed
 
     def _needed(self) -> Iterator[int]:
         """Yield the next entry of each backup that the log is kept for."""

@@ -90,7 +90,7 @@ class Nodes:
         if isinstance(entrances, str):
             channel = pool.channel(entrances, retry=False)
             self.only, self.name = Way(channel.endpoint, self._peer(channel)), channel.endpoint.url
-            pool.hold(channel.endpoint)._on_connected = partial(self._reached.add, self.name)
+            pool.hold(channel.endpoint).on_connected = partial(self._reached.add, self.name)
         else:
             self._group, self.name = entrances, entrances.name
             self.config = entrances.config

@@ -149,7 +149,8 @@ class Journal:
 
     name: never used before in this cluster. clock: returns the cluster's clock in milliseconds, which never goes back.
     now: see `Records.now`. max_bytes: the size limit of an entry. read: waits until the store has all that the log has
-    committed, for at most so many seconds; None: it always has.
+    committed, for at most so many seconds; None: it always has. compatible_with: the node's setting. may_pack: whether
+    the node's settings allow packed entries in the Raft log.
     """
 
     def __init__(
@@ -162,6 +163,8 @@ class Journal:
         now: Callable[[], int] = unix_ms,
         max_bytes: int = 1 << 20,
         read: Callable[[float], Awaitable[None]] | None = None,
+        compatible_with: str | None = None,
+        may_pack: bool = False,
     ) -> None:
         self._log = log
         self._store = store
@@ -175,9 +178,9 @@ class Journal:
         self._read_reply: Callable[[bytes], lite.RecordsReply] = decoder_of(lite.RecordsReply)
         self._version = 1  # all members read entries up to this version
         self._is_packed: bool = getattr(log, "_is_private", False)
-        self._may_pack = False  # set by a node whose settings allow packed entries in the Raft log
+        self._may_pack = may_pack
         self._packing: asyncio.Task[None] | None = None
-        self._compatible_with: str | None = None  # the node's setting
+        self.compatible_with = compatible_with
         self._upgrading: asyncio.Task[None] | None = None
         self._partial: Commit | None = None  # the commit whose parts are being sent
         self._number = 0
@@ -491,7 +494,7 @@ class Journal:
         if not is_whole:
             commit.version = max(commit.version, 2)
         if commit.version > self._version:
-            if commit.version > allowed_version("entries", ENTRY_VERSION, release := self._compatible_with):
+            if commit.version > allowed_version("entries", ENTRY_VERSION, release := self.compatible_with):
                 raise ConfigurationError(
                     f"{commit.novelty} needs a format that compatible_with={release} holds back. Remove that setting "
                     f"from all nodes once you need no way back to {release}"

@@ -62,19 +62,19 @@ class RecordsMachine:
     """A LargeStateMachine and a Store: applies entries in the event loop, and writes their effects in a thread.
 
     folder: holds the file, which belongs to `owner`; None: everything is in memory, and the machine has no thread.
+    withheld: the names of the versions of entries that `compatible_with` holds back.
     """
 
     command_version = ENTRY_VERSION
     reports_commits = _needs_parts = _is_batched = True
-    #: The names of the versions of entries that `compatible_with` holds back.
-    _withheld: frozenset[str] = frozenset()
     #: A member that is down may come back with an earlier release, so its last answer does not count for these.
     _optional = (f"{ACTORS}.v4",)
 
-    def __init__(self, folder: Path | None = None, *, owner: str = "") -> None:
+    def __init__(self, folder: Path | None = None, *, owner: str = "", withheld: frozenset[str] = frozenset()) -> None:
         """Raises StoreFailed; ConfigurationError for a file of a newer format."""
         self._folder = folder
         self._owner = owner
+        self._withheld = withheld  # `Machines` looks for this name in every state machine
         self._tables = SqliteTables.create(None, owner) if folder is None else open_tables(folder, owner)
         self.state = RecordsState(self._tables, self._tables.head()[0])
         self._thread = None if folder is None else ThreadPoolExecutor(1, "records")
@@ -91,9 +91,9 @@ class RecordsMachine:
         self.on_recorded: Callable[[], None] | None = None
         self.is_soon: Callable[[float], bool] = lambda _: True
         #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
-        self._on_transacted: Callable[[Sequence[str]], None] | None = None
+        self.on_transacted: Callable[[Sequence[str]], None] | None = None
         #: Takes the index and the homes of each entry that has any, whatever the entry does to the records.
-        self._on_homes: Callable[[int, Sequence[str]], None] = lambda index, homes: None
+        self.on_homes: Callable[[int, Sequence[str]], None] = lambda index, homes: None
 
     def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
         """See `Records.on_transaction`. The listener must not raise."""
@@ -138,11 +138,11 @@ class RecordsMachine:
         except (Damaged, sqlite3.Error, OSError) as error:
             self._fail(error)
         if entry.homes:
-            self._on_homes(index, entry.homes)
+            self.on_homes(index, entry.homes)
         if (transactions := [*filter(_TRANSACTION, entry.commits)]) or entry.aborts:
             self._tell_ends(index, entry, reply)
-            if self._on_transacted is not None and (locked := [*map(_ACTOR, chain(*map(_CHANGES, transactions)))]):
-                self._on_transacted(locked)
+            if self.on_transacted is not None and (locked := [*map(_ACTOR, chain(*map(_CHANGES, transactions)))]):
+                self.on_transacted(locked)
         if state.first_due < math.inf and self.on_recorded is not None and self.is_soon(state.first_due):
             self.on_recorded()
         return reply
@@ -150,7 +150,7 @@ class RecordsMachine:
     def _pass_over(self, index: int, data: bytes) -> None:
         """Take an entry that the file has already. The directory is only as far as the log, and needs its homes."""
         if homes := homes_in(data):
-            self._on_homes(index, homes)
+            self.on_homes(index, homes)
 
     def _tell_ends(self, index: int, entry: Entry, data: bytes) -> None:
         """Tell the listeners which of their transactions an entry has ended. data: its reply."""

@@ -32,7 +32,7 @@ class LocalLease:
         #: Whether the lease was lost, and neither renewed nor given up since.
         self.is_lost = False
         #: Returns seconds from now for which the lease is known to last without a renewal, and to have had no gap.
-        self._assured: Callable[[], float] = lambda: 0.0
+        self.assured: Callable[[], float] = lambda: 0.0
         self._length = usable(duration, grace)
         self._grace = grace
         self._lost = lost
@@ -44,7 +44,7 @@ class LocalLease:
     def permit(self) -> int | None:
         """See `Homes.permit`."""
         end = self._ends
-        return self.number if end is not None and (self._now() < end or self._assured()) else None
+        return self.number if end is not None and (self._now() < end or self.assured()) else None
 
     @property
     def ends(self) -> float:
@@ -58,7 +58,7 @@ class LocalLease:
     def end_at(self, end: float) -> None:
         """Start the lease, or move its end to this loop time."""
         loop = asyncio.get_running_loop()
-        if assured := self._assured():
+        if assured := self.assured():
             end = max(end, loop.time() + assured)
         if not assured and self._ends is not None and min(self._ends, end) <= loop.time():
             self._ends = min(self._ends, end)
@@ -69,7 +69,7 @@ class LocalLease:
             self._timer = loop.call_at(end, self._run_out)
 
     def _run_out(self) -> None:
-        if self._assured():
+        if self.assured():
             self.end_at(self.ends)
         else:
             self.lose()

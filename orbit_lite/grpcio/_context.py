@@ -193,8 +193,9 @@ class ThreadContext(Context, api.ServicerContext):
     _reply: bytes | None = None
     _error: OrbitError | None = None
 
-    def __init__(self, call: ServerCall[bytes, bytes], handler: Any, packed: str) -> None:
+    def __init__(self, call: ServerCall[bytes, bytes], handler: Any, packed: str, no_deadline: float | None) -> None:
         super().__init__(call, handler, packed)
+        self._no_deadline = no_deadline
         self._unsent: deque[tuple[bytes, bool]] = deque()
         self._wakeup, self._flushing = Wakeup(call.stream.loop), asyncio.Lock()
 

@@ -104,7 +104,7 @@ class _Pool(ConnectionPool):
     def hold(self, endpoint: Endpoint) -> PoolEndpoint:
         known = super().hold(endpoint)
         known.is_optional = True
-        known.dialer.server_hostname, known.dialer._http2 = self._settings.host, self._settings.http2
+        known.dialer.server_hostname, known.dialer.http2 = self._settings.host, self._settings.http2
         return known
 
 

@@ -188,8 +188,7 @@ class BaseServer:
 
     async def _answer(self, call: ServerCall[bytes, bytes], handler: Any, behavior: Any, data: bytes | None) -> None:
         """Run a handler in a thread. data: its only request."""
-        loop, context = call.stream.loop, ThreadContext(call, handler, self._packed)
-        context._no_deadline = self._no_deadline
+        loop, context = call.stream.loop, ThreadContext(call, handler, self._packed, self._no_deadline)
         pool = getattr(behavior, "experimental_thread_pool", None) or self._pool
         submit = partial(loop.run_in_executor, None) if pool is None else pool.submit
         job = submit(copy_context().run, context._run, behavior, data)

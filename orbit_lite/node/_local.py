@@ -55,7 +55,7 @@ class Peers(OtherNodes, Protocol):
     """The way to other nodes: gRPC, or the simulator's network."""
 
     #: Called by `forget`.
-    _on_gone: Callable[[], None]
+    on_gone: Callable[[], None]
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a node that is gone."""

@@ -63,7 +63,6 @@ class Wiring(Generic[_Hosting]):
         self.homes: Directory = fallback or directory
         storage = self.storage = _storage(node, raft, membership, fallback, memory)
         records = self.records = storage.records
-        records._compatible_with = node.config.compatible_with
         self.kept = RecordsAdministration(records, storage.store)
         self.hosting = host(
             node.node_id, node.config, registry=node.registry, directory=self.homes, records=records, pool=node.pool
@@ -73,7 +72,7 @@ class Wiring(Generic[_Hosting]):
             ownership = node.actors._ownership
             ownership.next_home = directory._next_home
             if isinstance(storage, RaftStorage):
-                directory._carry = records._place
+                directory.carry = records._place
                 if self.hosting.count == 1:  # only shard 0 applies the log
                     ownership.claim_early, ownership.drop_claim = records._claim_early, records._drop_claim
                     ownership.take_claim = records._take_claim

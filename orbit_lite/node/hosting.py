@@ -108,7 +108,7 @@ class Hosting:
             backoff=pool.policy.failover,
             idempotent=config.retry.idempotent_methods,
         )
-        peers._on_gone = actors._retry_now
+        peers.on_gone = actors._retry_now
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
         runs = actors._workflows.observer = Telemetry(config.trace_ratio)
@@ -166,11 +166,10 @@ class GrpcHosting(Hosting):
         self._calls = ActorsService(shard, self.actors, self.peers, allow)
         recheck = None if protection.guard is None else protection.recheck
         self._subscriptions = SubscriptionsService(self.actors._subscribers, allow, recheck)
-        self._coordination = TransactionsService(transactions, allow, routes.locate)
+        caller = None if protection.guard is None else partial(self._caller, protection.guard)
+        self._coordination = TransactionsService(transactions, allow, routes.locate, caller=caller)
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
         self._members = directory.members
-        if protection.guard is not None:
-            self._coordination._caller = partial(self._caller, protection.guard)
         relayed: list[Any] = [
             self._coordination,
             TransactionPeerService(self.actors, transactions, self.actors.deadlocks),

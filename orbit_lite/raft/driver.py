@@ -70,7 +70,7 @@ class Driver:
     ) -> None:
         """thread: runs the store, and ends with the driver."""
         self.core = core
-        core._is_thrifty = True
+        core.is_thrifty = True
         self.loop = asyncio.get_running_loop()
         #: Returns the current time, as the core counts it.
         self.now = self.loop.time

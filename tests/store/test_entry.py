@@ -127,8 +127,8 @@ class UpgradedLog(LoneLog):
 @virtual_time
 async def test_a_journal_begins_to_pack_between_the_parts_of_a_commit():
     with closing(RecordsMachine()) as machine:
-        journal = Journal(log := UpgradedLog(machine), machine, name="n", clock=lambda: 0, max_bytes=1_000)
-        journal._may_pack = True
+        log = UpgradedLog(machine)
+        journal = Journal(log, machine, name="n", clock=lambda: 0, max_bytes=1_000, may_pack=True)
         epoch = (await journal.claim(ALICE)).epoch
         await journal.commit(ChangeSet([Change(ALICE, epoch, 0, 1, b"x" * 9_000)], "t"))
         assert (await journal.claim(ALICE)).state == b"x" * 9_000
@@ -139,8 +139,8 @@ async def test_a_journal_begins_to_pack_between_the_parts_of_a_commit():
 @virtual_time
 async def test_a_commit_that_found_no_room_in_an_old_entry_is_packed_for_the_next():
     with closing(RecordsMachine()) as machine:
-        journal = Journal(log := UpgradedLog(machine), machine, name="n", clock=lambda: 0, max_bytes=1_000)
-        journal._may_pack = True
+        log = UpgradedLog(machine)
+        journal = Journal(log, machine, name="n", clock=lambda: 0, max_bytes=1_000, may_pack=True)
         epoch = (await journal.claim(ALICE)).epoch
         changes = [Change(ALICE, epoch, read, read + 1, b"x" * 600) for read in range(15)]
         await asyncio.gather(*(journal.commit(ChangeSet([one], f"t{one.read}")) for one in changes))

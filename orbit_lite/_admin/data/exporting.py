@@ -63,7 +63,7 @@ def exported_chunks(
     journal: Journal, store: Store, types: Collection[str] = (), actors: Collection[str] = ()
 ) -> AsyncGenerator[lite.ExportChunk, None]:
     """Yield an export that has every acknowledged change. Close it at the end. Raises OrbitError."""
-    has_stamps = allowed_version("stamps", 2, journal._compatible_with) > 1
+    has_stamps = allowed_version("stamps", 2, journal.compatible_with) > 1
     return _in_thread(journal, lambda: chunks_of(store._snapshot(), types, actors, has_stamps))
 
 

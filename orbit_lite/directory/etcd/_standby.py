@@ -54,7 +54,7 @@ async def stand_by(session: Session, config: EtcdConfig, prefix: str) -> None:
                 with suppress(OrbitError):  # the session reports a lease that ends
                     asyncio.run(renew(session.holdings.life, session._revision, session.view.revision))
 
-    lease._assured = assured
+    lease.assured = assured
     (thread := threading.Thread(target=watch, name="orbit-lease", daemon=True)).start()
     try:
         await asyncio.Future()

@@ -165,7 +165,7 @@ class ReplicatedDirectory:
         self._log = log
         self._stand_in: Callable[..., Coroutine[Any, Any, bytes]] | None = None
         #: Puts a `Place` into an entry that it shares with others and with claims, if it can; see `Journal._place`.
-        self._carry: Callable[[AddressableReference, NodeId], asyncio.Future[Any] | None] | None = None
+        self.carry: Callable[[AddressableReference, NodeId], asyncio.Future[Any] | None] | None = None
         self._deadlines = Deadlines()
         self._registration = Registration(
             self._ask,
@@ -179,7 +179,7 @@ class ReplicatedDirectory:
         self._registration.on_lease_lost = on_lease_lost
         #: See `Homes.permit`. This is the method itself, because every call of an actor needs it.
         self.permit = self._registration.lease.permit
-        self._registration.lease._assured = self._assured
+        self._registration.lease.assured = self._assured
         self._lease_duration = lease_duration
         self._tick_interval = tick_interval
         self._placement = placement or Placement()
@@ -510,10 +510,10 @@ class ReplicatedDirectory:
 
     async def _carried(self, reference: AddressableReference) -> NodeId | None:
         """Return the actor's home after a shared entry. If it has none, a command of its own learns why."""
-        if self._carry is None or (home := self._next_home(reference)) is None:
+        if self.carry is None or (home := self._next_home(reference)) is None:
             return None
         try:
-            if (entry := self._carry(reference, home)) is not None:
+            if (entry := self.carry(reference, home)) is not None:
                 self._deadlines.add(entry, entry.get_loop().time() + self._request_timeout)
                 try:
                     await entry

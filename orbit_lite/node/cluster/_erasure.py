@@ -137,7 +137,7 @@ class Eraser:
             index, deadline = consensus.applied_index, loop.time() + _PATIENCE
             while self._has_follower_before(index) and loop.time() < deadline:  # noqa: ASYNC110  (the core has no events)
                 await asyncio.sleep(_PAUSE / 10)
-            consensus.core._drop_through, deadline = index, loop.time() + _PATIENCE
+            consensus.core.drop_through, deadline = index, loop.time() + _PATIENCE
             await consensus.take_snapshot()
             while self._store._first_index <= index:
                 if loop.time() > deadline:

@@ -73,7 +73,7 @@ class ReplicatedState:
 
     def __init__(self, records: RecordsMachine) -> None:
         self.directory, self.records, self.decisions = DirectoryMachine(), records, DecisionMachine()
-        records._on_homes = self.directory._place_all
+        records.on_homes = self.directory._place_all
         self.restores = RestoresMachine(self._note_restore)
         self._restored_calls: int | None = None
         self.machines: StateMachines = {
@@ -135,7 +135,10 @@ class NodeConsensus(ReplicatedState):
                 keep_name(self._folder, KeptName(node_id))  # the next start finds it, even if this one fails
             else:
                 check_name(self._folder, node_id)
-            super().__init__(RecordsMachine(self._folder / "actors", owner=self.store.store_id))
+            too_new = range(allowed_version("entries", ENTRY_VERSION, config.compatible_with) + 1, ENTRY_VERSION + 1)
+            self._withheld = frozenset(version_name(ACTORS, version) for version in too_new)
+            records = RecordsMachine(self._folder / "actors", owner=self.store.store_id, withheld=self._withheld)
+            super().__init__(records)
             self._build(node_id, config, machines)
         except BaseException:
             self.store.close()
@@ -149,8 +152,6 @@ class NodeConsensus(ReplicatedState):
             self.records.close()
             raise ConfigurationError(f"machines: the node itself uses the name '{min(taken)}'. Choose another one")
         self.machines = {**machines, **own}
-        too_new = range(allowed_version("entries", ENTRY_VERSION, config.compatible_with) + 1, ENTRY_VERSION + 1)
-        self.records._withheld = frozenset(version_name(ACTORS, version) for version in too_new)
         founders = _founders(node_id, config)
         self.consensus = RaftConsensus(
             node_id,
@@ -171,7 +172,7 @@ class NodeConsensus(ReplicatedState):
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
         self._eraser = Eraser(self._folder, self.consensus, self.store, self.records, self.directory)
         self.consensus.on_failed(self._failed)
-        self.records._on_transacted = self._notify_homes
+        self.records.on_transacted = self._notify_homes
         feed = LogFeedService(
             self.consensus,
             allow_remote=config.allow_remote_drain,
@@ -284,7 +285,7 @@ class NodeConsensus(ReplicatedState):
         used = {entry.command.kind for entry in stored.entries if isinstance(entry.command, LiteCommand)}
         if stored.snapshot is not None:
             used |= machines_in(parts_of(self.store, stored.snapshot), stored.snapshot.size)
-        if used & self.records._withheld or (RESTORES in used and not allowed_version("restores", 1, release)):
+        if used & self._withheld or (RESTORES in used and not allowed_version("restores", 1, release)):
             raise past_release(f"the data in {self._folder}", release)
 
     async def _close(self) -> None:

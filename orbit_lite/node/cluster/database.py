@@ -77,6 +77,7 @@ class PostgresStorage(Storage):
             clock=lambda: 0,  # the database has its own
             now=node._clock.now,
             max_bytes=LARGEST_ENTRY,
+            compatible_with=node.config.compatible_with,
             # A node without Raft waits until a node that knows the decision releases the actor.
             is_in_doubt=(lambda _: True) if raft is None else raft.decisions.is_in_doubt,
             catch_up=None if raft is None else raft.consensus.read,

@@ -59,6 +59,7 @@ class MemoryStorage(Storage):
             clock=lambda: int(asyncio.get_running_loop().time() * 1000),
             now=unix_ms if memory is None else memory.now,
             max_bytes=LARGEST_ENTRY,
+            compatible_with=node.config.compatible_with,
         )
         self.part = Part("records", drain=self.records.drain, close=self._close)
 
@@ -97,8 +98,9 @@ class RaftStorage(Storage):
             max_bytes=node.config.consensus.max_entry_bytes,
             read=lambda seconds: raft.consensus.read(timeout=seconds),
             is_in_doubt=raft.decisions.is_in_doubt,
+            compatible_with=node.config.compatible_with,
+            may_pack=allowed_version("entries", ENTRY_VERSION, node.config.compatible_with) >= ENTRY_VERSION,
         )
-        self.records._may_pack = allowed_version("entries", ENTRY_VERSION, node.config.compatible_with) >= ENTRY_VERSION
         self.part = Part("records", drain=self.records.drain, close=self.records.close)
 
     @property

@@ -158,7 +158,7 @@ def begin_rounds_and_replicate(raft: RaftState) -> None:
             raft.next_deadline = leadership.heartbeat_due  # these entries report the commit
         else:
             raft.next_deadline = min(raft.next_deadline, leadership.release_due)
-    spared = _spared(raft, leadership) if raft._is_thrifty and leadership.voters else ()
+    spared = _spared(raft, leadership) if raft.is_thrifty and leadership.voters else ()
     for progress in leadership.progress.values():
         if progress in spared:
             if progress.send_due == math.inf:
@@ -446,7 +446,7 @@ def read(raft: RaftState, token: object, *, is_remote: bool) -> None:
 def expect_read(raft: RaftState, follower: NodeId) -> None:
     """Note that a read on a follower will wait for all that is committed."""
     leadership = leadership_of(raft)
-    if raft._is_thrifty and (progress := leadership.progress.get(follower)) is not None:
+    if raft.is_thrifty and (progress := leadership.progress.get(follower)) is not None:
         progress.awaited = max(progress.awaited, raft.commit)
         leadership.must_replicate = True
 

@@ -363,9 +363,9 @@ class RaftCore(RaftState):
         first = max(
             meta.index + 1 - config.snapshot_trailing_entries,
             self.log.first_within(config.snapshot_trailing_bytes, meta.index),
-            min(self._drop_through, meta.index) + 1,
+            min(self.drop_through, meta.index) + 1,
         )
-        return max(self.first_index, min([first, *leader.needed_by_followers(self), *self._needed_by_backups()]))
+        return max(self.first_index, min([first, *leader.needed_by_followers(self), *self.needed_by_backups()]))
 
     def compacted(self, meta: SnapshotMeta) -> None:
         """Note that the store holds a snapshot of our state machine, and no log before `first_index_after`."""

@@ -99,22 +99,22 @@ class RaftState:
 
     __slots__ = (
         "_draw",
-        "_drop_through",
-        "_is_thrifty",
-        "_needed_by_backups",
         "_write_known_until",
         "_write_seconds",
         "applied",
         "commit",
         "config",
+        "drop_through",
         "duties",
         "fault",
         "incoming",
         "is_reluctant",
+        "is_thrifty",
         "is_transfer_target",
         "leader",
         "leadership",
         "log",
+        "needed_by_backups",
         "next_deadline",
         "node_id",
         "now",
@@ -163,9 +163,9 @@ class RaftState:
         self.leadership: Leadership | None = None
         self.supporters: set[NodeId] = set()  # the nodes that granted our vote or pre-vote
         self.is_transfer_target = False  # whether the leader asked for this candidacy
-        self._is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
-        self._needed_by_backups: Callable[[], Iterable[int]] = tuple  # entries that no compaction may drop
-        self._drop_through = 0  # entries up to this one do not trail a snapshot; the driver's owner may set it
+        self.is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
+        self.needed_by_backups: Callable[[], Iterable[int]] = tuple  # entries that no compaction may drop
+        self.drop_through = 0  # entries up to this one do not trail a snapshot; the driver's owner may set it
         self.is_reluctant = False  # see `RaftCore.hesitate`
         # A leader's lease relies on what this node may have promised just before it was restarted.
         self.sticky_until = now + config.election_timeout_min if config.lease_reads else now

@@ -62,7 +62,7 @@ class Dialer:
         self.on_quiet: Callable[[], None] | None = None
         #: The name that TLS asks for and verifies, if not the endpoint's.
         self.server_hostname: str | None = None
-        self._http2: Http2Config | None = None  # in place of the usual limits
+        self.http2: Http2Config | None = None  # in place of the usual limits
         self._config = config
         self._credentials = credentials
         self._proxy = credentials.proxy_for(endpoint)
@@ -149,7 +149,7 @@ class Dialer:
     def make(self, on_leave: OnLeave | None = None) -> Connection:
         """Return a connection without a transport."""
         return Connection(
-            _settings(self._config, self._keep_alive, self._http2),
+            _settings(self._config, self._keep_alive, self.http2),
             on_start=self._started,
             on_leave=partial(self._left, on_leave),
             on_end=self._ended,

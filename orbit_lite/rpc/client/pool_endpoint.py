@@ -117,7 +117,7 @@ class PoolEndpoint:
         #: Whether its callers have an alternative. Then failed dials cause no warning and no alert.
         self.is_optional = False
         #: Called after each dial that succeeds.
-        self._on_connected: Callable[[], object] = lambda: None
+        self.on_connected: Callable[[], object] = lambda: None
         self._policy = policy
         self._budget = RetryBudget(policy.config)
         self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint)
@@ -304,7 +304,7 @@ class PoolEndpoint:
             self._gone = ""
             slot = self.assignment.opened(connection, monotonic(), random.random())
             slot.created_at = time.time()
-            self._on_connected()
+            self.on_connected()
             log.info("connected to %s", self.endpoint.url, extra={"peer": self.endpoint.url})
         self.carry_out()
 

@@ -51,7 +51,7 @@ class PeerStreams:
         #: Called with each node that is gone.
         self.on_forget: Callable[[NodeId], None] | None = None
         #: Called then, too: the node's actors have other homes now.
-        self._on_gone: Callable[[], None] = lambda: None
+        self.on_gone: Callable[[], None] = lambda: None
         self._node_id = node_of(node_id)  # Orbit-RS knows no shards
         self._name_home = name_home
         self._resolver = resolver
@@ -152,7 +152,7 @@ class PeerStreams:
     def forget(self, node_id: NodeId) -> None:
         """Forget a node that is gone. Calls that wait for it fail with ConnectionLost."""
         self._give_up(node_id)
-        self._on_gone()
+        self.on_gone()
         if self.on_forget is not None:
             self.on_forget(node_id)
 

@@ -104,15 +104,18 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         transactions: Transactions,
         allow: AllowCall | None = None,
         locate: Callable[[NodeId], Awaitable[tuple[NodeId, str] | None]] | None = None,
+        *,
+        caller: Callable[[], tuple[str, str]] | None = None,
     ) -> None:
         """allow: raises AuthenticationError if the caller may not call a method of an actor type.
 
         locate: returns the id and URL by which clients reach another node or shard, or None.
+        caller: returns who makes the current call; see `Ids`. None: callers are anonymous.
         """
         self._locate = locate
         self._transactions = transactions
         self._allow = allow
-        self._caller: Callable[[], tuple[str, str]] = lambda: ("", "")  # see `Ids`
+        self._caller = caller or (lambda: ("", ""))
         self._clients: dict[int, _Client] = {}
         self._is_draining = False
 

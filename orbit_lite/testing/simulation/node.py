@@ -113,7 +113,7 @@ class SimulatedNode:
         self.process.set_exception_handler(lambda _, context: self.world.broken.append(context["exception"]))
         stored = self.disk.load()
         self.core = RaftCore(self.node_id, self.config, stored, now=self.process.time(), random=self._random.random)
-        self.core._is_thrifty = True
+        self.core.is_thrifty = True
         self.invariants.started(self, stored)
         self.world.note(self.name, f"starts: {self._shown()} log …{self.core.last_index}")
         self.pump()

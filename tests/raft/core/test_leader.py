@@ -499,7 +499,7 @@ def busy(cluster: MakeCluster, size: int = 3) -> Cluster:
     found = cluster(size)
     found.elect(N1)
     for core in found.cores.values():
-        core._is_thrifty = True
+        core.is_thrifty = True
     append_one(found)
     return found
 

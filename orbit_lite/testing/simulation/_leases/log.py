@@ -56,7 +56,7 @@ class Log:
         self.disk = disk
         self.process = process
         self.core = RaftCore(node_id, _CONFIG, disk.load(), now=process.time(), random=random)
-        self.core._is_thrifty = True
+        self.core.is_thrifty = True
         self.machine = DirectoryMachine()
         self.write_time = self.apply_time = 0.0
         self._network = network

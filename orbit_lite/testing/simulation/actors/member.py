@@ -138,7 +138,7 @@ class Calls:
     def __init__(self, member: Member, network: Network[Member]) -> None:
         self._member = member
         self._network = network
-        self._on_gone: Callable[[], None] = lambda: None
+        self.on_gone: Callable[[], None] = lambda: None
 
     async def _ask(self, node_id: NodeId, work: Callable[[Member], Awaitable[_Result]], timeout: float) -> _Result:
         return await self._network.call(self._member, node_id, work, timeout=timeout)
@@ -242,7 +242,7 @@ class Calls:
 
     def forget(self, node_id: NodeId) -> None:
         """See Peers. Calls to a dead node fail by themselves."""
-        self._on_gone()
+        self.on_gone()
 
 
 class Member(LocalNode):
