@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import time
-import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -36,7 +35,8 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.shards import split_shard
 
 if TYPE_CHECKING:
-    import orbit_lite._actors.workflows.replay.requests  # noqa: F401  # `workflows` loads it on first use
+    import orbit_lite._actors.workflows.primitives
+    import orbit_lite._actors.workflows.replay.tasks.loop  # noqa: F401  # `workflows` loads them on first use
     from orbit_lite._actors.turns.writers import Turns
     from orbit_lite._actors.workflows.handle import WorkflowRun
 
@@ -390,7 +390,7 @@ class ActorContext(ActorAccess):
 
     def deactivate(self) -> None:
         """Deactivate this actor once the calls in its mailbox have run; the next call reactivates it."""
-        workflows.replay.loop.refuse_in_workflow("deactivate its actor")
+        workflows.replay.tasks.loop.refuse_in_workflow("deactivate its actor")
         self._retire()
 
     def later(
@@ -530,7 +530,7 @@ class ActorContext(ActorAccess):
             timeout: for each attempt. By default none, and five minutes for a step that holds actors.
             queue_key: for a child, as in `launch`. priority: likewise.
         """
-        return workflows.replay.requests.step(
+        return workflows.primitives.step(
             self,
             name,
             function,
@@ -545,14 +545,14 @@ class ActorContext(ActorAccess):
 
     def sleep(self, duration: Duration) -> Coroutine[Any, Any, None]:
         """In a workflow, wait for a time, such as "3d". A crash does not change when it is up."""
-        return workflows.replay.requests.sleep(duration)
+        return workflows.primitives.sleep(duration)
 
     def wait(self, name: str, *, timeout: Duration | None = None, type: Any = Any) -> Coroutine[Any, Any, Any]:
         """In a workflow, return the value of the next `signal` of this name, or None if the time runs out.
 
         type: the value's class, if it is no JSON value.
         """
-        return workflows.replay.requests.wait(name, timeout, type)
+        return workflows.primitives.wait(name, timeout, type)
 
     def signal(self, name: str, value: object = True, *, run: str | UUID | int | None = None, type: Any = None) -> None:
         """Send a value to this actor's runs that are open now, or to the one with the id `run`.
@@ -561,31 +561,29 @@ class ActorContext(ActorAccess):
         type: the value's, if that cannot be seen in it, as for a generic class.
         """
         self._runs().send(
-            workflows.replay.requests.signal(name, value, "" if run is None else workflows.handle.run_id(run), type)
+            workflows.primitives.signal(name, value, "" if run is None else workflows.handle.run_id(run), type)
         )
 
     def start_over(self, *args: object) -> NoReturn:
         """In a workflow, forget the run's steps, and begin it again with these arguments. It keeps its signals."""
-        workflows.replay.requests.start_over(args)
+        workflows.primitives.start_over(args)
 
     def patched(self, name: str) -> bool:
         """In a workflow, return False if the run had passed this place before the code had this call, and else True.
 
         In a loop, that holds for each round. Later places with the same name get the answer of the first.
         """
-        return workflows.replay.requests.running_replay("patched").patched(
-            workflows.replay.requests.check_name(name, "patch")
-        )
+        return workflows.primitives.patched(name)
 
     def now(self) -> datetime:
         """Return the time, in UTC. In a workflow's own code it is when its last step or wait ended, in every replay."""
-        if (loop := workflows.replay.loop.running_workflow()) is not None:
+        if (loop := workflows.replay.tasks.loop.running_workflow()) is not None:
             return datetime.fromtimestamp(loop.time(), UTC)
         return datetime.fromtimestamp(time.time() if self.recorder is None else self.recorder.records.now() / 1000, UTC)
 
     def uuid(self) -> UUID:
         """Return a new UUID. In a workflow's own code it is the same in every replay, and unfit for a secret."""
-        return uuid.uuid4() if (loop := workflows.replay.loop.running_workflow()) is None else loop.replay.uuid()
+        return workflows.primitives.new_uuid()
 
     def _runs(self) -> Any:
         if self.recorder is None:

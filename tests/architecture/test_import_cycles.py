@@ -45,7 +45,6 @@ BACK_REFERENCES = {
     ("_actors.workflows.control.stopping", "_actors.workflows.service"),
     ("_actors.workflows.execution.ledger", "_actors.workflows.service"),
     ("_actors.workflows.execution.execution", "_actors.workflows.service"),
-    ("_actors.workflows.replay.loop", "_actors.workflows.replay.replay"),
     ("_actors.workflows.service", "_actors.workflows.control.hosting"),
     ("_values.classes", "_values.build"),
     ("_values.models", "_values.build"),

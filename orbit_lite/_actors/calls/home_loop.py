@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.threads import current_job
-from orbit_lite._actors.workflows.replay.loop import refuse_in_workflow
+from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow
 from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError

@@ -44,7 +44,7 @@ from orbit_lite._actors.workflows.execution.execution import Execution
 from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.execution.receipts import Receipts
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
-from orbit_lite._actors.workflows.replay.requests import check_size
+from orbit_lite._actors.workflows.replay.sizes import check_size
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite._values.arguments import json_copy, parse_arguments, render_arguments

@@ -27,7 +27,7 @@ from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.subscriptions.events import EVENTS, Event, stamp_in
 from orbit_lite._actors.turns.declared import Declared
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.replay.loop import workflow_context
+from orbit_lite._actors.workflows.replay.contexts import workflow_context
 from orbit_lite._actors.workflows.replay.proof import foretell, replayed
 from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._admin.data.exporting import TRANSACTION
@@ -257,6 +257,7 @@ class Check:
                     instance,
                     run,
                     steps,
+                    methods=hosted.methods,
                     context=context,
                     clock=lambda: run.began,
                     program=_NEXT_PROGRAM,
@@ -267,15 +268,15 @@ class Check:
             return
         try:
             raised = replay.main.exception() if replay.main.done() and not replay.main.cancelled() else None
-            raised = replay.flaw or (raised if replay.next_arguments is None else None)
+            raised = replay.misuse or (raised if replay.next_arguments is None else None)
             if isinstance(raised, AttributeError) and hosted.name in self._incomplete:
                 self._note(subject, f"cannot be checked without a node: {raised!r}", is_warning=True)
             elif raised is not None and (
-                replay.misfit or run.status != "running"
+                replay.mismatch or run.status != "running"
             ):  # a running one may be about to fail
                 self._note(subject, f"the code raises {raised!r}")
-            elif replay.misfit:
-                self._note(subject, replay.misfit)
+            elif replay.mismatch:
+                self._note(subject, replay.mismatch.text)
             else:
                 await self._check_data(subject, replay)
         finally:
@@ -283,10 +284,10 @@ class Check:
 
     async def _check_data(self, subject: str, replay: Replay) -> None:
         """Report the steps with other data in a run that does not pause at once."""
-        problem, is_reached = await foretell(replay)
-        if problem:
+        mismatch, is_reached = await foretell(replay)
+        if mismatch is not None:
             when = "when" if is_reached else "if"
-            self._note(subject, f"it pauses {when} it repeats a step: {problem}", is_warning=not is_reached)
+            self._note(subject, f"it pauses {when} it repeats a step: {mismatch.text}", is_warning=not is_reached)
         for request, row in replay.comparison.differences:
             if not row.program:
                 problem = (

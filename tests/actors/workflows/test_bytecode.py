@@ -8,7 +8,7 @@ from textwrap import indent
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from orbit_lite._actors.workflows.replay.bytecode import cleanup_lines
+from orbit_lite._actors.workflows.replay.tasks.bytecode import cleanup_lines
 
 CLAUSES = ["except KeyError", "except (OSError, asyncio.CancelledError) as e", "except BaseException"]
 FORMS = [["try", "finally"], ["try", CLAUSES[0], "except"], ["try", *CLAUSES, "else", "finally"], ["if a", "else"]]

@@ -8,9 +8,9 @@ from dataclasses import replace
 from orbit_lite._actors.runs.reading import saved_run, saved_steps
 from orbit_lite._actors.runs.rows import Retry, RunRow, StepRow
 from orbit_lite._actors.runs.states import StepState
-from orbit_lite._actors.workflows.replay.history import LIMIT
 from orbit_lite._actors.workflows.replay.replay import Replay
-from orbit_lite._actors.workflows.replay.requests import result_text
+from orbit_lite._actors.workflows.replay.requests import LIMIT
+from orbit_lite._actors.workflows.replay.sizes import result_text
 from orbit_lite.errors import InvocationFailed, OrbitError, Status, quote
 from orbit_lite.model import Records
 
@@ -22,12 +22,12 @@ def locate_failure(run: RunRow, history: Sequence[StepRow], replay: Replay) -> N
     """Correct `failed_at` by what today's code does with the rows. Raises InvocationFailed if no retry can help."""
     main, left = replay.main, replay.history.required.values()
     error = main.exception() if main.done() and not (main.cancelled() or left or replay.next_arguments) else None
-    for request, row in replay.history.old:
+    for request, row in replay.history.old_matches:
         request.identify(row)
     if not run.failed_at and error is not None:  # release 0.2.0 has not saved it
-        replay.onsets.mark(run, error, replay.history.position)
+        replay.mark_failure(run, error)
     elif not run.failed_at and all(row.status == "completed" for row in left):  # the corrected code cleans nothing up
-        run.failed_at = 1 + min((row.number for row in left), default=replay.history.position)
+        run.failed_at = 1 + min((row.number for row in left), default=replay.progress.position)
     before = [row for row in history if _asked(row) < run.failed_at - 1 and row.kind != "patch" and not row.is_spare]
     latest = {(row.name, row.digest): row for row in before}
     failed = [row for row in before if row.status == "failed" and latest[row.name, row.digest].status == "failed"]
@@ -47,9 +47,9 @@ def locate_failure(run: RunRow, history: Sequence[StepRow], replay: Replay) -> N
 
 def refuse_if_failed(run: RunRow, replay: Replay) -> None:
     """Raise InvocationFailed if the replay of a retried run has failed already."""
-    if replay.misfit or not replay.has_stopped or replay.main.cancelled() or replay.next_arguments is not None:
+    if replay.mismatch or not replay.has_stopped or replay.main.cancelled() or replay.next_arguments is not None:
         return
-    error = replay.flaw or replay.main.exception()
+    error = replay.misuse or replay.main.exception()
     if error is None:
         try:
             result_text(replay)

@@ -6,7 +6,7 @@ from collections import OrderedDict
 from heapq import heappop, heappush
 
 from orbit_lite._actors.runs.rows import CHILD
-from orbit_lite._actors.workflows.replay.history import Request
+from orbit_lite._actors.workflows.replay.requests import Request
 
 
 class Agenda:

@@ -34,9 +34,9 @@ from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.execution.starts import ChildNotStarted
 from orbit_lite._actors.workflows.replay.failures import texts_of
-from orbit_lite._actors.workflows.replay.history import Request
 from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
-from orbit_lite._actors.workflows.replay.requests import Place, Step, text_of
+from orbit_lite._actors.workflows.replay.requests import Place, Request, Step
+from orbit_lite._actors.workflows.replay.sizes import text_of
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -146,7 +146,7 @@ class StepAttempt:
         self._activation = owner.activation
         self._request = request
         self._mark = mark
-        self._step: Step = request.work
+        self._step: Step = request.step
         self._number = 1 + (0 if request.row is None else request.row.attempts)
         self._row: StepRow | None = None  # the last one that it has written
         self._entries = self._fresh = 0  # how often its transaction has begun; the last time with a new limit

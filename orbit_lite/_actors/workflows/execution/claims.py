@@ -23,7 +23,7 @@ from orbit_lite.model._actor_text import actor_to_text
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.execution.agenda import Agenda
     from orbit_lite._actors.workflows.execution.ledger import Ledger
-    from orbit_lite._actors.workflows.replay.history import Request
+    from orbit_lite._actors.workflows.replay.requests import Request
 
 
 class Claims:
@@ -52,15 +52,15 @@ class Claims:
         call = call_around(request)
         if call is None or self._ledger.replay.is_cancelled:  # cleanup must not wait for a slot
             return False
-        if call.work.claim is not None and call.work.claim.status == "waiting":
+        if call.queued_call.claim is not None and call.queued_call.claim.status == "waiting":
             return False
         self._held_back.setdefault(call, []).append(request)
         return True
 
     def first_queued(self, count: int) -> list[ChildRun]:
         """Return the oldest claims without a slot. For `status` and for lending, they count as children."""
-        claims = (call.work.claim for call in islice(self._queued.values(), count))
-        return [ChildRun(claim.parent[0], claim.method, claim.id, "", "") for claim in claims]
+        claims = (call.queued_call.claim for call in islice(self._queued.values(), count))
+        return [ChildRun(claim.parent[0], claim.method, claim.id, "", "") for claim in claims if claim and claim.parent]
 
     async def update(self) -> None:
         """Save a batch of the changes. The outcomes of all steps must be written. Raises OrbitError."""
@@ -71,7 +71,7 @@ class Claims:
     async def _update(self, _: object) -> None:
         queueing = Queueing(self._ledger.activation)
         if self._may_have_leftovers:
-            open_calls = [call for call in self._changed if call.work.is_open]
+            open_calls = [call for call in self._changed if call.queued_call.is_open]
             self._changed.clear()
             self._changed.update(dict.fromkeys(open_calls))
             kept = {self._ledger.claim_id(call) for call in open_calls}
@@ -79,7 +79,7 @@ class Claims:
             return
         for call in list(islice(self._changed, MAX_BATCH)):
             del self._changed[call]
-            if not call.work.is_open:
+            if not call.queued_call.is_open:
                 if call.row is not None or call.has_outcome:  # otherwise it was cancelled before it had an id
                     await queueing.drop_claim(self._ledger.claim_id(call))
                 self._let_go(call)
@@ -96,11 +96,11 @@ class Claims:
                 runs.rows.save(claim)
             else:  # a deploy has removed the queue
                 queueing.grant_claim(claim)
-        elif claim.status == "waiting" and call.work.claim is None:  # an earlier execution has made it
+        elif claim.status == "waiting" and call.queued_call.claim is None:  # an earlier execution has made it
             is_lost = claim.ticket and await queueing.requeue_if_lost(claim)
             if not is_lost and not call.has_outcome:
                 queueing.grant_claim(claim)
-        call.work.claim = claim
+        call.queued_call.claim = claim
         if not self._ledger.run.has_claims:
             self._ledger.run.has_claims = True
             runs.rows.save(self._ledger.run)
@@ -121,7 +121,7 @@ class Claims:
 
     def _let_go(self, call: Request) -> None:
         """Note that a call no longer waits for a slot."""
-        if call.work.claim is not None:
+        if call.queued_call.claim is not None:
             self._queued.pop(self._ledger.signal_of(call), None)
         for request in self._held_back.pop(call, ()):
             if request.kind == "slot":

@@ -9,7 +9,7 @@ from functools import partial
 from orbit_lite._actors.runs.rows import CANCEL, RunRow, StepRow
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._actors.workflows.replay.history import Request
+from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite.errors import quote
 
 _log = logging.getLogger("orbit_lite.actors")

@@ -12,8 +12,9 @@ from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.workflows.execution.children import stop_children
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
-from orbit_lite._actors.workflows.replay.history import OTHER_PYTHON, named
-from orbit_lite._actors.workflows.replay.requests import result_text
+from orbit_lite._actors.workflows.replay.mismatches import Mismatch, MismatchKind
+from orbit_lite._actors.workflows.replay.requests import named
+from orbit_lite._actors.workflows.replay.sizes import result_text
 from orbit_lite._values.arguments import parse_arguments
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
 
@@ -24,25 +25,25 @@ def report_errors(ledger: Ledger, *, has_ended: bool) -> None:
     """Log the exceptions of the workflow's tasks. Until the run ends, the code may still await them."""
     level, when = (logging.ERROR, "never") if has_ended else (logging.WARNING, "not yet")
     for error in ledger.replay.loop.unseen_errors(only_new=not has_ended):
-        ledger.replay.reveal_causes()
+        ledger.replay.results.reveal_causes()
         facts = quote(ledger.run.id), ledger.actor, type(error).__name__, when
         _log.log(level, "a task of run %s of %s has raised %s, and was %s awaited", *facts, exc_info=error)
 
 
-def note_misfit(ledger: Ledger) -> str:
+def note_misfit(ledger: Ledger, mismatch: Mismatch) -> str:
     """Put into the run's row what `resume` will do about code that does not fit. Return why the run pauses."""
     run = ledger.run
     replay = ledger.replay
-    run.was_warned |= replay.misfit == OTHER_PYTHON
-    run.disputed = replay.history.program if replay.is_disputed else ""
-    run.blocked_by = [row.number for row in replay.failed_additions]
-    if replay.is_disputed:
-        return replay.misfit
-    if replay.failed_additions:
-        row = replay.failed_additions[0]
+    run.was_warned |= mismatch.kind is MismatchKind.OTHER_PYTHON
+    run.disputed = replay.history.program if mismatch.kind is MismatchKind.OTHER_DATA else ""
+    run.blocked_by = [row.number for row in replay.additions.failed]
+    if mismatch.kind is MismatchKind.OTHER_DATA:
+        return mismatch.text
+    if replay.additions.failed:
+        row = replay.additions.failed[0]
         step = named(row.kind, row.name, row.count)
         return f"the added {step} has failed, and `resume` tries it again: {row.problem}"
-    return f"the code no longer fits: {replay.misfit}. Deploy code that fits, and resume the run"
+    return f"the code no longer fits: {mismatch.text}. Deploy code that fits, and resume the run"
 
 
 async def pause(ledger: Ledger, problem: str, leave: Callable[[], None], *, was_paused: bool) -> None:
@@ -90,10 +91,10 @@ async def start_over(ledger: Ledger, arguments: str) -> None:
 def _note_outcome(ledger: Ledger) -> None:
     """Put into the run's row how its code has ended."""
     run, cell, replay = ledger.run, ledger.activation.cell, ledger.replay
-    if replay.flaw is None and replay.main.cancelled():
+    if replay.misuse is None and replay.main.cancelled():
         ledger.activation.note_cancellation(run, "cancelled")
         return
-    error = replay.flaw or replay.main.exception()
+    error = replay.misuse or replay.main.exception()
     if error is None:
         try:
             run.status, run.result, run.problem = RunState.COMPLETED, result_text(replay), ""
@@ -101,8 +102,8 @@ def _note_outcome(ledger: Ledger) -> None:
             return
         except OrbitError as unsaved:
             error = InvocationFailed(getattr(unsaved, "reason", unsaved.message))
-    replay.onsets.mark(run, error, replay.history.position)
-    replay.reveal_causes()
+    replay.mark_failure(run, error)
+    replay.results.reveal_causes()
     failed = method_failed(cell.actor_type, cell.reference, run.method, error)
     run.status, run.problem, run.raised = RunState.FAILED, quote(failed.message, 2000), failed.raised
 

@@ -35,10 +35,11 @@ from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
 from orbit_lite._actors.workflows.execution.starts import ChildStarts
 from orbit_lite._actors.workflows.execution.waiting import Waiting
-from orbit_lite._actors.workflows.replay.history import Findings, Request
-from orbit_lite._actors.workflows.replay.loop import step_context, workflow_context
+from orbit_lite._actors.workflows.replay.contexts import step_context, workflow_context
+from orbit_lite._actors.workflows.replay.history import Findings
 from orbit_lite._actors.workflows.replay.proof import prove, replayed
 from orbit_lite._actors.workflows.replay.replay import Replay
+from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite._runtime.futures import when_done
 from orbit_lite.background import create_task
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
@@ -74,6 +75,7 @@ def new_replay(runs: Runs, run: RunRow, history: Sequence[StepRow], findings: Fi
         run,
         history,
         findings,
+        methods=runs.cell.actor_type.methods,
         context=context,
         clock=runs.now,
         program=runs.program,
@@ -284,15 +286,17 @@ class Execution:
         try:
             if not self._is_new and self.run.status == RunState.RUNNING:
                 self.doubtful = {*replay.pending, *replay.held}
-            if replay.comparison.differences and not replay.misfit:
+            if replay.comparison.differences and not replay.mismatch:
                 await keep_outcomes(self.ledger)
             if not await self._drive():
                 report_errors(self.ledger, has_ended=False)
                 return
             await self._end_attempts()
-            report_errors(self.ledger, has_ended=not replay.misfit)
-            if replay.misfit:
-                await pause(self.ledger, note_misfit(self.ledger), self._leave, was_paused=self._was_paused)
+            report_errors(self.ledger, has_ended=not replay.mismatch)
+            if replay.mismatch:
+                await pause(
+                    self.ledger, note_misfit(self.ledger, replay.mismatch), self._leave, was_paused=self._was_paused
+                )
             elif replay.next_arguments is not None:
                 await start_over(self.ledger, replay.next_arguments)
                 self._history, self._waiting.unread[CANCEL], self._is_new = [], None, True
@@ -426,7 +430,7 @@ class Execution:
                 self._note_requests()
                 if all(one.kind != "child" for one in ledger.unsaved):  # a stop may get into the log first
                     ledger.save_requests()
-            elif not (replay.misfit or replay.pending or replay.fresh or replay.dropped or replay.next_arguments):
+            elif not (replay.mismatch or replay.pending or replay.fresh or replay.dropped or replay.next_arguments):
                 write_end(ledger, self._leave)
             ledger.reserve(request)
 
@@ -467,7 +471,7 @@ class Execution:
     async def _end_attempts(self) -> None:
         """Give up all requests, because the code has ended. Wait for the steps that may still take effect."""
         ledger, replay = self.ledger, self.ledger.replay
-        if not replay.misfit:
+        if not replay.mismatch:
             replay.dropped += replay.pending
             replay.pending.clear()
             self._note_requests()
@@ -476,9 +480,9 @@ class Execution:
         while None in ledger.slots.values():
             await self._wait(None)
         ledger.deliver()
-        if replay.misfit:
+        if replay.mismatch:
             ledger.unsaved = [one for one in ledger.unsaved if one.outcome is not None]
-        while len(ledger.unsaved) > (0 if replay.misfit else ledger.fitting()):
+        while len(ledger.unsaved) > (0 if replay.mismatch else ledger.fitting()):
             await self.activation.save(ledger.save_requests)
 
     def is_pending(self, request: Request) -> bool:

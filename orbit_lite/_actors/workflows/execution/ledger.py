@@ -17,9 +17,9 @@ from orbit_lite._actors.runs.states import StepKind, StepState
 from orbit_lite._actors.workflows.execution.children import send_child, view_in
 from orbit_lite._actors.workflows.handle import failure_of
 from orbit_lite._actors.workflows.replay.failures import texts_of
-from orbit_lite._actors.workflows.replay.history import Request
 from orbit_lite._actors.workflows.replay.queued_calls import call_around
 from orbit_lite._actors.workflows.replay.replay import Replay
+from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite.errors import quote
 from orbit_lite.model._actor_text import actor_to_text
 
@@ -77,8 +77,8 @@ class Ledger:
 
     def child_of(self, request: Request) -> ChildRun:
         """Return the run that a request starts."""
-        target, id = request.work.target, f"{request.name[:64]}-{self.key_of(request)}"
-        key = target.keyed_id(None, request.work.arguments)
+        target, id = request.child.target, f"{request.name[:64]}-{self.key_of(request)}"
+        key = target.keyed_id(None, request.child.arguments)
         call = call_around(request)
         place: Any = target.place if call is None else {**(target.place or {}), "within": self.claim_id(call)}
         return ChildRun(
@@ -108,7 +108,7 @@ class Ledger:
         if came in self._in_slot:
             came = self._in_slot.start - 1
         if len(self.slots) > (request in self.slots):
-            came = min(came, self.replay.now)
+            came = min(came, self.replay.progress.now)
         if self.activation.workflows.has_receipts():  # release 0.2.0 would replay the run differently
             row.came = max(came, row.began)
             row.by_structure = self.activation.workflows.is_upgraded()
@@ -173,7 +173,7 @@ class Ledger:
                 row.result, row.stamp = view["result"], view.get("stamp", "")
                 if view["status"] != "completed":
                     row.status, row.child = StepState.FAILED, self.child_of(request)
-                    row.problem, row.error = texts_of(failure_of(view, request.work.target.errors))
+                    row.problem, row.error = texts_of(failure_of(view, request.child.target.errors))
         self.date(request, row, cast(Request, request).due if signal is None else signal.came or signal.at)
         self.activation.rows.save_step(self.run, row, None if request is None else request.row)
         self.slots[request] = row
@@ -188,7 +188,7 @@ class Ledger:
         """Return how many of the unsaved requests one turn takes."""
         size = 0
         for count, one in enumerate(self.unsaved):
-            text = one.work.arguments if one.kind == "child" else one.outcome.result if one.outcome else ""
+            text = one.child.arguments if one.kind == "child" else one.outcome.result if one.outcome else ""
             if (size := size + _PER_REQUEST + 4 * len(text)) > _AT_ONCE and count:
                 return count
         return len(self.unsaved)
@@ -212,7 +212,7 @@ class Ledger:
                 rows.append(self._progress(request, status))
                 if request.kind == "child" and not (is_new and is_cancelled):
                     child = self.child_of(request)
-                    send_child(child, self.activation, self.run, how, request.work.arguments, request.cancelled_at)
+                    send_child(child, self.activation, self.run, how, request.child.arguments, request.cancelled_at)
         if rows:
             self.activation.rows.save_steps(self.run, rows)
 

@@ -15,7 +15,7 @@ from itertools import takewhile
 
 from orbit_lite._actors.runs.links import ChildRun
 from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._actors.workflows.replay.history import Request
+from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference, RecordedCall
 from orbit_lite.model._retries import NO_HOST

@@ -22,8 +22,8 @@ from orbit_lite._actors.workflows.execution.children import (
 from orbit_lite._actors.workflows.execution.claims import Claims
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.execution.queueing import Queueing
-from orbit_lite._actors.workflows.replay.history import Request
 from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
+from orbit_lite._actors.workflows.replay.requests import Request
 
 #: Milliseconds until a parent looks at its children: at least, at most while one has a problem, and at most.
 _FIRST_LOOK, _WORRIED_LOOK, _LAST_LOOK = 5_000, 600_000, 86_400_000
@@ -147,7 +147,7 @@ class Waiting:
         async def mend(request: Request, found: Finding, _: object) -> None:
             if found.end is None:
                 how = "retry" if request.row and request.row.spent else "start"
-                send_child(self._ledger.child_of(request), activation, run, how, request.work.arguments)
+                send_child(self._ledger.child_of(request), activation, run, how, request.child.arguments)
             else:
                 activation.send(end_signal(request.signal, run.id, found.end.view()))
 

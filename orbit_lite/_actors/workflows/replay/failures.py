@@ -6,24 +6,113 @@ exceptions in it, and the numbers in the objects that cannot be saved. Their tex
 
 from __future__ import annotations
 
-import asyncio
 import json
-import sys
 from contextlib import suppress
 from functools import cache
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from orbit_lite._actors.raised import Cut, read_exception, values_of, write_exception
-from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.problems import exception_name
+from orbit_lite._actors.runs.rows import StepRow
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.replay.exception_classes import Reader, importable_names, locate_classes
 from orbit_lite.errors import quote
 
-_MORE = "__workflow__"
-#: Characters for an exception's values, for its text, and for the exceptions in it.
-_LONGEST = 64_000
+#: The name of that attribute.
+_MORE: Final = "__workflow__"
+#: Characters for an exception's values, and again for the exceptions in it.
+_MAX_SIZE: Final = 64_000
+#: Characters of its text.
+_MAX_TEXT: Final = 8_000
 #: Levels of exceptions in exceptions.
-_DEPTH = 6
+_MAX_DEPTH: Final = 6
+#: How many of its notes are saved.
+_MAX_NOTES: Final = 10
+#: Characters of each note.
+_MAX_NOTE: Final = 1_000
+#: Characters of a row's `problem`.
+_MAX_PROBLEM: Final = 500
+
+#: An exception as `write_exception` has it, parsed: the name of a class, the `args`, and the attributes.
+_Saved = list[Any]
+#: What is saved of a value that cannot travel: an exception, or else the numbers among its attributes.
+_Part = _Saved | dict[str, object]
+
+
+# ---------------------------------------------------------------- writing
+
+
+def texts_of(error: BaseException) -> tuple[str, str]:
+    """Return an exception as the `problem` and the `error` of a StepRow."""
+    problem = quote(_with_name(type(error).__name__, _text_of(error)), _MAX_PROBLEM)
+    if not isinstance(error, Exception):
+        return problem, ""
+    return problem, json.dumps(_write(error, ()), separators=(",", ":"))
+
+
+def _text_of(error: BaseException) -> str:
+    with suppress(Exception):
+        return str(error)
+    return ""
+
+
+def _with_name(class_name: str, text: str) -> str:
+    return f"{class_name}: {text}".removesuffix(": ")
+
+
+def _write(error: Exception, outer: tuple[int, ...]) -> _Saved:
+    """Return what is saved of an exception.
+
+    Args:
+        error: the exception.
+        outer: the ids of the exceptions that contain it.
+    """
+    path = (*outer, id(error))
+    room = _MAX_SIZE
+
+    def write_part(value: object) -> _Part:
+        nonlocal room
+        if isinstance(value, Exception) and id(value) not in path and len(path) < _MAX_DEPTH and room > 0:
+            inner = _write(value, path)
+            room -= len(json.dumps(inner))
+            return inner
+        return _numbers_in(value)
+
+    saved: _Saved = json.loads(write_exception(error, Exception, _MAX_SIZE // len(path)) or '["Exception",[],{}]')
+    attributes = saved[2]
+    forms = attributes.get("__forms__", {})
+    parts: dict[str, _Part] = {}
+    for key, value in values_of(error).items():
+        if forms.get(key) == "cut" or type(value) is Cut:
+            parts[key] = write_part(value)
+    link = "__cause__" if error.__suppress_context__ else "__context__"
+    cause = write_part(getattr(error, link))
+    if isinstance(cause, list):
+        parts[link] = cause
+    members = error.exceptions if isinstance(error, ExceptionGroup) else ()
+    attributes[_MORE] = {
+        "class": type(error).__name__,
+        "text": _text_of(error)[:_MAX_TEXT],
+        "importable": importable_names(type(error)),
+        "parts": parts,
+        "members": [write_part(member) for member in members],
+        "notes": [quote(str(note), _MAX_NOTE) for note in getattr(error, "__notes__", ())[:_MAX_NOTES]],
+    }
+    return saved
+
+
+def _numbers_in(value: object) -> dict[str, object]:
+    """Return the public attributes of an object that are None, or numbers that every JSON parser reads exactly."""
+    numbers: dict[str, object] = {}
+    for name, item in getattr(value, "__dict__", {}).items():
+        if name.startswith("_"):
+            continue
+        if item is None or (isinstance(item, int | float) and abs(item) < 2**53):
+            numbers[name] = item
+    return numbers
+
+
+# ---------------------------------------------------------------- reading
 
 
 class _Unsaved:
@@ -33,15 +122,12 @@ class _Unsaved:
         vars(self).update(numbers, _name=name)
 
     def _refuse(self, *_: object) -> NoReturn:
-        raise Misuse(
-            f"`{self._name}` was not saved with the step's exception, since it is too large or no JSON: annotate the "
-            "attribute, or catch the exception in the step"
-        )
+        raise _not_saved(self._name)
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
-        _Unsaved(f"{self._name}.{name}", {})._refuse()
+        raise _not_saved(f"{self._name}.{name}")
 
     def __repr__(self) -> str:
         return f"<{self._name}, which was not saved>"
@@ -50,88 +136,79 @@ class _Unsaved:
     __eq__ = __hash__ = __lt__ = __le__ = __gt__ = __ge__ = __add__ = __radd__ = __contains__ = _refuse
 
 
-def texts_of(error: BaseException) -> tuple[str, str]:
-    """Return an exception as the `problem` and the `error` of a StepRow."""
-    problem = quote(f"{type(error).__name__}: {_text(error)}".removesuffix(": "), 500)
-    return problem, json.dumps(_written(error, ()), separators=(",", ":")) if isinstance(error, Exception) else ""
-
-
-def _text(error: BaseException) -> str:
-    with suppress(Exception):
-        return str(error)
-    return ""
-
-
-def _written(error: Exception, outer: tuple[int, ...]) -> Any:
-    """outer: the ids of the exceptions that contain it."""
-    outer, room = (*outer, id(error)), _LONGEST
-
-    def part(value: object) -> Any:
-        nonlocal room
-        if isinstance(value, Exception) and id(value) not in outer and len(outer) < _DEPTH and room > 0:
-            room -= len(json.dumps(inner := _written(value, outer)))
-            return inner
-        public = ((name, item) for name, item in getattr(value, "__dict__", {}).items() if not name.startswith("_"))
-        return {
-            name: item for name, item in public if item is None or (isinstance(item, int | float) and abs(item) < 2**53)
-        }
-
-    saved = json.loads(write_exception(error, Exception, _LONGEST // len(outer)) or '["Exception",[],{}]')
-    values, forms = values_of(error), saved[2].get("__forms__", {})
-    more: dict[str, Any] = {"class": type(error).__name__, "text": _text(error)[: _LONGEST // 8]}
-    parts = {key: part(value) for key, value in values.items() if forms.get(key) == "cut" or type(value) is Cut}
-    link = "__cause__" if error.__suppress_context__ else "__context__"
-    if isinstance(cause := part(getattr(error, link)), list):
-        parts[link] = cause
-    members = [part(one) for one in error.exceptions] if isinstance(error, ExceptionGroup) else []
-    notes = [quote(str(note), 1000) for note in getattr(error, "__notes__", ())[:10]]
-    more["importable"] = importable_names(type(error))
-    saved[2][_MORE] = {**more, "parts": parts, "members": members, "notes": notes}
-    return saved
+def _not_saved(name: str) -> Misuse:
+    return Misuse(
+        f"`{name}` was not saved with the step's exception, since it is too large or no JSON: annotate the "
+        "attribute, or catch the exception in the step"
+    )
 
 
 def exception_in(row: StepRow, reader: Reader) -> BaseException:
     """Return the exception of a failed step. Raises ClassMoved."""
     saved = json.loads(row.error or '["",[],{}]')
-    if _MORE in saved[2]:
-        error = _read(saved, reader)
-    else:  # as release 0.2.0 has shown it
-        locate_classes(saved[2], None, reader)
-        error = read_exception(json.dumps(saved), [Exception]) or Exception(row.problem)
-        if row.problem.partition(":")[0] != type(error).__name__:
-            object.__setattr__(error, "args", (row.problem,))
-    return RuntimeError(row.problem) if isinstance(error, StopIteration) else error
+    error = _read(saved, reader) if _MORE in saved[2] else _read_old(saved, row, reader)
+    if isinstance(error, StopIteration):  # a future cannot have it
+        return RuntimeError(row.problem)
+    return error
 
 
-def _read(saved: Any, reader: Reader) -> Any:
-    more = saved[2].pop(_MORE)
-    name, text, parts = more["class"], more["text"], more["parts"]
-    renamed = locate_classes(saved[2], more.get("importable"), reader)
-    name = renamed or name
-    error: Any = read_exception(json.dumps(saved), [Exception]) or Exception()
-    if more["members"] and all(isinstance(one, list) for one in more["members"]):
-        error = ExceptionGroup(saved[2].get("message", text), [_read(member, reader) for member in more["members"]])
-    elif name != type(error).__name__:  # to a base class, the args mean nothing
-        object.__setattr__(error, "args", (text := f"{name}: {text}".removesuffix(": "),))
-    for key, part in parts.items():
-        label = f"{name}.args[{key}]" if key.isdigit() else f"{name}.{key}"
-        value = _read(part, reader) if isinstance(part, list) else _Unsaved(label, part)
-        if not key.isdigit():
-            with suppress(AttributeError):  # it is read-only
-                object.__setattr__(error, key, value)
-        elif name == type(error).__name__:
-            object.__setattr__(error, "args", (*error.args[: int(key)], value, *error.args[int(key) + 1 :]))
+def _read_old(saved: _Saved, row: StepRow, reader: Reader) -> BaseException:
+    """Return an exception as release 0.2.0 has shown it."""
+    locate_classes(saved[2], None, reader)
+    error = read_exception(json.dumps(saved), [Exception]) or Exception(row.problem)
+    if exception_name(row) != type(error).__name__:
+        object.__setattr__(error, "args", (row.problem,))
+    return error
+
+
+def _read(saved: _Saved, reader: Reader) -> BaseException:
+    """Undo `_write`. Raises ClassMoved."""
+    attributes = saved[2]
+    more = attributes.pop(_MORE)
+    class_name = locate_classes(attributes, more.get("importable"), reader) or more["class"]
+    text = more["text"]
+    members = more["members"]
+    error = read_exception(json.dumps(saved), [Exception]) or Exception()
+    if members and all(isinstance(member, list) for member in members):
+        # All its members are Exceptions, so this makes an ExceptionGroup.
+        error = BaseExceptionGroup(attributes.get("message", text), [_read(member, reader) for member in members])
+    elif class_name != type(error).__name__:  # to a base class, the args mean nothing
+        text = _with_name(class_name, text)
+        object.__setattr__(error, "args", (text,))
+
+    for key, part in more["parts"].items():
+        _restore_part(error, class_name, key, part, reader)
     vars(error).pop("__notes__", None)
     if more["notes"]:
         vars(error)["__notes__"] = more["notes"]
-    if not _text(error).startswith(text) and any(isinstance(part, dict) for part in parts.values()):
+
+    has_unsaved_values = any(isinstance(part, dict) for part in more["parts"].values())
+    if not _text_of(error).startswith(text) and has_unsaved_values:
         return _with_text(error, text)
     return error
 
 
-def _with_text(error: Any, text: str) -> Any:
+def _restore_part(error: BaseException, class_name: str, key: str, part: _Part, reader: Reader) -> None:
+    """Put a part into an exception. Its key is the name of an attribute, or an index into `args`."""
+    is_argument = key.isdigit()
+    value: object
+    if isinstance(part, list):
+        value = _read(part, reader)
+    else:
+        value = _Unsaved(f"{class_name}.args[{key}]" if is_argument else f"{class_name}.{key}", part)
+
+    if not is_argument:
+        with suppress(AttributeError):  # it is read-only
+            object.__setattr__(error, key, value)
+    elif class_name == type(error).__name__:
+        index = int(key)
+        object.__setattr__(error, "args", (*error.args[:index], value, *error.args[index + 1 :]))
+
+
+def _with_text(error: BaseException, text: str) -> BaseException:
     """Return a copy of an exception that cannot make its text without the values that were not saved."""
-    cls = _subclass(error.__class__)
+    base: type = error.__class__
+    cls = _subclass_with_text(base)
     copy = cls.__new__(cls, *error.args)
     for name in (*values_of(error), "args", "__cause__", "__context__"):
         with suppress(AttributeError, TypeError):
@@ -141,42 +218,5 @@ def _with_text(error: Any, text: str) -> Any:
 
 
 @cache
-def _subclass(cls: Any) -> Any:
+def _subclass_with_text(cls: type) -> type[BaseException]:
     return type(cls.__name__, (cls,), {"__str__": lambda self: vars(self).get("__text__", "")})
-
-
-class Onsets:
-    """The positions at which the exceptions in a workflow's code were first seen."""
-
-    def __init__(self) -> None:
-        self._seen: dict[int, tuple[int, BaseException]] = {}
-        self._cancelled: int | None = None  # since then, only cancelled tasks have asked for anything
-
-    def note(self, error: BaseException, position: int) -> None:
-        """Note an exception that the code gets."""
-        self._seen.setdefault(id(error), (position, error))
-
-    def note_request(self, position: int) -> None:
-        """Note the exception that the running code handles, if any."""
-        if (error := sys.exception()) is None:
-            self._cancelled = self._cancelled if self._cancelled == position else None
-            return
-        self.note(error, position)
-        if self._cancelled is None and isinstance(error, asyncio.CancelledError):
-            self._cancelled = position
-
-    def note_cancel(self, position: int) -> None:
-        """Note that a task gets a cancellation which it has deferred since a position."""
-        self._cancelled = min(position, self._cancelled or position)
-
-    def mark(self, run: RunRow, error: BaseException, position: int) -> None:
-        """Put into a run's row where the failure began that has ended it at a position."""
-        chain, left = dict[int, BaseException](), [error]
-        while left:
-            if id(one := left.pop()) not in chain:
-                chain[id(one)] = one
-                left += [inner for inner in (one.__cause__, one.__context__) if inner is not None]
-                left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
-        last = position if self._cancelled is None else self._cancelled
-        run.failed_at = 1 + min([last, *(self._seen[key][0] for key in chain.keys() & self._seen.keys())])
-        run.has_timed_out = any(isinstance(one, TimeoutError) for one in chain.values())

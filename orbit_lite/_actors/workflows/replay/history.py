@@ -5,49 +5,59 @@ outcome of the run (`after`). None of it depends on the order in which asyncio r
 outcome causes are matched together. Steps, and requests that overlap, get their rows before they begin. So unchanged
 code finds all rows exactly, and only changed code needs the looser keys.
 
-A position is the number of an outcome's row plus one, and 0 before the first.
+`History.match` tries these in turn, each on the requests that are left:
+
+    1. the rows of release 0.2.0, by their count; see `old_rows`
+    2. the steps that the same program has saved at this very place, whatever their data
+    3. the keys of `_LEVELS`, from the exact one to the loosest
+    4. the steps that a retry has opened again, although their arguments have been corrected
+
+A request that is left after that is new.
 """
 
 from __future__ import annotations
 
-import asyncio
-import sys
 from bisect import bisect_right
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextvars import Context
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Final, NamedTuple
 
 from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.workflows.replay.branches import Branch
-from orbit_lite._values.forms import Form
-from orbit_lite.errors import quote
-
-#: The `target` of a timer that ends something else, as that of `asyncio.timeout` does.
-LIMIT = "limit"
-OTHER_PYTHON = (
-    "release 0.2.0 has saved equal steps in an order that Python 3.12 has changed. If the run began on 3.11, finish it "
-    "there; otherwise resume it"
+from orbit_lite._actors.runs.states import RunState, StepKind, StepState
+from orbit_lite._actors.workflows.replay.mismatches import (
+    Mismatch,
+    is_required,
+    may_be_corrected,
+    other_arguments,
+    unclear_place,
 )
-ADVICE = 'put new code under `if self.context.patched("a name"):`'
-_IF_UNCHANGED = ". If the code is the same, they come from a clock, chance, the order of a set, or a shared object"
+from orbit_lite._actors.workflows.replay.old_rows import OldRows, estimate_positions, may_lack_rows
+from orbit_lite._actors.workflows.replay.requests import LIMIT, Request, RequestId, id_of
+from orbit_lite._actors.workflows.replay.tasks.branches import is_nested
+from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+
+# Each row of a replay needs these, and Python 3.11 is slow to look up a member of an enum.
+_SLEEP: Final = StepKind.SLEEP
+_WAIT: Final = StepKind.WAIT
+_PATCH: Final = StepKind.PATCH
+_CANCEL: Final = StepKind.CANCEL
+
+#: The row that each request has taken.
+Matches = dict[Request, StepRow]
 
 
 class _Level(NamedTuple):
-    """What a request and a row must have in common.
+    """What a request and a row must have in common."""
 
-    Attributes:
-        attributes: returns what must be equal.
-        with_detail: their `History._detail` must be equal, too.
-        is_in_place: they were asked for after the same outcome.
-    """
-
+    #: Returns what must be equal.
     attributes: Callable[[Request | StepRow], object]
+    #: Their `History._detail` must be equal, too.
     with_detail: bool
+    #: They were asked for after the same outcome.
     is_in_place: bool
 
 
@@ -55,110 +65,38 @@ def _level(*place: str, with_detail: bool) -> _Level:
     return _Level(attrgetter("kind", "name", "digest", "target", *place), with_detail, "after" in place)
 
 
-_EXACT = _level("anchor", "after", "task", with_detail=True)
-_OTHER_TASK = _level("anchor", "after", with_detail=True)
-_OTHER_DATA = _level("anchor", "after", "task", with_detail=False)
-_IN_PLACE = _level("anchor", "after", with_detail=False)
-_ANY_TIME = _level("anchor", with_detail=True)
-_ANYWHERE = _level(with_detail=True)
-_SAME_ANCHOR = _level("anchor", with_detail=False)
-_BY_ORDER = _level(with_detail=False)
+_EXACT: Final = _level("anchor", "after", "task", with_detail=True)
+_OTHER_TASK: Final = _level("anchor", "after", with_detail=True)
+_OTHER_DATA: Final = _level("anchor", "after", "task", with_detail=False)
+_IN_PLACE: Final = _level("anchor", "after", with_detail=False)
+_ANY_TIME: Final = _level("anchor", with_detail=True)
+_ANYWHERE: Final = _level(with_detail=True)
+_SAME_ANCHOR: Final = _level("anchor", with_detail=False)
+_BY_ORDER: Final = _level(with_detail=False)
 #: From the exact match to the loosest.
-_LEVELS = (_EXACT, _OTHER_TASK, _OTHER_DATA, _IN_PLACE, _ANY_TIME, _ANYWHERE, _SAME_ANCHOR, _BY_ORDER)
-
-_id_of = attrgetter("kind", "name", "count")
+_LEVELS: Final = (_EXACT, _OTHER_TASK, _OTHER_DATA, _IN_PLACE, _ANY_TIME, _ANYWHERE, _SAME_ANCHOR, _BY_ORDER)
 
 
-@dataclass(eq=False, slots=True)
-class Request:
-    """Something that the code waits for. The attributes that `StepRow` has, too, are described there.
+class _Index(NamedTuple):
+    """The rows by their `History._key` at one level. A row stays in it after it is taken."""
 
-    Attributes:
-        maker, waiter: the branches that have made it and that await it. context: the variables of the latter.
-        serial: its number among the requests of its maker.
-        depth: how many calls of `asyncio.wait_for` surround it, if the run has rows of release 0.2.0.
-        form: the form of its result.
-        work: what a step or a child does. function: the function that the code has given for that.
-        row: its saved row, while that is no outcome. outcome: the row that the execution has yet to put in its place.
-        signal: the name of the one that ends a wait or a child.
-        cause: the exception of its last attempt, if that ran in this execution.
-        on_end: the callback of its future, until it has an outcome. cancelled_at: when the cause of that came.
-    """
-
-    kind: str
-    name: str
-    count: int
-    future: asyncio.Future[Any]
-    began: int
-    maker: Branch
-    waiter: Branch
-    serial: int
-    digest: str = ""
-    values: str = ""
-    data: str = ""
-    given_data: str = ""
-    program: str = ""
-    uuids: Mapping[str, list[int]] = field(default_factory=dict)
-    target: str = ""
-    hint: str = ""
-    task: str = ""
-    branch: str = ""
-    anchor: int = 0
-    after: int = 0
-    due: int = 0
-    depth: int = 0
-    cancelled_at: int = 0
-    has_outcome: bool = False
-    context: Context | None = None
-    form: Form | None = None
-    function: Any = None
-    work: Any = None
-    row: StepRow | None = None
-    outcome: StepRow | None = None
-    signal: str = ""
-    cause: BaseException | None = None
-    on_end: Callable[[object], None] | None = None
-
-    def __str__(self) -> str:
-        return named(self.kind, self.name, self.count)
-
-    def identify(self, row: StepRow) -> None:
-        """Put into a row what was asked, and where."""
-        row.values, row.target, row.hint = self.values, self.target, self.hint
-        row.branch, row.anchor, row.after = self.branch, self.anchor, self.after
-        row.data = self.data
-        row.given_data = self.given_data
-        row.program = self.program
-        row.task = self.task
-        if self.uuids:
-            row.uuids = self.uuids
-
-    @property
-    def result_name(self) -> str:
-        """What errors call its result."""
-        return f"the result of the {named(self.kind, self.name, self.count)}"
-
-
-@lru_cache(256)
-def named(kind: str, name: str, count: int) -> str:
-    """Return what errors call a request."""
-    return f"{kind} {quote(name)!r}" + (f" (use {count})" if count > 1 else "")
+    #: By key, and again by key and branch, in the order in which they were asked for.
+    rows: defaultdict[object, deque[StepRow]]
+    #: By key and `after`, how many were asked for together.
+    sizes: Counter[object]
 
 
 @dataclass
 class Findings:
-    """What one replay has found out for the next ones of the same code.
+    """What one replay has found out for the next replays of the same code."""
 
-    Attributes:
-        durations: those of saved timers that the code still asks for. No timer of another duration gets such a row.
-        unstable: the names of the steps whose data differ from replay to replay. Their data decide nothing.
-        by_given_data: the names of the steps that are compared without their generated fields.
-        reordered: the names of the steps that come in another order. They take only rows with their own data.
-    """
-
+    #: The durations of saved timers that the code still asks for. No timer of another duration gets such a row.
     durations: set[str] = field(default_factory=set)
+    #: The names of the steps whose data differ from replay to replay. Their data decide nothing.
     unstable: set[str] = field(default_factory=set)
+    #: The names of the steps that are compared without their generated fields.
     by_given_data: set[str] = field(default_factory=set)
+    #: The names of the steps that come in another order. They take only rows with their own data.
     reordered: set[str] = field(default_factory=set)
 
     @property
@@ -170,63 +108,84 @@ class Findings:
 class History:
     """The rows of a run, for one replay.
 
-    Attributes:
-        position: of the newest outcome that the code has got. frontier: the last one from which the run went on; or -1.
-        unasked: the rows that no request has taken. required: those of them that the code must ask for.
-        retimed: the sleeps that have taken a row of another duration. old: the matches with rows of release 0.2.0.
-        has_added: the code has got the outcome of an added request.
-        misfit: how the code differs from the rows.
+    Args:
+        run: the run's row.
+        rows: its steps, in the order of their numbers.
+        findings: what earlier replays have found out. This replay adds to them.
         program: the `program_digest` of the code.
-        earlier_names: the names of the steps of which release 0.3.0 has saved a row.
-        passed_spares: the steps that have not taken a spare row only because of their data, each with that row.
+        progress: where the code stands.
     """
 
-    def __init__(self, run: RunRow, rows: Sequence[StepRow], findings: Findings, program: str) -> None:
+    def __init__(
+        self, run: RunRow, rows: Sequence[StepRow], findings: Findings, program: str, progress: Progress
+    ) -> None:
+        self.findings = findings
         self.program = program
-        self._is_accepted = run.accepted == program or any(row.kind == "cancel" for row in rows)
-        self.position = 0
-        self.misfit = ""
+        self.has_rows = bool(rows)
+        self.has_spares = any(row.is_spare for row in rows)
+        #: The first mismatch that it has found.
+        self.mismatch: Mismatch | None = None
+        #: The rows that no request has taken.
+        self.unasked = {id_of(row): row for row in rows if row.kind is not _CANCEL and row.kind is not _PATCH}
+        #: Those of them that the code must ask for.
+        self.required = {id: row for id, row in self.unasked.items() if is_required(row)}
+        #: The sleeps that have taken a row of another duration.
         self.retimed: list[Request] = []
-        self.has_added = False
-        self.old: list[tuple[Request, StepRow]] = []
-        self._run, self.findings = run, findings
-        outcomes = [row for row in rows if row.is_outcome and not row.is_added and row.kind != "patch"]
-        self.unasked = {_id_of(row): row for row in rows if row.kind not in ("cancel", "patch")}
-        old = [row for row in self.unasked.values() if not row.branch]
-        for row in old:
-            earlier = bisect_right(outcomes, (row.began, row.number - 1), key=attrgetter("at", "number"))
-            row.after = min(outcomes[earlier - 1].number + 1, row.number) if earlier else 0
-        self._old_timers = {(row.name, row.due - row.began): row for row in old if row.kind == "sleep" and row.due}
-        self.has_old_rows = bool(old)
-        self.required = {id: row for id, row in self.unasked.items() if _is_required(row)}
+        #: The requests that have taken a row of release 0.2.0, each with that row.
+        self.old_matches: list[tuple[Request, StepRow]] = []
+        #: The names of the steps of which release 0.3.0 has saved a row.
         self.earlier_names: set[str] = set()
-        self.passed_spares: dict[Request, StepRow] = {}
-        self._unstable = frozenset(findings.unstable)  # the indexes rely on it, so later findings must not change it
-        self._used = set(self.unasked)
-        self._by_place: dict[object, list[StepRow]] = defaultdict(list)
-        self._correctable: list[StepRow] = []
-        if rows:
-            self._index_steps()
-        self._expected = deque(sorted((row for row in self.unasked.values() if not row.is_added), key=_order))
-        self.frontier = self._expected[-1].after if self._expected else -1
-        # Release 0.2.0 has begun steps without a row.
-        is_unknown = run.losses and not run.has_order and len(old) == len(self.unasked)
-        if is_unknown or (outcomes and run.status == "waiting"):
-            self.frontier = max(self.frontier, outcomes[-1].number + 1 if outcomes else 0)
-        self._steps = [row.number + 1 for row in outcomes if row.kind != "sleep"]
-        self._free: dict[tuple[str, str], int] = {}
-        self._indexes: dict[_Level, tuple[dict[object, deque[StepRow]], Counter[object]]] = {}
-        self._loosely_taken: dict[object, tuple[StepRow, Request]] = {}
-        self._places: dict[object, deque[StepRow]] = defaultdict(deque)
-        self._makers: dict[object, Request] = {}
-        self._disturbed: set[object] = set()
+        #: The steps that have not taken a spare row only because of their data, each with that row.
+        self.passed_spares: Matches = {}
 
-    def _index_steps(self) -> None:
+        self._progress = progress
+        #: `resume` or `cancel` has accepted other data under this program.
+        self._is_accepted = run.accepted == program or any(row.kind is _CANCEL for row in rows)
+        #: A copy, since the indexes rely on it, and later findings must not change them.
+        self._unstable = frozenset(findings.unstable)
+        #: The ids of all rows and new requests.
+        self._used_ids = set(self.unasked)
+        #: By kind and name, the last count that was tried for a new request.
+        self._last_counts: dict[tuple[StepKind, str], int] = {}
+        #: The steps by their key `_IN_PLACE`, until the code has been at that place.
+        self._by_place: dict[object, list[StepRow]] = defaultdict(list)
+        #: The rows by kind, name and anchor. `_check_arguments` fills it.
+        self._by_anchor: dict[object, deque[StepRow]] = defaultdict(deque)
+        #: Each is built when it is first needed.
+        self._indexes: dict[_Level, _Index] = {}
+        #: The reopened steps that a request with other plain arguments may take.
+        self._correctable: list[StepRow] = []
+        #: By their `_claim`, the rows that a request from another place has taken, each with that request.
+        self._loosely_taken: dict[object, tuple[StepRow, Request]] = {}
+
+        outcomes = [row for row in rows if row.is_outcome and not row.is_added and row.kind is not _PATCH]
+        #: The positions of the outcomes, except those of sleeps.
+        self._step_positions = [row.number + 1 for row in outcomes if row.kind is not _SLEEP]
+
+        old_rows = [row for row in self.unasked.values() if not row.branch]
+        self.has_old_rows = bool(old_rows)
+        self._old_rows: OldRows | None = None
+        if old_rows:
+            estimate_positions(old_rows, outcomes)
+            self._old_rows = OldRows(old_rows, self.unasked, self.required, progress, was_warned=run.was_warned)
+        if rows:
+            self._index_steps(was_retried=bool(run.retried))
+
+        #: The rows that are not added, in the order in which they were asked for.
+        self._expected = deque(sorted((row for row in self.unasked.values() if not row.is_added), key=_order))
+        #: The last position from which the run has gone on, or -1.
+        self.frontier = self._expected[-1].after if self._expected else -1
+        if may_lack_rows(run, has_only_old_rows=len(old_rows) == len(self.unasked)):
+            self.frontier = max(self.frontier, outcomes[-1].number + 1 if outcomes else 0)
+        elif outcomes and run.status is RunState.WAITING:
+            self.frontier = max(self.frontier, outcomes[-1].number + 1)
+
+    def _index_steps(self, *, was_retried: bool) -> None:
         steps = [row for row in self.unasked.values() if row.is_work]
-        if self._run.retried:
+        if was_retried:
             steps = self._drop_replaced(steps)
-            completed = {row.name for row in steps if row.status == "completed" and not row.is_spare}
-            reopened = [row for row in steps if may_be_mended(row) and not row.is_spare]
+            completed = {row.name for row in steps if row.status is StepState.COMPLETED and not row.is_spare}
+            reopened = [row for row in steps if may_be_corrected(row) and not row.is_spare]
             self._correctable = [row for row in reopened if row.name not in completed]
         for row in steps:
             if not row.branch:
@@ -236,7 +195,7 @@ class History:
             if row.is_added:
                 continue
             if row.name in self.findings.reordered:
-                self.required[_id_of(row)] = row
+                self.required[id_of(row)] = row
             else:
                 self._by_place[_IN_PLACE.attributes(row)].append(row)
 
@@ -245,9 +204,9 @@ class History:
         place_of = attrgetter("name", "branch", "after", "is_added")
         newest = {place_of(row): row for row in steps}
         for row in steps:
-            if row.branch and not row.is_added and may_be_mended(row) and newest[place_of(row)] is not row:
-                del self.unasked[_id_of(row)]
-        return [row for row in steps if _id_of(row) in self.unasked]
+            if row.branch and not row.is_added and may_be_corrected(row) and newest[place_of(row)] is not row:
+                del self.unasked[id_of(row)]
+        return [row for row in steps if id_of(row) in self.unasked]
 
     # ------------------------------------------------------------ the data of steps
 
@@ -257,7 +216,9 @@ class History:
 
     def compared_data(self, step: Request | StepRow) -> str:
         """Return a step's `data` or `given_data`, whichever counts for its name."""
-        return step.given_data if step.given_data and step.name in self.findings.by_given_data else step.data
+        if step.given_data and step.name in self.findings.by_given_data:
+            return step.given_data
+        return step.data
 
     def differs(self, request: Request, row: StepRow) -> bool:
         """Return whether a step is known to have other data than a row."""
@@ -271,16 +232,16 @@ class History:
 
     def _detail(self, item: Request | StepRow) -> str:
         """Return what tells a request from similar requests, but may change: a timer's duration, or a step's data."""
-        if item.kind in ("sleep", "wait"):
+        if item.kind is _SLEEP or item.kind is _WAIT:
             return item.hint
         return "" if item.name in self._unstable else self.data_of(item)
 
     def settle_spare(self, request: Request) -> StepRow | None:
         """Give a step the spare row that it has passed, if its data have turned out to say nothing."""
         row = self.passed_spares.pop(request)
-        if request.name not in self.findings.unstable or _id_of(row) not in self.unasked:
+        if request.name not in self.findings.unstable or id_of(row) not in self.unasked:
             return None
-        self._take(request, row, {})
+        self._take({}, request, row)
         return row
 
     # ------------------------------------------------------------ where the code stands
@@ -288,60 +249,75 @@ class History:
     def next_expected(self) -> StepRow | None:
         """Return the first row that the code has yet to ask for. It may go past a row that is not required."""
         while self._expected:
-            id = _id_of(row := self._expected[0])
-            if id in self.required or (id in self.unasked and row.after >= self.position):
+            row = self._expected[0]
+            id = id_of(row)
+            if id in self.required or (id in self.unasked and row.after >= self._progress.position):
                 return row
             self._expected.popleft()
         return None
 
-    def abandon(self, ids: Iterable[Any]) -> None:
+    def abandon(self, ids: Iterable[RequestId]) -> None:
         """Forget rows that the code no longer asks for."""
         for id in ids:
             self.unasked.pop(id, None)
 
     # ------------------------------------------------------------ matching
 
-    def match(self, requests: list[Request]) -> dict[Request, StepRow]:
+    def match(self, requests: list[Request]) -> Matches:
         """Return the rows of the requests that the code has made since its last outcome, and set their counts."""
-        found: dict[Request, StepRow] = {}
-        if self.has_old_rows:
-            self._match_old(requests, found)
+        matches: Matches = {}
+        if self._old_rows is not None:
+            self._old_rows.match(requests, matches, partial(self._take, matches))
+            self.mismatch = self.mismatch or self._old_rows.mismatch
         if self._by_place:
-            self._match_unchanged(requests, found)
-        for level in _LEVELS if self.unasked or self._loosely_taken else ():
-            if not (rest := [one for one in requests if one not in found]):
-                break
-            if level is _OTHER_DATA:
-                self._check_claims(rest)
-            if level.is_in_place and not level.with_detail:
-                rest = [one for one in rest if one.work is not None]  # a duration says more than a place
-            groups = defaultdict(list)
-            for one in rest:
-                groups[self._key(level, one)].append(one)
-            for key, group in groups.items():
-                self._match_group(level, key, group, found)
+            self._match_unchanged(requests, matches)
+        if self.unasked or self._loosely_taken:
+            self._match_by_levels(requests, matches)
         if self._correctable:
-            self._match_corrected(requests, found)
-        new = [one for one in requests if one not in found] if found else requests
-        if new and self.unasked:
-            self._check_arguments(new)
-        for one in new:
-            while _id_of(one) in self._used:
-                one.count = self._free[one.kind, one.name] = self._free.get((one.kind, one.name), one.count) + 1
-            self._used.add(_id_of(one))
-        return found
+            self._match_corrected(requests, matches)
 
-    def _match_unchanged(self, requests: list[Request], found: dict[Request, StepRow]) -> None:
+        new_requests = [request for request in requests if request not in matches]
+        if new_requests and self.unasked:
+            self._check_arguments(new_requests)
+        for request in new_requests:
+            self._give_free_count(request)
+        return matches
+
+    def _take(self, matches: Matches, request: Request, row: StepRow) -> None:
+        """Give a request a row."""
+        id = id_of(row)
+        del self.unasked[id]
+        self.required.pop(id, None)
+        self.passed_spares.pop(request, None)
+        matches[request] = row
+        request.count = row.count
+        request.uuids = row.uuids
+        if not row.branch:
+            self.old_matches.append((request, row))
+        elif _has_moved(request, row):
+            self._loosely_taken[self._claim(row)] = (row, request)
+            if request.kind is _SLEEP and request.target != LIMIT:
+                self.retimed.append(request)
+
+    def _give_free_count(self, request: Request) -> None:
+        """Change the count of a new request if a row or another request has it."""
+        key = (request.kind, request.name)
+        while id_of(request) in self._used_ids:
+            request.count = self._last_counts.get(key, request.count) + 1
+            self._last_counts[key] = request.count
+        self._used_ids.add(id_of(request))
+
+    def _match_unchanged(self, requests: list[Request], matches: Matches) -> None:
         """Match equal steps with as many rows that the same program has saved at this place, whatever their data.
 
         Data and tasks decide the pairs only if they fit all of them. Otherwise the steps count in order.
         """
         groups = defaultdict(list)
         for request in requests:
-            if request.work is not None and request not in found:
+            if request.work is not None and request not in matches:
                 groups[_IN_PLACE.attributes(request)].append(request)
         for place, group in groups.items():
-            rows = [row for row in self._by_place.pop(place, ()) if _id_of(row) in self.unasked]
+            rows = [row for row in self._by_place.pop(place, ()) if id_of(row) in self.unasked]
             if len(rows) != len(group) or any(map(self.is_deployed_since, rows)):
                 continue
             if len(group) > 1:
@@ -352,172 +328,147 @@ class History:
                         group.sort(key=mark)
                         rows.sort(key=mark)
             for request, row in zip(group, rows, strict=True):
-                self._take(request, row, found)
+                self._take(matches, request, row)
 
-    def _match_corrected(self, requests: list[Request], found: dict[Request, StepRow]) -> None:
+    def _match_corrected(self, requests: list[Request], matches: Matches) -> None:
         """Give a retried step its row, and so its key, although its plain arguments have been corrected.
 
         Once a step of its name has completed, other arguments mean another item of a loop, which needs its own key.
         """
         place_of = attrgetter("kind", "name", "target", "branch", "anchor")
-        self._correctable = [row for row in self._correctable if _id_of(row) in self.unasked]
+        self._correctable = [row for row in self._correctable if id_of(row) in self.unasked]
         by_place = {place_of(row): row for row in self._correctable}
-        by_count = {_id_of(row): row for row in self._correctable if not row.branch}  # of release 0.2.0
+        old_by_id = {id_of(row): row for row in self._correctable if not row.branch}
         for request in requests:
-            if request not in found:
-                row = by_place.pop(place_of(request), None) or by_count.get(_id_of(request))
-                if row is not None:
-                    self._take(request, row, found)
+            if request in matches:
+                continue
+            row = by_place.pop(place_of(request), None) or old_by_id.get(id_of(request))
+            if row is not None:
+                self._take(matches, request, row)
+
+    # ------------------------------------------------------------ matching by levels
+
+    def _match_by_levels(self, requests: list[Request], matches: Matches) -> None:
+        for level in _LEVELS:
+            unmatched = [request for request in requests if request not in matches]
+            if not unmatched:
+                return
+            if level is _OTHER_DATA:
+                self._check_claims(unmatched)
+            if level.is_in_place and not level.with_detail:
+                # For a timer, its duration says more than its place.
+                unmatched = [request for request in unmatched if request.work is not None]
+            groups = defaultdict(list)
+            for request in unmatched:
+                groups[self._key(level, request)].append(request)
+            for key, group in groups.items():
+                self._match_group(level, key, group, matches)
 
     def _key(self, level: _Level, item: Request | StepRow) -> object:
-        """A timer never matches across a step, or it could be early."""
+        """Return what must be equal at a level. A timer never matches across a step, or it could be early."""
         detail = self._detail(item) if level.with_detail else ""
-        steps_before = bisect_right(self._steps, item.after) if item.kind == "sleep" else 0
+        steps_before = bisect_right(self._step_positions, item.after) if item.kind is _SLEEP else 0
         return level.attributes(item), detail, steps_before
 
-    def _claim(self, item: Request | StepRow) -> object:
-        """Return what a request has in common with a row that is surely its own."""
-        return _ANY_TIME.attributes(item), self._detail(item), item.branch
+    def _build_index(self, level: _Level) -> _Index:
+        index = _Index(defaultdict(deque), Counter())
+        for row in sorted((row for row in self.unasked.values() if row.branch), key=_order):
+            key = self._key(level, row)
+            index.rows[key].append(row)
+            index.rows[key, row.branch].append(row)
+            index.sizes[key, row.after] += 1
+        return index
 
-    def _match_group(self, level: _Level, key: object, group: list[Request], found: dict[Request, StepRow]) -> None:
+    def _match_group(self, level: _Level, key: object, group: list[Request], matches: Matches) -> None:
         """Pair equal requests with as many rows that were asked for together, or else each with a row of its branch."""
         if level not in self._indexes:
-            index, sizes = self._indexes.setdefault(level, (defaultdict(deque), Counter()))
-            for row in sorted((row for row in self.unasked.values() if row.branch), key=_order):
-                index[own := self._key(level, row)].append(row)
-                index[own, row.branch].append(row)
-                sizes[own, row.after] += 1
-        index, sizes = self._indexes[level]
-        if not (rows := self._first(index[key], len(group))):
+            self._indexes[level] = self._build_index(level)
+        index = self._indexes[level]
+        rows = self._first(index.rows[key], len(group))
+        if not rows:
             return
-        is_whole = len(group) == sizes[key, rows[0].after] == sum(row.after == rows[0].after for row in rows)
-        for place, request in enumerate(sorted(group, key=_order) if len(group) > 1 else group):
-            own_rows = [] if is_whole and level in (_EXACT, _OTHER_TASK) else self._first(index[key, request.branch], 1)
-            if is_whole and (not own_rows or len(group) > 1):  # a new task may have shifted the branches' numbers
-                own_rows = [rows[place]]
-            elif level in (_ANYWHERE, _BY_ORDER) and not own_rows and request.work is not None:
+        after = rows[0].after
+        is_whole = len(group) == index.sizes[key, after] == sum(row.after == after for row in rows)
+        if len(group) > 1:
+            group.sort(key=_order)
+        for rank, request in enumerate(group):
+            if is_whole and level in (_EXACT, _OTHER_TASK):
+                candidates = []
+            else:
+                candidates = self._first(index.rows[key, request.branch], 1)
+            if is_whole and (not candidates or len(group) > 1):  # a new task may have shifted the branches' numbers
+                candidates = [rows[rank]]
+            elif level in (_ANYWHERE, _BY_ORDER) and not candidates and request.work is not None:
                 # It may have moved between a loop and `gather`.
-                own_rows = [row for row in self._first(index[key], 1) if is_nested(row.branch, request.branch)]
-            if own_rows and self._may_take(level, request, own_rows[0]):
-                self._take(request, own_rows[0], found)
+                candidates = [row for row in self._first(index.rows[key], 1) if is_nested(row.branch, request.branch)]
+            if candidates and self._may_take(level, request, candidates[0]):
+                self._take(matches, request, candidates[0])
 
     def _first(self, rows: deque[StepRow], count: int) -> list[StepRow]:
-        """Return the first rows that can still be taken."""
-        while rows and (
-            _id_of(row := rows[0]) not in self.unasked or (row.kind == "sleep" and row.after < self.position)
-        ):
+        """Return the first rows that can still be taken. A timer cannot once the code has gone past it."""
+        while rows:
+            row = rows[0]
+            is_passed = row.kind is _SLEEP and row.after < self._progress.position
+            if id_of(row) in self.unasked and not is_passed:
+                break
             rows.popleft()
-        return [row for row in islice(rows, count) if _id_of(row) in self.unasked]
+        return [row for row in islice(rows, count) if id_of(row) in self.unasked]
 
     def _may_take(self, level: _Level, request: Request, row: StepRow) -> bool:
-        if request.kind == "sleep":
-            is_own = level.is_in_place or self._claim(request) == self._claim(row)
-            return is_own or row.hint not in self.findings.durations
+        """Return whether a request may take a row with its key, although its duration or its data may differ."""
+        if request.kind is _SLEEP:
+            is_surely_its_row = level.is_in_place or self._claim(request) == self._claim(row)
+            return is_surely_its_row or row.hint not in self.findings.durations
         if not self.differs(request, row) or request.name in self._unstable:
             return True
         if request.name in self.findings.reordered:
             return False
         if row.is_spare:
-            if self.position <= self.frontier:  # an earlier execution has taken it, or this step would have a row
-                return True
+            if self._progress.position <= self.frontier:
+                return True  # an earlier execution has taken it, or this step would have a row
             self.passed_spares[request] = row
             return False
-        return request.anchor == row.anchor or not (row.is_added or may_be_mended(row))
+        return request.anchor == row.anchor or not (row.is_added or may_be_corrected(row))
 
-    def _take(self, request: Request, row: StepRow, found: dict[Request, StepRow]) -> None:
-        del self.unasked[id := _id_of(row)]
-        self.required.pop(id, None)
-        self.passed_spares.pop(request, None)
-        found[request], request.count, request.uuids = row, row.count, row.uuids
-        if not row.branch:
-            self.old.append((request, row))
-        elif _has_moved(request, row):
-            self._loosely_taken[self._claim(row)] = row, request
-            if request.kind == "sleep" and request.target != LIMIT:
-                self.retimed.append(request)
+    # ------------------------------------------------------------ mismatches
+
+    def _claim(self, item: Request | StepRow) -> object:
+        """Return what a request has in common with a row that is surely its own."""
+        return _ANY_TIME.attributes(item), self._detail(item), item.branch
 
     def _check_claims(self, requests: list[Request]) -> None:
-        """Notice a request whose row has gone to one that fitted less well."""
-        for one in requests:
-            if taken := self._loosely_taken.get(self._claim(one)):
-                row, taker = taken
-                if _EXACT.attributes(taker) == _EXACT.attributes(row) and one.task != row.task:
-                    continue  # a new task has the number of its branch
-                if one.kind == "sleep":
-                    self.findings.durations.add(row.hint)
-                else:
-                    self._doubt(row)
-
-    def _check_arguments(self, new: list[Request]) -> None:
-        """Notice a request that stands in the place of a saved step of its name."""
-        if not self._places:
-            for row in self.unasked.values():
-                if row.branch and not row.is_added and row.status != "cancelled" and not may_be_mended(row):
-                    self._places[row.kind, row.name, row.anchor].append(row)
-        for one in (one for one in new if one.work is not None):
-            for row in self._first(self._places[one.kind, one.name, one.anchor], 1):
-                if (one.digest, one.target) == (row.digest, row.target) and not self.differs(one, row):
-                    self._doubt(row)
-                else:
-                    self.misfit = self.misfit or other_arguments(row)
-                return
-
-    def _doubt(self, one: Request | StepRow) -> None:
-        problem = f"it is unclear to which place in the code the saved {named(*_id_of(one))} belongs"
-        self.misfit = self.misfit or f"{problem}: give a new step a new name, or {ADVICE}"
-
-    # ------------------------------------------------------------ rows of release 0.2.0, which has matched by count
-
-    def _match_old(self, requests: list[Request], found: dict[Request, StepRow]) -> None:
-        refused: dict[Request, StepRow] = {}
-        for one in requests:
-            if (row := self.unasked.get(_id_of(one))) is not None and row.branch:
-                row = None
-            if one.kind != "sleep":
-                self._check_old_order(one, row)
-            elif (
-                row is not None
-                and row.is_outcome
-                and (rival := self._old_timers.get((one.name, one.due - one.began)))
-                and _id_of(rival) in self.unasked
-            ):
-                self.required[_id_of(rival)] = rival  # if nothing else asks for it, a timer before it was removed
-            if row is not None and _fits_old(one, row):
-                self._take(one, row, found)
-            elif row is not None:
-                refused[one] = row
-        for row in refused.values():  # the branches may have come in another order
-            fitting = [one for one in requests if one not in found and _fits_old(one, row)]
-            if len(fitting) == 1 or (fitting and row.kind == "sleep"):
-                self._take(next((one for one in fitting if one in refused), fitting[0]), row, found)
-        for one, row in refused.items():
-            if _id_of(row) not in self.unasked or may_be_mended(row):
+        """Notice a request whose row has gone to another request that fitted less well."""
+        for request in requests:
+            taken = self._loosely_taken.get(self._claim(request))
+            if taken is None:
                 continue
-            if one.kind != "sleep":
-                self.misfit = self.misfit or other_arguments(row)
-            elif one not in found and row.is_outcome and one.target == LIMIT:
-                self._doubt(row)
-            elif one not in found and (self.required or not row.is_outcome):  # its duration has changed
-                self._take(one, row, found)
+            row, taker = taken
+            if _EXACT.attributes(taker) == _EXACT.attributes(row) and request.task != row.task:
+                continue  # a new task has the number of its branch
+            if request.kind is _SLEEP:
+                self.findings.durations.add(row.hint)
+            else:
+                self.mismatch = self.mismatch or unclear_place(row)
 
-    def _check_old_order(self, request: Request, row: StepRow | None) -> None:
-        """Notice if equal requests of several branches may come in another order than they did."""
-        key = request.kind, request.name, request.digest
-        last = self._makers.pop(key, request)
-        if row is not None:
-            self._makers[key] = request
-            if self.has_added or row.began != request.began:
-                self._disturbed.add(key)
-        if last.maker is not request.maker and key in self._disturbed and (row or last.after == request.after):
-            self._doubt(last)
-        is_mixed = last.maker is not request.maker and last.after == request.after and last.depth != request.depth
-        if is_mixed and sys.version_info >= (3, 12) and not self._run.was_warned:
-            self.misfit = self.misfit or OTHER_PYTHON
-
-
-def other_arguments(row: StepRow) -> str:
-    """Return the misfit of a step that differs from its row."""
-    return f"the {named(*_id_of(row))} has other arguments than when it ran, or another actor: {ADVICE}{_IF_UNCHANGED}"
+    def _check_arguments(self, new_requests: list[Request]) -> None:
+        """Notice a request that stands in the place of a saved step of its name."""
+        if not self._by_anchor:
+            for row in self.unasked.values():
+                is_binding = not row.is_added and row.status is not StepState.CANCELLED and not may_be_corrected(row)
+                if row.branch and is_binding:
+                    self._by_anchor[row.kind, row.name, row.anchor].append(row)
+        for request in new_requests:
+            if request.work is None:
+                continue
+            rows = self._first(self._by_anchor[request.kind, request.name, request.anchor], 1)
+            if not rows:
+                continue
+            row = rows[0]
+            if (request.digest, request.target) == (row.digest, row.target) and not self.differs(request, row):
+                self.mismatch = self.mismatch or unclear_place(row)
+            else:
+                self.mismatch = self.mismatch or other_arguments(row)
+            return
 
 
 def _has_moved(request: Request, row: StepRow) -> bool:
@@ -527,38 +478,6 @@ def _has_moved(request: Request, row: StepRow) -> bool:
     return request.anchor != row.anchor or request.branch != row.branch
 
 
-def is_nested(branch: str, other: str) -> bool:
-    """Return whether one of two branches descends from the other."""
-    return branch.startswith(f"{other} ") or other.startswith(f"{branch} ")
-
-
-def _fits_old(request: Request, row: StepRow) -> bool:
-    if (request.kind, request.name, request.digest) != (row.kind, row.name, row.digest):
-        return False
-    if row.kind != "sleep":
-        return True
-    duration = request.due - request.began
-    return row.at - row.began >= duration if row.is_outcome else row.due - row.began == duration
-
-
-def _is_required(row: StepRow) -> bool:
-    """Return whether code that no longer asks for a row would leave an effect or a signal behind."""
-    return (
-        not row.is_added
-        and row.kind != "sleep"
-        and (row.is_outcome or row.kind == "child" or bool(row.attempts or row.calls))
-    )
-
-
-def is_reopened(row: StepRow) -> bool:
-    """Return whether a retry has opened a step again, and the step has not ended since."""
-    return bool(row.spent) and not row.is_outcome
-
-
-def may_be_mended(row: StepRow) -> bool:
-    """Return whether a retry has opened a step again. Its arguments may be why the run had failed."""
-    return is_reopened(row) and not _is_required(row)
-
-
-def _order(one: Request | StepRow) -> tuple[int, list[int], int]:
-    return one.after, [*map(int, one.branch.split())], one.count
+def _order(item: Request | StepRow) -> tuple[int, list[int], int]:
+    """Return the key that sorts requests as they were asked for, whichever task ran first."""
+    return item.after, [*map(int, item.branch.split())], item.count

@@ -1,9 +1,9 @@
-"""Decides, before any effect, whether changed code fits a run.
+"""Decides, before any effect, whether changed code fits a run. So `actors check` can foretell a pause.
 
 A request that stands before saved rows, and has none itself, was added. It may run if the code reaches those rows
 whatever it returns. Trials show that: further replays, in which added requests get each kind of answer and do not run.
 
-Trials also settle the doubts about steps whose objects hold other data; see `identity.comparison`.
+Trials also settle the doubts about steps whose objects hold other data; see `comparison`.
 """
 
 from __future__ import annotations
@@ -13,36 +13,43 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
 from itertools import islice
+from typing import Final
 
-from orbit_lite._actors.workflows.replay.history import ADVICE, Findings
-from orbit_lite._actors.workflows.replay.identity.comparison import Reason
+from orbit_lite._actors.workflows.replay.comparison import Reason
+from orbit_lite._actors.workflows.replay.history import Findings
+from orbit_lite._actors.workflows.replay.mismatches import ADVICE, Mismatch, MismatchKind
 from orbit_lite._actors.workflows.replay.replay import Replay
-from orbit_lite._actors.workflows.replay.trials import Trial, catch_up
+from orbit_lite._actors.workflows.replay.trials import Plan, Trial, catch_up
 
 #: Trials for one proof.
-_MOST_TRIALS = 32
+_MAX_TRIALS: Final = 32
 #: Steps that must come out equal in further replays, before the data of their name count as stable. A single replay
 #: of a few steps would often draw the same `random.choice` again.
-_EQUAL_STEPS = 32
+_MIN_EQUAL_STEPS: Final = 32
+
+#: Returns a closed trial that has come as far as a replay.
+_Repeat = Callable[[], Awaitable[Replay]]
 
 
 async def replayed(begin: Callable[[Findings], Replay]) -> Replay:
-    """Return a replay that has got all saved outcomes that it can, or has a `misfit`. Raises what `begin` raises."""
+    """Return a replay that has got all saved outcomes that it can, or has a `mismatch`. Raises what `begin` raises."""
     findings = Findings()
     replay = await _settled(begin, findings)
+    if replay.mismatch is None:
+        return replay
     # If steps have only changed their order, each may find its own row by its data.
-    moved = replay.comparison.moved_names() if replay.misfit else set()
-    while moved - findings.reordered:
-        findings.reordered |= moved
+    moved_names = replay.comparison.moved_names()
+    while moved_names - findings.reordered:
+        findings.reordered |= moved_names
         try:
             by_data = await _settled(begin, findings)
         except BaseException:
             replay.close()
             raise
-        if not by_data.misfit:
+        if by_data.mismatch is None:
             replay.close()
             return by_data
-        moved = by_data.comparison.moved_names()
+        moved_names = by_data.comparison.moved_names()
         by_data.close()
     return replay
 
@@ -50,27 +57,29 @@ async def replayed(begin: Callable[[Findings], Replay]) -> Replay:
 async def _settled(begin: Callable[[Findings], Replay], findings: Findings) -> Replay:
     """Replay until a replay has found out nothing new."""
     while True:
-        known, replay = findings.count, begin(findings)
+        known_count = findings.count
+        replay = begin(findings)
         try:
             await catch_up(replay)
-            masked = replay.comparison.masked_names()
-            if masked:
-                findings.by_given_data |= masked
+            masked_names = replay.comparison.masked_names()
+            if masked_names:
+                findings.by_given_data |= masked_names
                 replay.close()
                 continue
             await _settle_doubts(replay, partial(_caught_up_trial, replay))
-            if replay.has_unproven_additions or (replay.history.retimed and not replay.is_disputed):
+            has_other_data = replay.mismatch is not None and replay.mismatch.kind is MismatchKind.OTHER_DATA
+            if replay.has_unproven_additions or (replay.history.retimed and not has_other_data):
                 await _prove_additions(replay)
         except BaseException:
             replay.close()
             raise
-        if findings.count == known:
+        if findings.count == known_count:
             return replay
         replay.close()
 
 
 async def prove(replay: Replay) -> None:
-    """Allow the fresh requests of a replay, or set its `misfit`."""
+    """Allow the fresh requests of a replay, or set its `mismatch`."""
     await _settle_doubts(replay, partial(_caught_up_trial, replay))
     if replay.has_unproven_additions:
         await _prove_additions(replay)
@@ -79,24 +88,25 @@ async def prove(replay: Replay) -> None:
 # ---------------------------------------------------------------- steps with other data
 
 
-async def _settle_doubts(replay: Replay, repeat: Callable[[], Awaitable[Replay]]) -> None:
-    """Dismiss the doubts of a replay, or make the gravest its `misfit`. repeat: replays as far once more."""
+async def _settle_doubts(replay: Replay, repeat: _Repeat) -> None:
+    """Dismiss the doubts of a replay, or make the gravest its `mismatch`."""
     comparison = replay.comparison
-    if replay.misfit:  # random data may have led steps to the wrong rows
+    if replay.mismatch is not None:  # random data may have led steps to the wrong rows
         await _find_unstable(replay, comparison.suspects, repeat)
-    while (doubt := comparison.doubt) is not None:
+    while True:
+        doubt = comparison.doubt
+        if doubt is None:
+            return
         await _find_unstable(replay, {doubt.row.name}, repeat)
         if doubt.reason is Reason.SPARE:
             replay.settle_spare(doubt.request)
             await catch_up(replay)
         elif doubt.row.name not in replay.history.findings.unstable:
-            if not replay.misfit:
-                replay.misfit = doubt.problem
-                replay.is_disputed = doubt.reason is Reason.DEPLOY
+            replay.mismatch = replay.mismatch or doubt.mismatch
             return
 
 
-async def _find_unstable(replay: Replay, names: set[str], repeat: Callable[[], Awaitable[Replay]]) -> None:
+async def _find_unstable(replay: Replay, names: set[str], repeat: _Repeat) -> None:
     """Add to the findings those of these names whose steps have other data in further replays."""
     unstable = replay.history.findings.unstable
     equal_steps = dict.fromkeys(names - unstable, 0)
@@ -109,7 +119,7 @@ async def _find_unstable(replay: Replay, names: set[str], repeat: Callable[[], A
             if sorted(first) != sorted(second):
                 unstable.add(name)
             equal_steps[name] += max(len(first), 2) if first == second else 2
-            if name in unstable or equal_steps[name] >= _EQUAL_STEPS:
+            if name in unstable or equal_steps[name] >= _MIN_EQUAL_STEPS:
                 del equal_steps[name]
         await asyncio.sleep(0)
 
@@ -121,71 +131,87 @@ async def _caught_up_trial(replay: Replay) -> Replay:
     return trial
 
 
-async def _answered_trial(replay: Replay, plan: list[int]) -> Replay:
+async def _answered_trial(replay: Replay, plan: Plan) -> Replay:
     """Return a closed trial that has also got these answers to its added requests."""
     with closing(replay.again()) as trial:
         await Trial(trial, plan).run()
     return trial
 
 
-async def foretell(replay: Replay) -> tuple[str, bool]:
+async def foretell(replay: Replay) -> tuple[Mismatch | None, bool]:
     """Look for a step with other data whose name does not repeat yet, but will: the run is in a loop's first round.
 
     Returns:
-        The problem with which the run will then pause, if any, and whether a trial has got that far.
+        The mismatch with which the run will then pause, if any, and whether a trial has got that far.
     """
     doubts = replay.comparison.deployed
     await _find_unstable(replay, set(doubts), partial(_caught_up_trial, replay))
     names = sorted(doubts.keys() - replay.history.findings.unstable)
     if not names:
-        return "", False
+        return None, False
     has_ended = False
-    plans: list[list[int]] = [[]]
-    for plan in islice(plans, _MOST_TRIALS):
-        with closing(replay.again()) as future:
-            trial = Trial(future, plan)
+    plans: list[Plan] = [[]]
+    for plan in islice(plans, _MAX_TRIALS):  # the list grows meanwhile
+        trial = Trial(replay.again(), plan)
+        with closing(trial.replay):
             has_ended |= await trial.run_ahead()
-        if future.comparison.doubt is not None and future.comparison.doubt.row.name in names:
-            return future.comparison.doubt.problem, True
+        doubt = trial.replay.comparison.doubt
+        if doubt is not None and doubt.row.name in names:
+            return doubt.mismatch, True
         plans.extend(trial.other_plans)
-    return "" if has_ended else doubts[names[0]].problem, False
+    if has_ended:
+        return None, False
+    return doubts[names[0]].mismatch, False
 
 
 # ---------------------------------------------------------------- added requests
 
 
 async def _prove_additions(replay: Replay) -> None:
-    """Allow the added requests of a replay, or set its `misfit`."""
-    abandoned, plans, proven = set(replay.history.unasked), [list[int]()], {one.name for one in replay.pending}
-    for number, plan in enumerate(plans):
-        known, trial = replay.history.findings.count, Trial(replay.again(), plan)
-        try:
-            problem = await trial.run()
-            if not problem and (trial.replay.shortfall() or number == _MOST_TRIALS):
-                problem = replay.shortfall() or trial.replay.shortfall()
-                if number:
-                    problem += f", and its way from there depends on a new result: {ADVICE}"
-            masked = trial.replay.comparison.masked_names()
-            if masked:  # the same trial follows, with this finding
-                replay.history.findings.by_given_data |= masked
+    """Allow the added requests of a replay, or set its `mismatch`. It begins anew after a finding that may help."""
+    findings = replay.history.findings
+    abandoned = set(replay.history.unasked)  # the rows that no trial has asked for
+    proven = {request.name for request in replay.pending}
+    plans: list[Plan] = [[]]
+    for number, plan in enumerate(plans):  # the list grows meanwhile
+        known_count = findings.count
+        trial = Trial(replay.again(), plan)
+        with closing(trial.replay):
+            mismatch = await trial.run() or _shortfall(replay, trial, number)
+            masked_names = trial.replay.comparison.masked_names()
+            if masked_names:
+                findings.by_given_data |= masked_names
                 await _prove_additions(replay)
                 return
-            if not problem and trial.replay.comparison.doubt is not None:
+            if mismatch is None and trial.replay.comparison.doubt is not None:
                 await _settle_doubts(trial.replay, partial(_answered_trial, replay, plan))
-                problem = trial.replay.misfit
-        finally:
-            trial.replay.close()
-        if problem and replay.history.findings.count > known:
-            await _prove_additions(replay)
-            return
-        if problem:
-            if not replay.misfit:
-                replay.misfit = problem
-                replay.is_disputed = trial.replay.is_disputed
+                mismatch = trial.replay.mismatch
+        if mismatch is not None:
+            if findings.count > known_count:
+                await _prove_additions(replay)
+            else:
+                replay.mismatch = replay.mismatch or mismatch
             return
         plans += trial.other_plans
         abandoned &= trial.replay.history.unasked.keys()
-        proven |= {one.name for one in trial.answered}
-    replay.proven = proven
+        proven |= {request.name for request in trial.answered}
+    replay.additions.proven = proven
     replay.history.abandon(abandoned)
     await catch_up(replay)
+
+
+def _shortfall(replay: Replay, trial: Trial, number: int) -> Mismatch | None:
+    """Return a mismatch if a trial has not reached all rows, or is one too many.
+
+    Args:
+        replay: the replay whose added requests are tried.
+        trial: it has run.
+        number: how many trials came before it.
+    """
+    of_trial = trial.replay.shortfall()
+    if of_trial is None and number != _MAX_TRIALS:
+        return None
+    shortfall = replay.shortfall() or of_trial
+    if number == 0:
+        return shortfall
+    return Mismatch(f"{shortfall or ''}, and its way from there depends on a new result: {ADVICE}")

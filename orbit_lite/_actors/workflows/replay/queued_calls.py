@@ -1,24 +1,26 @@
-"""`await self.other_workflow()` in a workflow's code, if the other one has a queue.
+"""`await self.other_workflow()` in a workflow's code, if the other workflow has a queue.
 
 The call stays a part of its run, so arguments, exceptions and signals behave as without a queue. It only waits for a
-slot first, in a request of the kind "slot". This module does no I/O; `claims` gets the slots.
+slot first, in a request of the kind SLOT. The replay's owner gets the slots.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from orbit_lite._actors.registry import actor_type_of
+from orbit_lite._actors.queues.declaring import queue_of
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.states import StepKind
 from orbit_lite._actors.workflows.declaring import DECLARATION
+from orbit_lite._actors.workflows.replay.making import RequestMaker
+from orbit_lite._actors.workflows.replay.patches import Patches
+from orbit_lite._actors.workflows.replay.requests import QueuedCall, Request
+from orbit_lite._actors.workflows.replay.tasks.loop import WorkflowLoop
 from orbit_lite._values.methods import Method
 
-if TYPE_CHECKING:
-    from orbit_lite._actors.runs.rows import RunRow
-    from orbit_lite._actors.workflows.replay.history import Request
-
+#: Runs the function that `@workflow` decorates, with its arguments.
 Body = Callable[[], Awaitable[Any]]
 
 #: The request of the innermost such call around the running code.
@@ -27,18 +29,10 @@ _current_call: ContextVar[Request | None] = ContextVar("orbit_lite.queued_call",
 _is_in_method: ContextVar[bool] = ContextVar("orbit_lite.in_workflow_method", default=False)
 
 
-@dataclass(slots=True)
-class QueuedCall:
-    """The `work` of a slot's request. claim: its row in the queue, once the execution has read or written that."""
-
-    is_open: bool = True
-    claim: RunRow | None = None
-
-
 def call_around(request: Request) -> Request | None:
     """Return the slot's request of the innermost open call in which a step, a child or a slot was asked for."""
     call = None if request.context is None else request.context.get(_current_call)
-    if call is None or call.work.is_open:
+    if call is None or call.queued_call.is_open:
         return call
     return call_around(call)  # a task has outlived its call
 
@@ -46,48 +40,88 @@ def call_around(request: Request) -> Request | None:
 def slot_holder(request: Request, run: RunRow) -> RunRow:
     """Return the claim in whose slot a step or a child works, or else its run."""
     call = call_around(request)
-    claim: RunRow | None = None if call is None else call.work.claim
-    return claim or run
+    if call is None:
+        return run
+    return call.queued_call.claim or run
 
 
 class OwnCalls:
-    """The calls of one replay. changed: the requests of the calls whose claims need an update."""
+    """The calls of the actor's own workflows in one replay.
 
-    def __init__(self, instance: object, method: Method) -> None:
+    Args:
+        main: the run's own method.
+        methods: all methods of the actor's type.
+        loop: runs the code.
+        maker: makes the requests for slots.
+        patches: save from where on the run asks for slots, so that no new or removed queue changes its past.
+        may_queue: calls may begin to wait in their queues.
+    """
+
+    def __init__(
+        self,
+        main: Method,
+        methods: Mapping[str, Method],
+        loop: WorkflowLoop,
+        maker: RequestMaker,
+        patches: Patches,
+        *,
+        may_queue: bool,
+    ) -> None:
+        #: The requests of the calls whose claims need an update. The replay's owner empties it.
         self.changed: dict[Request, None] = {}
-        self._class = type(instance)
-        self._declaration = getattr(method.function, DECLARATION, None)
+        self._main_declaration = getattr(main.function, DECLARATION, None)
+        self._methods = methods
+        self._loop = loop
+        self._maker = maker
+        self._patches = patches
+        self._may_queue = may_queue
+        self._may_have_slots = may_queue or bool(patches.starts)
 
-    def is_main(self, declaration: object) -> bool:
-        """Return whether a call is that of the run's own method, for which the run itself holds the slot."""
-        return declaration is self._declaration and not _is_in_method.get()
+    def call(self, declaration: object, body: Body) -> Awaitable[Any]:
+        """Run the body of one of the actor's workflows, in a slot of its queue if it needs one."""
+        if not self._may_have_slots:
+            return body()
+        if declaration is self._main_declaration and not _is_in_method.get():
+            return _run_main(body)  # the run itself holds the slot
+        method = self._method_of(declaration)
+        if method is None or not self._needs_slot(method):
+            return body()
+        return self._run_in_slot(self._maker.make(StepKind.SLOT, method.name), body)
 
-    def method_of(self, declaration: object) -> Method | None:
+    def _method_of(self, declaration: object) -> Method | None:
         """Return None for an overridden workflow: through `super()` it is a part of the one that overrides it."""
-        actor_type = actor_type_of(self._class)
-        for method in actor_type.methods.values() if actor_type else ():
+        for method in self._methods.values():
             if getattr(method.function, DECLARATION, None) is declaration:
                 return method
         return None
 
-    async def run_main(self, body: Body) -> Any:
-        """Run the body of the run's own method."""
-        _is_in_method.set(True)
-        try:
-            return await body()
-        finally:
-            _is_in_method.set(False)
+    def _needs_slot(self, method: Method) -> bool:
+        patch = f"$queue of {method.name}"
+        has_queue = self._may_queue and queue_of(method) is not None
+        if not has_queue and patch not in self._patches.starts:
+            return False
+        return self._patches.applies(patch, self._loop.branch)
 
-    async def run_in_slot(self, request: Request, submit: Callable[[Request], Awaitable[Any]], body: Body) -> Any:
+    async def _run_in_slot(self, request: Request, body: Body) -> Any:
         """Wait for the slot of a request, and hold it while the body of a workflow runs."""
-        request.work = QueuedCall()
+        call = QueuedCall()
+        request.work = call
         outer = _current_call.get()
         self.changed[request] = None
         try:
-            await submit(request)
+            await self._maker.submit(request)
             _current_call.set(request)
             return await body()
         finally:
-            request.work.is_open = False
+            call.is_open = False
             self.changed[request] = None
             _current_call.set(outer)
+
+
+async def _run_main(body: Body) -> Any:
+    """Run the body of the run's own method."""
+    _is_in_method.set(True)
+    try:
+        return await body()
+    finally:
+        _is_in_method.set(False)

@@ -1,21 +1,32 @@
-"""Finds out where a workflow's code would go, by a replay whose requests get made-up answers and do not run."""
+"""Finds out where a workflow's code would go, by a replay whose requests get made-up answers and do not run.
+
+A trial chooses each answer from a few options, such as None or not None. Its plan says which option it takes at each
+of its first choices. It takes the first option at all later ones, and notes the plans that lead to the other options.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import Sequence
-from itertools import accumulate
+from collections.abc import Callable, Sequence
 from types import NoneType, UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
-from orbit_lite._actors.workflows.replay.history import ADVICE, LIMIT, Request
+from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.workflows.replay.mismatches import ADVICE, Mismatch
 from orbit_lite._actors.workflows.replay.replay import Replay
+from orbit_lite._actors.workflows.replay.requests import LIMIT, Request
+from orbit_lite._actors.workflows.replay.tasks.branches import lineage
+
+_Option = TypeVar("_Option")
 
 #: Outcomes that are replayed before other tasks get their turn.
-_IN_A_ROW = 200
+_MAX_IN_A_ROW: Final = 200
 #: Answers in a row that lead a trial to no saved row.
-_MOST_ANSWERS = 100
+_MAX_ANSWERS: Final = 100
+
+#: The index of the option for each of a trial's first choices.
+Plan = list[int]
 
 
 async def catch_up(replay: Replay) -> None:
@@ -23,25 +34,33 @@ async def catch_up(replay: Replay) -> None:
     count = 0
     while replay.advance():
         count += 1
-        if not count % _IN_A_ROW:
+        if count % _MAX_IN_A_ROW == 0:
             await asyncio.sleep(0)
 
 
 class _Unknown:
-    """Stands for any result but None. The trial chooses whether it is true, how it compares, and its class."""
+    """Stands for any result but None. The trial chooses whether it is true, how it compares, and its class.
 
-    def __init__(self, trial: Trial, name: str, classes: list[type]) -> None:
-        self._trial, self._name, self._uses = trial, name, 0
+    Args:
+        choose: see `Trial.choose`.
+        name: that of its step.
+        classes: those that the step's annotation allows.
+    """
+
+    def __init__(self, choose: Callable[[object, Sequence[Any]], Any], name: str, classes: list[type]) -> None:
+        self._choose = choose
+        self._name = name
         self._classes = classes
+        self._use_count = 0
 
     @property  # type: ignore[misc]
     def __class__(self) -> Any:
         """`isinstance` and `match` ask for this."""
-        return self._trial.choose((self._name, type), [*self._classes, _Unknown])
+        return self._choose((self._name, type), [*self._classes, _Unknown])
 
     def _decide(self, *_: object) -> bool:
-        self._uses += 1
-        return bool(self._trial.choose((self._name, self._uses), (True, False)))
+        self._use_count += 1
+        return bool(self._choose((self._name, self._use_count), (True, False)))
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
@@ -53,45 +72,53 @@ class _Unknown:
 
     __bool__ = __eq__ = __lt__ = __le__ = __gt__ = __ge__ = __contains__ = _decide
     __hash__ = None  # type: ignore[assignment]
-    __getitem__, __iter__ = __call__, None
+    __getitem__ = __call__
+    __iter__ = None
 
 
 class Trial:
-    """plan: which option it takes at each of its first choices. other_plans: lead to the options that it has left."""
+    """Answers the requests of a replay that `Replay.again` has made."""
 
-    def __init__(self, replay: Replay, plan: list[int]) -> None:
+    def __init__(self, replay: Replay, plan: Plan) -> None:
         self.replay = replay
-        self.other_plans: list[list[int]] = []
+        #: They lead to the options that this trial has left.
+        self.other_plans: list[Plan] = []
+        #: The added requests that it has answered.
         self.answered: set[Request] = set()
         self._plan = plan
+        #: Its choices matter also after the code has reached all rows.
         self._looks_ahead = False
+        #: The index of the option for each choice so far, in order.
         self._chosen: dict[object, int] = {}
 
-    def choose(self, key: object, options: Sequence[Any]) -> Any:
+    def choose(self, key: object, options: Sequence[_Option]) -> _Option:
         """Return one of the options, and the same for the same key."""
         if key not in self._chosen:
-            path = [*self._chosen.values()]
-            self._chosen[key] = self._plan[len(path)] if len(path) < len(self._plan) else 0
-            if len(path) >= len(self._plan) and (self._looks_ahead or self.replay.shortfall()):
-                self.other_plans += [[*path, other] for other in range(1, len(options))]
+            path = list(self._chosen.values())
+            if len(path) < len(self._plan):
+                self._chosen[key] = self._plan[len(path)]
+            else:
+                self._chosen[key] = 0
+                if self._looks_ahead or self.replay.shortfall():
+                    self.other_plans += [[*path, index] for index in range(1, len(options))]
         return options[self._chosen[key]]
 
     def _answer(self, request: Request) -> object:
         returns = _return_annotation(request.function)
-        if returns in (None, NoneType, "None") or request.kind in ("sleep", "slot"):
+        if returns in (None, NoneType, "None") or request.kind in (StepKind.SLEEP, StepKind.SLOT):
             return None
         if returns in (bool, "bool"):
             return self.choose((request.name, bool), (False, True))
         if isinstance(returns, enum.EnumType):
             return self.choose((request.name, returns), list(returns))
-        return self.choose(None, (None, _Unknown(self, request.name, _classes_in(returns))))
+        return self.choose(None, (None, _Unknown(self.choose, request.name, _classes_in(returns))))
 
     async def run_ahead(self) -> bool:
         """Answer all requests, also past the saved rows. Return whether the code has reached its end."""
         replay = self.replay
         self._looks_ahead = True
         await catch_up(replay)
-        for _ in range(_MOST_ANSWERS):
+        for _ in range(_MAX_ANSWERS):
             waiting = [request for request in replay.pending if request.target != LIMIT]
             if not waiting or replay.has_stopped or replay.comparison.doubt is not None:
                 break
@@ -101,48 +128,68 @@ class Trial:
         main = replay.main
         return main.done() and not main.cancelled() and not isinstance(main.exception(), Exception)
 
-    async def run(self) -> str:
-        """Answer added requests until the code has reached all rows, or cannot. Return a misfit, if there is one."""
-        replay, history = self.replay, self.replay.history
+    async def run(self) -> Mismatch | None:
+        """Answer added requests until the code has reached all rows, or cannot. Return a mismatch, if there is one."""
+        replay = self.replay
         await catch_up(replay)
-        in_vain = visits = 0
-        while replay.is_behind and in_vain < _MOST_ANSWERS and not replay.has_stopped:
-            in_vain += 1
-            added = [one for one in replay.pending if one.target != LIMIT]
-            for one in [one for one in added if one.work is not None] or sorted(added, key=lambda one: one.due)[:1]:
-                if one in replay.pending and replay.is_behind:
-                    unasked = len(history.unasked)
-                    self.answered.add(one)
-                    replay.suppose(one, self._answer(one))
-                    await catch_up(replay)
-                    if len(history.unasked) < unasked:
-                        in_vain, visits = 0, len(replay.visits)
-        problem = replay.misfit or self._past_round(visits)
-        for one in list(history.retimed):  # the sleep to which its row belongs may follow
-            if one in replay.pending and not replay.is_behind:
-                replay.suppose(one, None)
-        return problem
+        rounds_in_vain = 0
+        past_visit_count = 0  # the visits until the code last reached a row
+        while replay.is_behind and rounds_in_vain < _MAX_ANSWERS and not replay.has_stopped:
+            rounds_in_vain += 1
+            for request in self._next_to_answer():
+                if request not in replay.pending or not replay.is_behind:
+                    continue
+                unasked_count = len(replay.history.unasked)
+                self.answered.add(request)
+                replay.suppose(request, self._answer(request))
+                await catch_up(replay)
+                if len(replay.history.unasked) < unasked_count:
+                    rounds_in_vain = 0
+                    past_visit_count = len(replay.maker.visits)
+        mismatch = replay.mismatch or self._find_past_round(past_visit_count)
+        for request in list(replay.history.retimed):  # the sleep to which its row belongs may follow
+            if request in replay.pending and not replay.is_behind:
+                replay.suppose(request, None)
+        return mismatch
 
-    def _past_round(self, count: int) -> str:
-        """Return a misfit if, in the first visits, a branch comes back to a place with an added step in between."""
-        visits = self.replay.visits[:count]
+    def _next_to_answer(self) -> list[Request]:
+        """Return the added requests that have work, or else the wait or sleep that is due first."""
+        added = [request for request in self.replay.pending if request.target != LIMIT]
+        with_work = [request for request in added if request.work is not None]
+        return with_work or sorted(added, key=lambda request: request.due)[:1]
+
+    def _find_past_round(self, visit_count: int) -> Mismatch | None:
+        """Return a mismatch if, in the first visits, a branch comes back to a place with an added step in between."""
+        visits = self.replay.maker.visits[:visit_count]
         # One line that runs both saved and added steps works through a list of them, so only their names can repeat.
-        shared = {
-            place for _, place, _, one in visits if one is not None and one.has_outcome and one not in self.answered
+        places_of_saved = {
+            visit.place
+            for visit in visits
+            if visit.request is not None and visit.request.has_outcome and visit.request not in self.answered
         }
-        last: dict[object, tuple[int, int]] = {}
-        added: dict[str, tuple[int, Request]] = {}  # the last one of a branch or its descendants
-        for index, (branch, place, position, one) in enumerate(visits):
-            step = one if one in self.answered and one.work is not None else None
-            key = branch, place, step.name if step is not None and place in shared else ""
-            before, then = last.get(key, (index, position))
-            since, found = (index, step) if key[2] else added.get(branch, (-1, None))
-            if then < position and before <= since:
-                return f"the {found} is new in a loop, and would run for past rounds: {ADVICE}"
-            last[key] = index, position
-            if step is not None and place not in shared:
-                added |= dict.fromkeys(accumulate(branch.split(), "{} {}".format), (index, step))
-        return ""
+        # The index and the position of each branch's last visit to each place.
+        last_visits: dict[object, tuple[int, int]] = {}
+        # The last added step of each branch or of its descendants, with the index of its visit.
+        last_added: dict[str, tuple[int, Request]] = {}
+
+        for index, (branch, place, position, request) in enumerate(visits):
+            is_added_step = request is not None and request in self.answered and request.work is not None
+            step = request if is_added_step else None
+            culprit: tuple[int, Request] | None
+            if step is not None and place in places_of_saved:
+                key = (branch, place, step.name)
+                culprit = (index, step)
+            else:
+                key = (branch, place, "")
+                culprit = last_added.get(branch)
+
+            last_index, last_position = last_visits.get(key, (index, position))
+            if last_position < position and culprit is not None and last_index <= culprit[0]:
+                return Mismatch(f"the {culprit[1]} is new in a loop, and would run for past rounds: {ADVICE}")
+            last_visits[key] = (index, position)
+            if step is not None and place not in places_of_saved:
+                last_added |= dict.fromkeys(lineage(branch), (index, step))
+        return None
 
 
 def _return_annotation(function: Any) -> Any:

@@ -2,7 +2,6 @@
 
     arguments   a step is known by its name, the actor that it calls, and its plain arguments
     data        the digest of the data in its other arguments, and in its function
-    comparison  what follows if a replay finds other data than the run has saved
     copies      each attempt gets its own copies of collections and records
     objects     looks into records without running their code
     earlier     the digest that release 0.3.0 has saved instead of `data`

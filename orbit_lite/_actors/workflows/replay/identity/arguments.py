@@ -35,6 +35,15 @@ def plain_text(args: Sequence[object], named: Mapping[str, object]) -> str:
     return repr([positional, keywords])
 
 
+def may_have_objects(plain: str) -> bool:
+    """Return whether a step's arguments count for its `data`, given their `plain_text`.
+
+    It is also true of a plain text that has the word in it. Such steps have saved their digests that way, so this test
+    is a part of the stored format.
+    """
+    return "Ellipsis" in plain
+
+
 def plain_part(value: Any, depth: int) -> object:
     """Return a value as scalars and lists, with `...` in place of each object."""
     if issubclass(type(value), Enum):

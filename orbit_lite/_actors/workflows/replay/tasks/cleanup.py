@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from types import AsyncGeneratorType, CoroutineType
 from typing import Any
 
-from orbit_lite._actors.workflows.replay.bytecode import Block, cleanup_lines
+from orbit_lite._actors.workflows.replay.tasks.bytecode import Block, cleanup_lines
 
 _EXIT_STACK = AsyncExitStack.__aexit__.__code__
 _GENERATOR_CALLS = ("async_generator_asend", "async_generator_athrow")

@@ -1,6 +1,7 @@
 """Decides what follows when a step's objects hold other data in a replay than its row has saved.
 
-The step keeps its outcome, and the log gets a warning. Three facts raise a doubt instead:
+A changed setting cannot be told from a changed batch size, so facts about the run decide. Usually the step keeps its
+outcome, and the log gets a warning. Three facts raise a doubt instead:
 
     ORDER    another step of that name has the row's data, so the steps come in another order
     DEPLOY   the program has been deployed since the row was saved, and the name repeats in the run
@@ -19,7 +20,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from orbit_lite._actors.runs.rows import StepRow
-from orbit_lite._actors.workflows.replay.history import ADVICE, History, Request, is_reopened, named
+from orbit_lite._actors.workflows.replay.history import History
+from orbit_lite._actors.workflows.replay.mismatches import ADVICE, Mismatch, MismatchKind, is_reopened
+from orbit_lite._actors.workflows.replay.requests import Request, named
 
 
 class Reason(enum.Enum):
@@ -38,18 +41,19 @@ class Doubt(NamedTuple):
     row: StepRow
 
     @property
-    def problem(self) -> str:
+    def mismatch(self) -> Mismatch:
         """Why the run pauses."""
         step = named(self.row.kind, self.row.name, self.row.count)
         if self.reason is Reason.ORDER:
-            return (
+            return Mismatch(
                 f"the steps of one name come in another order, so another step would get the outcome of the {step}: "
                 f"loop over a sorted list instead of a set, or {ADVICE}"
             )
-        return (
+        return Mismatch(
             f"since a deploy, the {step} has another function or other data in its objects, and its name repeats. If "
             "only a setting has changed, `resume` accepts the saved outcomes. If the steps now divide their work "
-            f"differently, as with another batch size, deploy the earlier code first, or {ADVICE}"
+            f"differently, as with another batch size, deploy the earlier code first, or {ADVICE}",
+            MismatchKind.OTHER_DATA,
         )
 
 

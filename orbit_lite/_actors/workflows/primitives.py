@@ -1,0 +1,378 @@
+"""The users' side of a workflow's code: `ActorContext.step`, `sleep`, `wait` and their kin.
+
+These functions check what the code has given them, look at its proxies and its actor, and turn that into requests of
+the running replay. The replay itself knows neither proxies nor contexts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import inspect
+import math
+import uuid
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass
+from functools import partial
+from types import FunctionType, MethodType
+from typing import Any, Final, NoReturn, cast
+
+from orbit_lite._actors.calls.routing import refuse_key
+from orbit_lite._actors.collections.pending import Pending
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.proxy import target_of
+from orbit_lite._actors.runs.rows import Signal
+from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
+from orbit_lite._actors.transactions.running import result_form
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.inferred_types import annotation_of
+from orbit_lite._actors.workflows.replay.history import History
+from orbit_lite._actors.workflows.replay.identity.arguments import actor_of, digest_of, may_have_objects, plain_text
+from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
+from orbit_lite._actors.workflows.replay.identity.data import data_digests, function_digest
+from orbit_lite._actors.workflows.replay.identity.earlier import values_digest
+from orbit_lite._actors.workflows.replay.identity.objects import SCALARS
+from orbit_lite._actors.workflows.replay.making import RequestMaker
+from orbit_lite._actors.workflows.replay.replay import Replay, StartOver, current_replay
+from orbit_lite._actors.workflows.replay.requests import Child, Place, Request, Step
+from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
+from orbit_lite._values.arguments import json_copy
+from orbit_lite._values.changes.stamps import INPUT
+from orbit_lite._values.forms import Form, form_of
+from orbit_lite.config import Duration, limit_of, seconds_of
+from orbit_lite.errors import (
+    AddressableNotFound,
+    ConfigurationError,
+    InvocationFailed,
+    SerializationError,
+    Status,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Json
+from orbit_lite.model._limits import LONGEST_NAME, LONGEST_SHARED_STEP
+from orbit_lite.model.messages import WORKFLOW
+
+#: The places at which a step is a transaction.
+_TRANSACTIONS: Final = (Place.CALL, Place.TRANSACTION)
+
+
+class _Requested(Pending[Any]):
+    """What `step`, `sleep` and `wait` return. It refuses every use but `await`, and notices if it gets none."""
+
+    __slots__ = ("_maker", "_request")
+
+    _why = "has no result yet"
+    _maker: RequestMaker
+    _request: Request
+
+    def __init__(self, maker: RequestMaker, request: Request, method: str) -> None:
+        super().__init__("context", f"{{}}.{method}(…)", partial(_begin, maker, request))
+        object.__setattr__(self, "_maker", maker)
+        object.__setattr__(self, "_request", request)
+
+    @property
+    def _orbit_serial(self) -> int:
+        """The loop asks for it, to name the task that `asyncio.as_completed` starts. Plain names are refused here."""
+        return self._request.serial
+
+    def __del__(self) -> None:
+        self._maker.note_lost(self._request)
+
+
+def _begin(maker: RequestMaker, request: Request) -> Coroutine[Any, Any, Any]:
+    maker.note_used(request)
+    return _outcome(maker, request)
+
+
+async def _outcome(maker: RequestMaker, request: Request) -> Any:
+    return await maker.submit(request)
+
+
+def running_replay(method: str) -> Replay:
+    """Return the replay to which the running code belongs. Raises Misuse."""
+    replay = current_replay()
+    if replay is None:
+        raise Misuse(f"`self.context.{method}` works only in a method with @workflow, and not inside one of its steps")
+    return replay
+
+
+def _check_name(name: object, what: str) -> str:
+    """Return the name of a step, a signal or a patch. Raises OrbitError."""
+    if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or "\0" in name:
+        raise Misuse(
+            f"the first argument is the {what}'s name, of 1 to {LONGEST_NAME} characters: got {quote(repr(name))}"
+        )
+    if type(name) is str and name.isascii():
+        return name
+    return cast(str, json_copy(name, f"the {what}'s name"))
+
+
+def sleep(duration: Duration) -> Coroutine[Any, Any, None]:
+    """See `ActorContext.sleep`."""
+    replay = running_replay("sleep")
+    due = first_time(replay.progress.now, seconds_of(duration, "duration"), None, "")
+    request = replay.maker.make(StepKind.SLEEP, "sleep")
+    request.due = max(1, due)
+    return _Requested(replay.maker, request, "sleep")
+
+
+def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any, Any, Any]:
+    """See `ActorContext.wait`."""
+    replay = running_replay("wait")
+    form = form_of(annotation)
+    seconds = limit_of(timeout)
+    due = 0
+    if seconds is not None and seconds != math.inf:
+        due = first_time(replay.progress.now, max(0.0, seconds), None, "")
+    request = replay.maker.make(StepKind.WAIT, _check_name(name, "signal"))
+    request.due = due
+    request.form = form
+    return _Requested(replay.maker, request, "wait")
+
+
+def signal(name: str, value: object, run: str, annotation: Any) -> Signal:
+    """Return what `ActorContext.signal` sends. Raises OrbitError."""
+    name = _check_name(name, "signal")
+    what = f"the value of the signal {quote(name)!r}"
+    if annotation is None and type(value) in (list, tuple, dict):
+        with suppress(SerializationError):  # it is no plain JSON
+            return Signal(name, text_of(value, None, what), run=run, stamp=INPUT)
+    form = form_of(annotation or annotation_of([value]))
+    text = text_of(value, form, what)
+    stamp = INPUT if form is None or form.plain else form.stamp()
+    return Signal(name, text, run=run, stamp=stamp)
+
+
+def start_over(args: Sequence[object]) -> NoReturn:
+    """See `ActorContext.start_over`."""
+    replay = running_replay("start_over")
+    if asyncio.current_task() is not replay.main:
+        raise Misuse("`self.context.start_over` works only in the workflow's own task")
+    raise StartOver(check_size(arguments_for(replay.method, args), "the arguments of a run"))
+
+
+def patched(name: str) -> bool:
+    """See `ActorContext.patched`."""
+    replay = running_replay("patched")
+    return replay.patches.applies(_check_name(name, "patch"), replay.loop.branch)
+
+
+def new_uuid() -> uuid.UUID:
+    """See `ActorContext.uuid`."""
+    replay = current_replay()
+    return uuid.uuid4() if replay is None else replay.uuids.make(replay.loop.branch.name)
+
+
+# ---------------------------------------------------------------- steps
+
+
+def step(
+    context: Any,
+    name: str,
+    function: Any,
+    args: Sequence[Any],
+    *,
+    retries: int,
+    retry_if: Callable[[Any], object] | None,
+    backoff: Duration,
+    timeout: float | None,
+    queue_key: object,
+    priority: object,
+) -> Coroutine[Any, Any, Any]:
+    """See `ActorContext.step`."""
+    replay = running_replay("step")
+    name = _check_name(name, "step")
+    keywords: dict[str, Any] = {}
+    while isinstance(function, partial):
+        args = (*function.args, *args)
+        keywords = function.keywords | keywords
+        function = function.func
+    is_async = _check_function(name, function)
+    if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
+        raise Misuse(f"step {name!r}: `retries` is a whole number from 0, and `timeout` more than 0")
+    if retry_if is not None:
+        _check_retry_if(name, retry_if)
+    instance = context.recorder.host.instance
+
+    work: Step | Child
+    if is_workflow(function):
+        if retries or timeout is not None or keywords:
+            raise Misuse(
+                f"step {name!r}: a child run takes only positional arguments; for a limit, use asyncio.timeout"
+            )
+        target = target_of(function).placed(queue_key, priority, len(args))
+        kind = StepKind.CHILD
+        form = target.method.result
+        work = Child(target, check_size(arguments_for(target.method, args, is_saved=True), "the arguments of a run"))
+    elif queue_key is not None or priority is not None:
+        raise Misuse(f"step {name!r}: `queue_key` and `priority` are for a workflow with a queue")
+    else:
+        place = _place_of(function, context, instance)
+        if timeout is not None and timeout > LONGEST_SHARED_STEP and place in _TRANSACTIONS:
+            raise Misuse(f"step {name!r} is a transaction, whose `timeout` is at most {LONGEST_SHARED_STEP:g} s")
+        kind = StepKind.STEP
+        form = _form_of_step(name, args[0] if args and place is Place.TRANSACTION else function)
+        call, callee = _bind(place, function, args, keywords, instance)
+        work = Step(place, call, is_async, retries, max(0.0, seconds_of(backoff, "backoff")), timeout, retry_if, callee)
+
+    request = replay.maker.make(kind, name)
+    request.form = form
+    request.work = work
+    request.function = function
+    _describe(request, args, keywords, instance, replay.history)
+    return _Requested(replay.maker, request, "step")
+
+
+def _check_function(name: str, function: Any) -> bool:
+    """Return whether a step's function is an `async def`. Raises Misuse if it is no function for a step."""
+    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:  # the quick way
+        return True
+    if inspect.iscoroutinefunction(function):
+        return True
+    if callable(function) and not inspect.isasyncgenfunction(function) and not inspect.isgeneratorfunction(function):
+        return False
+    if asyncio.iscoroutine(function):
+        function.close()
+    raise Misuse(f"a step takes a function without `yield` and its arguments, as in step({name!r}, charge, 500)")
+
+
+def _check_retry_if(name: str, retry_if: object) -> None:
+    if isinstance(retry_if, type) or inspect.iscoroutinefunction(retry_if) or not callable(retry_if):
+        raise Misuse(f"step {name!r}: `retry_if` is a plain function, such as lambda error: isinstance(error, OSError)")
+
+
+def _place_of(function: object, context: Any, instance: object) -> Place:
+    owner: Any = getattr(function, "__self__", None)
+    if owner is None:
+        return Place.OUTSIDE
+    if owner is context:
+        return Place.TRANSACTION if cast(Any, function).__name__ == "transact" else Place.TURN
+    if owner is instance:
+        return Place.TURN
+    is_call = actor_of(owner) is not None and owner._caller is context._caller
+    return Place.CALL if is_call else Place.OUTSIDE
+
+
+def _form_of_step(name: str, function: Any) -> Form | None:
+    """Return the form of a function's result. Raises Misuse."""
+    if getattr(function, "__qualname__", "") == "ActorRef.invoke":
+        return None
+    try:
+        return result_form(function)
+    except ConfigurationError as error:
+        raise Misuse(f"the result of the step {name!r} cannot be saved: {error.message}") from error
+
+
+def _bind(
+    place: Place, function: Any, args: Sequence[Any], keywords: dict[str, Any], instance: object
+) -> tuple[Callable[[], Any], AddressableReference | None]:
+    """Return `Step.call` and `Step.callee`."""
+    callee = None
+    if place is Place.CALL:
+        owner = copy(function.__self__)
+        callee = actor_of(owner)
+        owner._caller = _StepCaller(owner._caller)
+        function = getattr(owner, function.__name__)
+    if not keywords and SCALARS.issuperset(map(type, args)):
+        return partial(function, *args), callee
+    opaque = _held_by(instance) if place is Place.OUTSIDE else {}
+    arguments = deep_copy((tuple(args), keywords), opaque)  # the code may change them before the step runs
+    return partial(_call_with_copies, function, arguments, opaque), callee
+
+
+def _call_with_copies(function: Any, arguments: Any, opaque: dict[int, object]) -> Any:
+    args, keywords = deep_copy(arguments, opaque)
+    return function(*args, **keywords)
+
+
+def _describe(
+    request: Request, args: Sequence[Any], keywords: dict[str, Any], instance: object, history: History
+) -> None:
+    """Set the digests by which a step finds its row."""
+    function = request.function
+    plain = plain_text(args, keywords)
+    request.digest = digest_of(plain)
+    request.program = history.program
+    callee = actor_of(function.__self__) if type(function) is MethodType else None
+    if callee is not None:
+        request.target = digest_of(str(callee.key.value))  # without its type, which an operator may rename
+
+    has_objects = may_have_objects(plain)
+    digest = None if has_objects else function_digest(function, instance)
+    if digest is not None:
+        request.data = digest
+        return
+    opaque = _held_by(instance)
+    request.data, request.given_data = data_digests(function, [*args, keywords] if has_objects else (), opaque)
+    if has_objects and request.name in history.earlier_names:
+        request.values = values_digest(args, keywords, opaque)
+
+
+def _held_by(instance: object) -> dict[int, object]:
+    """Return an actor and its attributes, by id. They are opaque: a client, or a fake of it, may be a dataclass."""
+    attributes = list(getattr(instance, "__dict__", {}).values())
+    return {id(value): value for value in (instance, *attributes)}
+
+
+# ---------------------------------------------------------------- a step that calls an actor
+
+
+class _Refusal(enum.Enum):
+    """Why an actor has not taken a step's call with an idempotency key."""
+
+    #: It has not refused: its method has failed.
+    NONE = enum.auto()
+    #: It is not durable, so it cannot keep a key.
+    NOT_DURABLE = enum.auto()
+    #: Its node has a release that does not know the operation "once".
+    EARLIER_RELEASE = enum.auto()
+
+
+def _refusal_in(error: InvocationFailed) -> _Refusal:
+    """Parse the failure of the operation "once".
+
+    An earlier release says only in its message that the operation failed and not the method, and that it does not know
+    the operation. So the name at the start of the message, and the words "cannot do", are a part of the wire form.
+    """
+    if not error.message.startswith(WORKFLOW):
+        return _Refusal.NONE
+    if error.code is Status.UNIMPLEMENTED:
+        return _Refusal.NOT_DURABLE
+    if "cannot do" in error.reason:
+        return _Refusal.EARLIER_RELEASE
+    return _Refusal.NONE
+
+
+@dataclass(slots=True)
+class _StepCaller:
+    """Makes the call that is a step: with the step's time limit, and with its key although it is in a transaction."""
+
+    caller: ActorCaller
+
+    async def invoke(
+        self,
+        reference: AddressableReference,
+        method: str,
+        args: Sequence[Json],
+        *,
+        timeout: float | None,
+        keyed_id: str = "",
+    ) -> Any:
+        timeout = timeout or 2 * LONGEST_SHARED_STEP
+        if not keyed_id:
+            return await self.caller.invoke(reference, method, args, timeout=timeout)
+        try:
+            return await self.caller.invoke(reference, WORKFLOW, ["once", keyed_id, method, [*args]], timeout=timeout)
+        except InvocationFailed as error:
+            refusal = _refusal_in(error)
+            if refusal is _Refusal.NOT_DURABLE:
+                raise refuse_key(reference, method) from error
+            if refusal is _Refusal.EARLIER_RELEASE:
+                raise AddressableNotFound(
+                    f"{reference} on a release that knows keys in steps: upgrade its node"
+                ) from error
+            raise

@@ -1,0 +1,46 @@
+"""The context variables of a workflow's own code, which must use no actor, and those of its steps, which may."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from contextvars import Context
+from typing import Any, NoReturn, cast
+
+from orbit_lite._actors.turns.scope import Scope, current_scope
+from orbit_lite._actors.turns.writers import Turns, current_workflow
+from orbit_lite._actors.workflows.declaring import workflow_caller
+from orbit_lite._actors.workflows.replay.queued_calls import Body
+from orbit_lite._actors.workflows.replay.replay import current_replay
+from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
+from orbit_lite.errors import InternalError
+
+
+class _NoCalls:
+    """Stands in for the transaction of a workflow's code. Nodes and clients look at that before each call."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise outside_step("call actors")
+
+
+def _call_workflow(declaration: object, body: Body) -> Awaitable[Any]:
+    replay = current_replay()
+    if replay is None:
+        raise InternalError("the context of a workflow's code is used outside that code")
+    return replay.calls.call(declaration, body)
+
+
+def workflow_context(turns: Turns) -> Context:
+    """Return a context for the code of a workflow of this actor, in which it can use no actor."""
+    context = Context()
+    context.run(workflow_caller.set, _call_workflow)
+    context.run(current_workflow.set, turns)
+    context.run(current_scope.set, cast(Scope, _NoCalls()))
+    return context
+
+
+def step_context(variables: Context) -> Context:
+    """Return a context for an attempt at a step, with the variables of the code that awaits it."""
+    context = variables.copy()
+    context.run(workflow_caller.set, None)
+    context.run(current_scope.set, None)
+    return context

@@ -1,0 +1,150 @@
+"""Makes the requests of a workflow's code, and notes where it has made them.
+
+`self.context.step(…)` makes a request, and `await` submits it. A request that is never awaited does nothing, which the
+code's author would not notice. So the next request raises Misuse, or else the run fails at its end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import copy_context
+from typing import Any, NamedTuple
+
+from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.replay.requests import LIMIT, Request
+from orbit_lite._actors.workflows.replay.tasks.branches import Branch
+from orbit_lite._actors.workflows.replay.tasks.loop import WorkflowLoop, place_in_code
+from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+from orbit_lite.model._limits import MOST_STEPS
+
+
+class Visit(NamedTuple):
+    """The making of a request, or else of a task."""
+
+    branch: str
+    #: Its `place_in_code`.
+    place: object
+    position: int
+    request: Request | None
+
+
+class RequestMaker:
+    """Makes the requests of one replay.
+
+    Args:
+        loop: runs the code.
+        progress: where the code stands.
+        notes_visits: fill `visits`, which only a trial needs.
+    """
+
+    def __init__(self, loop: WorkflowLoop, progress: Progress, *, notes_visits: bool) -> None:
+        self.visits: list[Visit] = []
+        #: The code is being dropped, so each request raises `Suspended`.
+        self.is_closed = False
+        self._loop = loop
+        self._progress = progress
+        self._notes_visits = notes_visits
+        #: How many requests it has made of each kind and name.
+        self._counts: dict[tuple[StepKind, str], int] = {}
+        self._total = 0
+        #: The requests that the code has awaited since its last outcome.
+        self._submitted: list[Request] = []
+        self._unawaited: dict[Request, None] = {}
+        #: The last request since the last outcome.
+        self._newest: Request | None = None
+        #: A request that the code has dropped right after making it.
+        self._forgotten: Request | None = None
+
+    def make(self, kind: StepKind, name: str) -> Request:
+        """Return a request, which takes effect with `submit`. Raises Misuse."""
+        loop = self._loop
+        if self.is_closed:
+            loop.refuse()
+        if self._forgotten is not None:
+            forgotten = self._forgotten
+            self._forgotten = None
+            del self._unawaited[forgotten]
+            raise _never_awaited(forgotten)
+        self._total += 1
+        if self._total == MOST_STEPS + 1:  # only once, so that `finally` blocks can run their steps
+            raise Misuse(f"a run has at most {MOST_STEPS:,} steps: let its loop call `self.context.start_over(…)`")
+        count = self._counts.get((kind, name), 0) + 1
+        self._counts[kind, name] = count
+        branch = loop.branch
+        branch.requests += 1
+        future: asyncio.Future[Any] = asyncio.Future(loop=loop)
+        request = Request(kind, name, count, future, self._progress.now, branch, branch, branch.requests)
+        if loop.counts_depth:
+            request.depth = loop.depth
+        self._newest = request
+        self._unawaited[request] = None
+        self.note_visit(branch, request)
+        return request
+
+    def note_visit(self, branch: Branch, request: Request | None = None) -> None:
+        """Note where a branch makes a request, or else a task."""
+        position = self._progress.position
+        self._loop.onsets.note_request(position)
+        if self._notes_visits:
+            self.visits.append(Visit(branch.name, place_in_code(), position, request))
+
+    def submit(self, request: Request) -> asyncio.Future[Any]:
+        """Note that the running task awaits a request. Return the future of its outcome."""
+        if self.is_closed:
+            self._loop.refuse()
+        self._unawaited.pop(request, None)
+        if request.work is not None:
+            branch = self._loop.note_wait(request.future)
+            request.context = copy_context()
+        else:
+            branch = self._loop.note_wait(None)
+            if request.due:
+                request.hint = str(request.due - request.began)
+        request.waiter = branch
+        request.branch = branch.name
+        request.anchor = branch.anchor
+        request.task = branch.label
+        request.after = self._progress.position
+        self._submitted.append(request)
+        return request.future
+
+    def start_timer(self, due: int, is_sleep: bool) -> asyncio.Future[Any]:
+        """Return a future for one of asyncio's timers."""
+        request = self.make(StepKind.SLEEP, "asyncio")
+        request.due = max(1, due)
+        if not is_sleep:
+            request.target = LIMIT
+        return self.submit(request)
+
+    def take_submitted(self) -> list[Request]:
+        """Return the requests that the code has submitted since its last outcome, and still waits for."""
+        submitted = self._submitted
+        self._submitted = []
+        return [request for request in submitted if not request.future.done()]
+
+    # ------------------------------------------------------------ requests that are never awaited
+
+    def note_used(self, request: Request) -> None:
+        """Note that the code has awaited or cancelled a request."""
+        self._unawaited.pop(request, None)
+
+    def note_lost(self, request: Request) -> None:
+        """Note that the code can no longer await a request. An older one may have been dropped by an exception."""
+        if request is self._newest and request in self._unawaited:
+            self._forgotten = request
+
+    def note_outcome(self) -> None:
+        """Note that the code gets an outcome. That may be an exception, which drops the requests made so far."""
+        self._newest = None
+
+    def unawaited_misuse(self) -> Misuse | None:
+        """Return the error for the first request that the code has not awaited, if there is one."""
+        for request in self._unawaited:
+            return _never_awaited(request)
+        return None
+
+
+def _never_awaited(request: Request) -> Misuse:
+    method = "step" if request.kind is StepKind.CHILD else request.kind
+    return Misuse(f"the {request} has done nothing: write `await self.context.{method}(…)`")

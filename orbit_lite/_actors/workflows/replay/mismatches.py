@@ -1,0 +1,83 @@
+"""How a workflow's code can differ from the saved steps of a run. A mismatch pauses the run before any effect."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+from typing import Final
+
+from orbit_lite._actors.runs.rows import StepRow
+from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.workflows.replay.requests import Request, id_of, named
+
+#: Ends the texts of most mismatches.
+ADVICE: Final = 'put new code under `if self.context.patched("a name"):`'
+#: Each row of a replay needs it, and Python 3.11 is slow to look up a member of an enum.
+_SLEEP: Final = StepKind.SLEEP
+
+
+class MismatchKind(enum.Enum):
+    """What lets the paused run go on."""
+
+    #: The code asks for other things than the run has saved. Only code that fits helps.
+    OTHER_CODE = enum.auto()
+    #: Repeated steps only have other data since a deploy. `resume` accepts them.
+    OTHER_DATA = enum.auto()
+    #: The run may have begun on a Python that orders its steps differently. It pauses for that only once.
+    OTHER_PYTHON = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Mismatch:
+    """A difference between the code and the rows."""
+
+    #: For people.
+    text: str
+    kind: MismatchKind = MismatchKind.OTHER_CODE
+
+    def __str__(self) -> str:
+        return self.text
+
+
+OTHER_PYTHON: Final = Mismatch(
+    "release 0.2.0 has saved equal steps in an order that Python 3.12 has changed. If the run began on 3.11, finish it "
+    "there; otherwise resume it",
+    MismatchKind.OTHER_PYTHON,
+)
+OTHER_UUID: Final = Mismatch(f"a `uuid()` would get another value, since one was added, removed or moved: {ADVICE}")
+
+
+def other_arguments(row: StepRow) -> Mismatch:
+    """Return the mismatch of a step that differs from its row."""
+    return Mismatch(
+        f"the {named(*id_of(row))} has other arguments than when it ran, or another actor: {ADVICE}. If the code is "
+        "the same, they come from a clock, chance, the order of a set, or a shared object"
+    )
+
+
+def unclear_place(step: Request | StepRow) -> Mismatch:
+    """Return the mismatch of a row that fits several requests."""
+    return Mismatch(
+        f"it is unclear to which place in the code the saved {named(*id_of(step))} belongs: give a new step a new "
+        f"name, or {ADVICE}"
+    )
+
+
+# ---------------------------------------------------------------- which rows bind the code
+
+
+def is_required(row: StepRow) -> bool:
+    """Return whether code that no longer asks for a row would leave an effect or a signal behind."""
+    if row.is_added or row.kind is _SLEEP:
+        return False
+    return row.is_outcome or row.kind is StepKind.CHILD or bool(row.attempts or row.calls)
+
+
+def is_reopened(row: StepRow) -> bool:
+    """Return whether a retry has opened a step again, and the step has not ended since."""
+    return bool(row.spent) and not row.is_outcome
+
+
+def may_be_corrected(row: StepRow) -> bool:
+    """Return whether a step may come with other arguments: it is reopened, and they may be why the run had failed."""
+    return is_reopened(row) and not is_required(row)

@@ -1,0 +1,158 @@
+"""Finds the rows that release 0.2.0 has saved, which are called old rows.
+
+An old row has no branch, and does not say where it was asked for. That release has matched by kind, name and count
+alone. So this module does the same, and reports a mismatch wherever today's code or Python might count differently.
+"""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_right
+from collections.abc import Callable, Container
+from operator import attrgetter
+
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.workflows.replay.mismatches import (
+    OTHER_PYTHON,
+    Mismatch,
+    may_be_corrected,
+    other_arguments,
+    unclear_place,
+)
+from orbit_lite._actors.workflows.replay.requests import LIMIT, Request, RequestId, id_of
+from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+
+#: The kind, the name and the digest, in which equal requests agree.
+_Likeness = tuple[StepKind, str, str]
+
+
+def estimate_positions(old_rows: list[StepRow], outcomes: list[StepRow]) -> None:
+    """Give old rows their `after`, by the times of the run's outcomes."""
+    for row in old_rows:
+        earlier_count = bisect_right(outcomes, (row.began, row.number - 1), key=attrgetter("at", "number"))
+        row.after = min(outcomes[earlier_count - 1].number + 1, row.number) if earlier_count else 0
+
+
+def may_lack_rows(run: RunRow, *, has_only_old_rows: bool) -> bool:
+    """Return whether a run may have been lost in a step without a row. Release 0.2.0 has saved none beforehand."""
+    return bool(run.losses) and not run.has_order and has_only_old_rows
+
+
+class OldRows:
+    """Matches the requests of one replay with old rows.
+
+    Args:
+        old_rows: all old rows of the run.
+        unasked: see `History`, which keeps it up to date.
+        required: likewise. This class adds the timers that must not be missing.
+        progress: where the code stands.
+        was_warned: the run has paused for OTHER_PYTHON before.
+    """
+
+    def __init__(
+        self,
+        old_rows: list[StepRow],
+        unasked: dict[RequestId, StepRow],
+        required: dict[RequestId, StepRow],
+        progress: Progress,
+        *,
+        was_warned: bool,
+    ) -> None:
+        #: The first mismatch that it has found.
+        self.mismatch: Mismatch | None = None
+        self._unasked = unasked
+        self._required = required
+        self._progress = progress
+        self._was_warned = was_warned
+        #: The timers that have a due time, by their name and duration.
+        self._timers = {
+            (row.name, row.due - row.began): row for row in old_rows if row.kind is StepKind.SLEEP and row.due
+        }
+        #: The last of equal requests, if that had an old row.
+        self._last: dict[_Likeness, Request] = {}
+        #: The requests that changed code makes at another time than their rows say.
+        self._disturbed: set[_Likeness] = set()
+
+    def match(
+        self, requests: list[Request], matched: Container[Request], take: Callable[[Request, StepRow], None]
+    ) -> None:
+        """Find the old rows of requests that the code has made together.
+
+        Args:
+            requests: in the order in which the code has awaited them.
+            matched: those that have taken a row.
+            take: gives a request a row.
+        """
+        refused: dict[Request, StepRow] = {}  # the row with the request's count does not fit
+        for request in requests:
+            row = self._unasked.get(id_of(request))
+            if row is not None and row.branch:
+                row = None
+            if request.kind is not StepKind.SLEEP:
+                self._check_order(request, row)
+            elif row is not None and row.is_outcome:
+                self._require_timer(request)
+            if row is None:
+                continue
+            if _fits(request, row):
+                take(request, row)
+            else:
+                refused[request] = row
+
+        for row in refused.values():  # the branches may have come in another order
+            fitting = [request for request in requests if request not in matched and _fits(request, row)]
+            if len(fitting) == 1 or (fitting and row.kind is StepKind.SLEEP):
+                preferred = [request for request in fitting if request in refused] or fitting
+                take(preferred[0], row)
+
+        for request, row in refused.items():
+            if id_of(row) not in self._unasked or may_be_corrected(row):
+                continue
+            if request.kind is not StepKind.SLEEP:
+                self._report(other_arguments(row))
+            elif request in matched:
+                continue
+            elif row.is_outcome and request.target == LIMIT:
+                self._report(unclear_place(row))
+            elif self._required or not row.is_outcome:  # its duration has changed
+                take(request, row)
+
+    def _require_timer(self, request: Request) -> None:
+        """Require the saved timer of a sleep's duration. If nothing asks for it, a timer before it was removed."""
+        timer = self._timers.get((request.name, request.due - request.began))
+        if timer is not None and id_of(timer) in self._unasked:
+            self._required[id_of(timer)] = timer
+
+    def _check_order(self, request: Request, row: StepRow | None) -> None:
+        """Notice if equal requests of several branches may come in another order than they did."""
+        likeness = (request.kind, request.name, request.digest)
+        last = self._last.pop(likeness, request)
+        if row is not None:
+            self._last[likeness] = request
+            if self._progress.has_added or row.began != request.began:
+                self._disturbed.add(likeness)
+        if last.maker is request.maker:
+            return
+        are_together = last.after == request.after
+        if likeness in self._disturbed and (row is not None or are_together):
+            self._report(unclear_place(last))
+        # From Python 3.12 on, `asyncio.wait_for` starts no task, so the requests inside it come earlier.
+        if are_together and last.depth != request.depth and sys.version_info >= (3, 12) and not self._was_warned:
+            self._report(OTHER_PYTHON)
+
+    def _report(self, mismatch: Mismatch) -> None:
+        if self.mismatch is None:
+            self.mismatch = mismatch
+
+
+def _fits(request: Request, row: StepRow) -> bool:
+    """Return whether an old row may be that of a request."""
+    if (request.kind, request.name, request.digest) != (row.kind, row.name, row.digest):
+        return False
+    if row.kind is not StepKind.SLEEP:
+        return True
+    duration = request.due - request.began
+    if row.is_outcome:
+        return row.at - row.began >= duration
+    return row.due - row.began == duration

@@ -1,0 +1,148 @@
+"""Decides which outcome a workflow's code gets next, and turns its row into a value or an exception.
+
+Outcomes come in the order of their rows, so a race has one winner in all replays. Only the outcomes of added requests
+may come earlier than their rows stand, since the code needs them to reach older rows.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Sequence
+from heapq import heappop, heappush
+from typing import Final
+
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.states import StepKind, StepState
+from orbit_lite._actors.workflows.replay.additions import may_lead_on
+from orbit_lite._actors.workflows.replay.exception_classes import ClassMoved, Reader
+from orbit_lite._actors.workflows.replay.failures import exception_in
+from orbit_lite._actors.workflows.replay.history import History
+from orbit_lite._actors.workflows.replay.mismatches import Mismatch
+from orbit_lite._actors.workflows.replay.requests import Request
+from orbit_lite._actors.workflows.replay.tasks.onsets import Onsets
+from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+from orbit_lite._values.arguments import parse_result
+from orbit_lite._values.changes.stamps import INPUT
+from orbit_lite.errors import OrbitError
+
+#: The last failures of steps whose original exceptions are kept for the log.
+_MAX_CAUSES: Final = 10
+#: Each step needs it, and Python 3.11 is slow to look up a member of an enum.
+_FAILED: Final = StepState.FAILED
+
+#: The number of a row, the row, and its request. The run's cancellation has no request.
+Outcome = tuple[int, StepRow, Request | None]
+
+
+class Outcomes:
+    """The outcomes that the code of one replay has yet to get."""
+
+    def __init__(self, rows: Sequence[StepRow], history: History, progress: Progress) -> None:
+        #: A heap of the outcomes of requests that are not added.
+        self.regular: list[Outcome] = []
+        #: A heap of the outcomes of added requests.
+        self.added: list[Outcome] = []
+        #: The rows that cancel the run, in order.
+        self.cancels = deque([row for row in rows if row.kind is StepKind.CANCEL])
+        self._history = history
+        self._progress = progress
+
+    def add(self, request: Request, row: StepRow) -> None:
+        """Add the outcome of a request."""
+        request.has_outcome = True
+        if request.on_end is not None:
+            request.future.remove_done_callback(request.on_end)
+            request.on_end = None
+        heappush(self.added if row.is_added else self.regular, (row.number, row, request))
+
+    def take(self, pending: Collection[Request], is_behind: bool) -> Outcome | None:
+        """Remove the outcome that comes now, and return it. Return None if there is none, or it must wait.
+
+        Args:
+            pending: the requests that may run.
+            is_behind: the code has not reached all rows.
+        """
+        if not (is_behind or self.added or self.cancels):
+            return heappop(self.regular) if self.regular else None
+
+        position = self._progress.position
+        regular = self.regular[0][1] if self.regular else None
+        expected = self._history.next_expected() if is_behind else None
+        is_overdue = expected is not None and expected.after <= position
+        if self.added and (regular is None or is_overdue or self.added[0][0] < regular.number):
+            return heappop(self.added)
+
+        is_cancel = bool(self.cancels) and (regular is None or self.cancels[0].number < regular.number)
+        row = self.cancels[0] if is_cancel else regular
+        if row is None:
+            return None
+        # A row that the code has not asked for yet may have won a race against the next outcome.
+        may_have_lost = is_overdue and may_lead_on(pending) and (regular is None or regular.after <= position)
+        if may_have_lost and not self._came_before_additions(row, pending):
+            return None
+        if is_cancel:
+            return row.number, self.cancels.popleft(), None
+        return heappop(self.regular)
+
+    def _came_before_additions(self, row: StepRow, pending: Collection[Request]) -> bool:
+        """Return whether a row is the next of all outcomes and came before the added requests, which it may cancel."""
+        if not row.came:
+            return False
+        if any(request.began <= row.came for request in pending if request.row is None):
+            return False
+        return all(other.number > row.number for other in self._history.unasked.values() if other.is_outcome)
+
+
+class Results:
+    """Gives the future of a request what its row says. So the code sees no more the first time than in a replay.
+
+    Args:
+        run: the run to which the rows belong.
+        module: the name of the module of the workflow's method.
+        program: the `program_digest` of the code.
+        onsets: gets each exception.
+        progress: where the code stands.
+    """
+
+    def __init__(self, run: RunRow, module: str, program: str, onsets: Onsets, progress: Progress) -> None:
+        self._run = run
+        self._module = module
+        self._program = program
+        self._onsets = onsets
+        self._progress = progress
+        #: Exceptions that the code has got, each with the original that the step has raised.
+        self._causes: deque[tuple[BaseException, BaseException]] = deque(maxlen=_MAX_CAUSES)
+
+    def resolve(self, request: Request, row: StepRow) -> Mismatch | None:
+        """Give a request its outcome. Return a mismatch instead if today's code cannot read that."""
+        if row.status is _FAILED:
+            return self._fail(request, row)
+        value = None
+        try:
+            if row.result:
+                value = parse_result(row.result)
+                if request.form is not None:
+                    value = request.form.load(value, request.result_name, stamp=row.stamp or self._run.assumed)
+        except OrbitError as error:
+            if row.stamp != INPUT:
+                return Mismatch(error.message)
+            request.future.set_exception(error)  # the sender is to blame
+        else:
+            request.future.set_result(value)
+        return None
+
+    def _fail(self, request: Request, row: StepRow) -> Mismatch | None:
+        try:
+            error = exception_in(row, Reader(self._module, row.program == self._program))
+        except ClassMoved as moved:
+            return Mismatch(f"the {request} has raised {moved}")
+        request.future.set_exception(error)
+        self._onsets.note(error, self._progress.position)
+        if request.cause is not None:
+            self._causes.append((error, request.cause))
+        return None
+
+    def reveal_causes(self) -> None:
+        """Give the exceptions of steps their originals as causes, for the log. The code must have stopped."""
+        for error, cause in self._causes:
+            object.__setattr__(error, "__cause__", cause)

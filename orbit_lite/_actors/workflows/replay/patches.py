@@ -1,0 +1,60 @@
+"""Answers `ActorContext.patched`, so that new code takes the old way wherever a run has passed it already.
+
+A patch has a row, which saves the position from which on the answer is True.
+"""
+
+from __future__ import annotations
+
+from orbit_lite._actors.runs.rows import StepRow
+from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.workflows.replay.making import RequestMaker
+from orbit_lite._actors.workflows.replay.requests import Request
+from orbit_lite._actors.workflows.replay.tasks.branches import Branch
+from orbit_lite._actors.workflows.replay.tasks.loop import place_in_code
+from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+
+
+class Patches:
+    """The patches of one replay.
+
+    Args:
+        rows: the rows from which trials begin. Each new patch is added, so that they get the same answers.
+        fresh: gets the request of each new patch, which the replay's owner saves.
+        maker: makes that request.
+        progress: where the code stands.
+        frontier: the last position from which the run has gone on; see `History`.
+    """
+
+    def __init__(
+        self, rows: list[StepRow], fresh: list[Request], maker: RequestMaker, progress: Progress, frontier: int
+    ) -> None:
+        #: By name, the position from which on each patch applies.
+        self.starts = {row.name: row.after for row in rows if row.kind is StepKind.PATCH}
+        self._rows = rows
+        self._fresh = fresh
+        self._maker = maker
+        self._progress = progress
+        self._frontier = frontier
+        #: Like `Branch.patches`, for the branches that have not met a patch themselves.
+        self._last: dict[str, tuple[object, bool]] = {}
+
+    def applies(self, name: str, branch: Branch) -> bool:
+        """Return whether the running code, which belongs to a branch, takes the new way. Raises Misuse."""
+        here = place_in_code()
+        if name not in self.starts:
+            self._add(name)
+        place, answer = branch.patches.get(name) or self._last.get(name, (here, False))
+        if place == here:  # other places follow the first, so that a step can move from one to another
+            answer = self._progress.position >= self.starts[name]
+        branch.patches[name] = (place, answer)
+        self._last[name] = (place, answer)
+        return answer
+
+    def _add(self, name: str) -> None:
+        request = self._maker.make(StepKind.PATCH, name)
+        self._maker.note_used(request)
+        has_passed = self._progress.position <= self._frontier
+        request.after = self._frontier + 1 if has_passed else 0
+        self.starts[name] = request.after
+        self._fresh.append(request)
+        self._rows.append(StepRow(StepKind.PATCH, name, 1, after=request.after))

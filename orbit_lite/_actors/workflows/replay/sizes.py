@@ -1,0 +1,29 @@
+"""Refuses a value that is too large for a row of a run, while the code or its caller can still be told."""
+
+from __future__ import annotations
+
+from orbit_lite._actors.workflows.replay.replay import Replay
+from orbit_lite._values.arguments import render_json
+from orbit_lite._values.forms import Form
+from orbit_lite.errors import SerializationError
+from orbit_lite.model._limits import LARGEST_RUN_VALUE
+
+
+def check_size(text: str, what: str) -> str:
+    """Return the JSON text of a value if a run can save it. Raises SerializationError."""
+    if len(text) > LARGEST_RUN_VALUE // 4:  # a character has at most four bytes
+        size = len(text.encode())
+        if size > LARGEST_RUN_VALUE:
+            raise SerializationError(f"{size:,} bytes in {what} are past the limit of {LARGEST_RUN_VALUE:,}")
+    return text
+
+
+def text_of(value: object, form: Form | None, what: str) -> str:
+    """Return the JSON text of a value. Raises SerializationError if a run cannot save it."""
+    plain = value if form is None else form.dump(value, what)
+    return check_size(render_json(plain, what), what)
+
+
+def result_text(replay: Replay) -> str:
+    """Return the JSON text of what a workflow has returned. Raises OrbitError if the run cannot save it."""
+    return check_size(replay.method.write_result(replay.main.result(), render_json), "the result")

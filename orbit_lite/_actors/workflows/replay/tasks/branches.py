@@ -1,0 +1,125 @@
+"""Names the tasks and futures of a workflow by where the code has created them.
+
+Each Python runs tasks in an order of its own, and `asyncio.wait_for` starts a task only on Python 3.11. These names
+depend on neither. Rows save the names and labels of branches, so both must stay the same in every release.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from datetime import date
+from enum import Enum
+from hashlib import sha256
+from itertools import accumulate, islice
+from types import CoroutineType
+from typing import Any, Final
+from uuid import UUID
+
+from orbit_lite._actors.workflows.replay.identity.objects import layout_of
+from orbit_lite._runtime.internals import gathered_by
+
+# A label covers only the beginning of a task's arguments, since each of many tasks may get one large value.
+
+#: Levels of collections and records that a label covers.
+_MAX_DEPTH: Final = 2
+#: Items of a collection, or fields of a record, that it covers.
+_MAX_PARTS: Final = 16
+#: Characters of a text that it covers.
+_MAX_TEXT: Final = 512
+
+
+@dataclass(eq=False, slots=True)
+class Branch:
+    """A task, together with the tasks that `asyncio.wait_for` starts for it on Python 3.11."""
+
+    #: Its parent's name, and its number among the parent's children, as in "0 2 1".
+    name: str = "0"
+    #: The position of the last step or signal that it has awaited, or that its parent had before it began.
+    anchor: int = 0
+    #: By the name of a patch, the place in the code that decides it, and the last answer.
+    patches: dict[str, tuple[object, bool]] = field(default_factory=dict)
+    #: How many tasks it has created.
+    children: int = 0
+    #: How many futures it has created.
+    futures: int = 0
+    #: How many requests it has made.
+    requests: int = 0
+    #: A digest of the arguments of its coroutine and of its ancestors' coroutines. It follows a task that moves.
+    label: str = ""
+
+    def fork(self, coro: object) -> Branch:
+        """Return the branch of a new task."""
+        self.children += 1
+        label = self.label
+        if type(coro) is CoroutineType:
+            label = sha256(ascii([label, _summary(coro, _MAX_DEPTH)]).encode()).hexdigest()[:8]
+        return Branch(f"{self.name} {self.children}", self.anchor, dict(self.patches), label=label)
+
+
+def _summary(value: Any, depth: int) -> object:
+    """Return the first texts and numbers in a value, or a coroutine's name and arguments."""
+    cls = type(value)  # `isinstance` would ask the object, which may be a lazy proxy
+    if issubclass(cls, str):
+        return value[:_MAX_TEXT]
+    if issubclass(cls, int | UUID | Enum | date):
+        return value
+    parts: Iterable[object] = ()
+    if type(value) is CoroutineType and value.cr_frame is not None:
+        code = value.cr_code
+        if code is asyncio.wait_for.__code__:
+            depth += 1
+        names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        parts = (code.co_name, *map(value.cr_frame.f_locals.get, names))
+    elif issubclass(cls, dict):
+        parts = value.values()
+    elif issubclass(cls, list | tuple):
+        parts = value
+    else:
+        layout = layout_of(value)
+        if layout is not None:
+            attributes = layout.attributes_of(value)
+            parts = attributes.values() if layout.has_dict else map(attributes.get, cls.__slots__)
+    return [_summary(part, depth - 1) for part in islice(parts, _MAX_PARTS if depth else 0)]
+
+
+def lineage(branch: str) -> list[str]:
+    """Return the names of a branch's ancestors, the oldest first, and then its own name."""
+    return list(accumulate(branch.split(), "{} {}".format))
+
+
+def is_nested(branch: str, other: str) -> bool:
+    """Return whether one of two branches descends from the other."""
+    return branch.startswith(f"{other} ") or other.startswith(f"{branch} ")
+
+
+class Future(asyncio.Future[Any]):
+    """A future that the code has created."""
+
+    #: Its rank in an `InOrder`.
+    place: str
+
+
+class InOrder(set[Any]):
+    """A set that `asyncio.wait` returns. It yields its tasks in the order in which the code has created them."""
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(sorted(super().__iter__(), key=_rank))
+
+    def pop(self) -> Any:
+        """Remove the first future, and return it."""
+        first = min(super().__iter__(), key=_rank, default=None)
+        self.remove(first)  # in an empty set, this raises KeyError
+        return first
+
+
+def _rank(future: object) -> list[int]:
+    """Return the key by which a task, a future or a `gather` is sorted."""
+    rank = [int(number) for number in getattr(future, "place", "").split()]
+    if rank:
+        return rank
+    for child in gathered_by(future):
+        rank += _rank(child)
+        rank.append(-1)
+    return rank

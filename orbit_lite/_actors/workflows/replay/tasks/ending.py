@@ -1,0 +1,51 @@
+"""Cancels the tasks that outlive a workflow's method, as `asyncio.run` does.
+
+Unlike that, it interrupts neither a task that cleans up already, nor a shielded task in a step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from orbit_lite._actors.workflows.replay.tasks.task import Task
+
+
+class Ending:
+    """The tasks that are left after the method's end."""
+
+    def __init__(self, tasks: Iterable[Task]) -> None:
+        #: The tasks to look at, since they have begun, ended or made a request. The loop adds them.
+        self.changed = dict.fromkeys(tasks)
+        #: By their parent, the tasks that clean up. Its end may end their cleanup.
+        self._helpers: dict[Task | None, list[Task]] = {}
+        #: The tasks that wait until no shielded task is in a step.
+        self._shielded: dict[Task, None] = {}
+
+    def cancel_some(self) -> bool:
+        """Cancel the outermost tasks whose time has come, which may pass it on. Return False if there is none."""
+        due = self._sort_changed()
+        if not due and all(task.step is None or task.step.done() for task in self._shielded):
+            due = {task: None for task in self._shielded if not task.is_cleaning_up}
+            self._shielded = {}
+        self.changed = due
+        for task in due:
+            if due.keys().isdisjoint(task.ancestors()):
+                task.was_ended = True
+                task.cancel()
+        return bool(due)
+
+    def _sort_changed(self) -> dict[Task, None]:
+        """Put aside the changed tasks that must not be cancelled yet. Return the others."""
+        due: dict[Task, None] = {}
+        changed = list(self.changed)
+        for task in changed:  # the list grows meanwhile
+            if task.done():
+                changed += self._helpers.pop(task, ())
+                self._shielded.pop(task, None)
+            elif task.is_cleaning_up:
+                self._helpers.setdefault(task.parent, []).append(task)
+            elif any(outer.is_shielded and not outer.done() for outer in (task, *task.ancestors())):
+                self._shielded[task] = None
+            else:
+                due[task] = None
+        return due

@@ -1,0 +1,66 @@
+"""Answers `ActorContext.uuid` with the same values in each replay, and notices changed code that would get others.
+
+A uuid follows from the run, the branch, and how many that branch has made. So no uuid is saved. The next row only says
+how many each branch had made, and at which position it made the last.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from hashlib import sha256
+from uuid import UUID
+
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.workflows.replay.tasks.branches import lineage
+from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+
+
+class Uuids:
+    """The uuids of one replay. All its dicts are by the name of a branch."""
+
+    def __init__(self, run: RunRow, rows: Sequence[StepRow], progress: Progress) -> None:
+        #: What the next new row has to say, in the form of `StepRow.uuids`. The replay takes it from here.
+        self.unsaved: dict[str, list[int]] = {}
+        self._run = run
+        self._progress = progress
+        #: The position of each uuid that the code has made.
+        self._positions: dict[str, list[int]] = {}
+        #: The highest count that a row has saved, with its position.
+        self._saved: dict[str, list[int]] = {}
+        #: The `after` of the first row that has saved a uuid of the branch or of a descendant.
+        self._first_saved: dict[str, int] = {}
+        for row in rows:
+            if row.uuids and not row.is_added:
+                self._note_saved(row)
+
+    def _note_saved(self, row: StepRow) -> None:
+        for branch, count_and_position in row.uuids.items():
+            self._saved[branch] = max(count_and_position, self._saved.get(branch, []))
+            for name in lineage(branch):
+                self._first_saved[name] = min(row.after, self._first_saved.get(name, row.after))
+
+    def make(self, branch: str) -> UUID:
+        """Return the next uuid of a branch."""
+        positions = self._positions.setdefault(branch, [])
+        positions.append(self._progress.position)
+        count = len(positions)
+        saved_count = self._saved[branch][0] if branch in self._saved else 0
+        if count > saved_count:
+            self.unsaved[branch] = [count, self._progress.position]
+        seed = f"{self._run.uid} {self._run.created} {self._run.first}/{branch}/{count}"
+        return UUID(bytes=sha256(seed.encode()).digest()[:16], version=4)
+
+    def are_as_saved(self) -> bool:
+        """Return whether each branch had made as many uuids as the rows say, by the position that they say."""
+        return all(
+            bisect_right(self._positions.get(branch, ()), position) == count
+            for branch, (count, position) in self._saved.items()
+        )
+
+    def are_left_behind(self, row: StepRow, new_branch: str) -> bool:
+        """Return whether the task of a row had made uuids, which it does not get again in another branch."""
+        for old, new in zip(lineage(row.branch), lineage(new_branch), strict=False):
+            if old != new and old in self._first_saved and self._first_saved[old] <= row.after:
+                return True
+        return False
