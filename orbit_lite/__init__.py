@@ -16,8 +16,8 @@ __version__ = "0.4.0.dev0"
 if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite._actors.collections.dict import DurableDict as DurableDict
     from orbit_lite._actors.collections.list import DurableList as DurableList
-    from orbit_lite._actors.queries.indexes import Indexed as Indexed
-    from orbit_lite._actors.queries.indexes import Unique as Unique
+    from orbit_lite._actors.indexes.fields import Indexed as Indexed
+    from orbit_lite._actors.indexes.fields import Unique as Unique
     from orbit_lite._actors.queues.declaring import Queue as Queue
     from orbit_lite._actors.workflows.declaring import workflow as workflow
     from orbit_lite._actors.workflows.execution.attempts import step_key as step_key
@@ -126,7 +126,7 @@ _lazy.offer(
     {
         "orbit_lite._actors.collections.dict": "DurableDict",
         "orbit_lite._actors.collections.list": "DurableList",
-        "orbit_lite._actors.queries.indexes": "Indexed Unique",
+        "orbit_lite._actors.indexes.fields": "Indexed Unique",
         "orbit_lite._actors.queues.declaring": "Queue",
         "orbit_lite._actors.workflows.execution.attempts": "step_key",
         "orbit_lite._actors.workflows.declaring": "workflow",

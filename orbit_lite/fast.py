@@ -18,7 +18,7 @@ A row stays in this table only if its own benchmark costs at least 5 % more with
 | `_runtime.eager` and `rpc.server.routes` start a handler's task at once, without betterproto's wrapper | starts it in the loop's next iteration |
 | `_runtime.finalizers` makes a handler's task and a commit's future without finalizers on PyPy | their constructors |
 | `rpc.server.shortcut` answers a run of actor calls in one loop | a stream, a `ServerCall` and a handler for each |
-| `_actors.calls.at_once` runs a method without `await` in one step; `_actors.calls.dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
+| `_actors.calls.at_once` runs a method without `await` in one step; `_actors.dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
 | `_actors.state` learns from `_values.snapshot` that a large state has not changed, and from `_values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
 | `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
 | `converters.actors` parses our own encoding by position | the parser of protobuf |
@@ -34,7 +34,7 @@ In a program that uses nest_asyncio, the fast paths that run user code at once a
 The codec's other compiled functions have no plain path. Tests compare them with google.protobuf.
 
 Two shortcuts depend only on `IS_KNOWN_PYTHON`: `_actors.turns.tracking` stops watching a value that nobody holds, and
-`_actors.queries.fingerprint` spares an index the check after a start with the same upgrades.
+`_actors.indexes.fingerprint` spares an index the check after a start with the same upgrades.
 """  # noqa: E501  # a table
 
 from __future__ import annotations

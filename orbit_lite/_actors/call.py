@@ -79,13 +79,12 @@ class ActorCall:
 
     #: Begins the ids of its transactions.
     transaction_prefix = ""
-    #: Whether it is a step that has actors, though no turn of its own.
+    #: Whether it holds actors, although it has no turn of its own.
     holds_actors = False
 
     # Set every attribute in `__init__`. If calls add them in different orders, PyPy's JIT fails, and retries forever.
     __slots__ = (
         "_cancels",
-        "_nested",
         "afterwards",
         "answer",
         "arguments",
@@ -101,13 +100,14 @@ class ActorCall:
         "has_counted",
         "hold",
         "id",
+        "intercept",
         "is_accepted",
         "is_over",
         "is_reading",
         "jobs",
         "loop",
-        "made",
         "method",
+        "nested",
         "owner",
         "parent",
         "reference",
@@ -141,9 +141,9 @@ class ActorCall:
         self.is_over: bool = False
         #: Whether the call may run beside other readers. Set it before `Mailbox.admit`.
         self.is_reading = False
-        self.is_accepted = False  # it is a scheduled call, or part of one or of a step
+        self.is_accepted = False  # it is accepted work, such as a scheduled call, or part of such work
         self.crowded_until = 0.0  # the loop time until which it counts as waiting, since it has found no room
-        self.awaited = ""  # the id of the run for whose end it waits
+        self.awaited = ""  # the id of the accepted work for whose end it waits without a turn
         self.stage: Stage = SEEKING
         #: The running loop, if known: looking it up costs a system call.
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -173,11 +173,12 @@ class ActorCall:
         self.arguments: JsonText | tuple[Json, ...] = ()
         #: The blocking functions that the method has begun, until their threads have left them.
         self.jobs: tuple[Job, ...] = ()
-        #: The `MadeCalls` of a method that runs as a workflow's step.
-        self.made: Any = None
+        #: Makes the calls of its method. It gets each call, and the function that sends it.
+        self.intercept: Callable[[ActorCall, Callable[[], Awaitable[Json]]], Awaitable[Json]] | None = None
         #: What its reply waits for once its changes are durable. Each takes the deadline, and may time out.
         self.afterwards: tuple[Any, ...] = ()
-        self._nested: Counter[int] | None = None
+        #: How often its method has called each method of each actor; see `identify`.
+        self.nested: Counter[int] | None = None
         self._cancels = 0
 
     def identify(self) -> str:
@@ -188,7 +189,7 @@ class ActorCall:
         """
         if not self.id and self.caller is not None and (origin := self.caller.identify()):
             target = crc32(f"{self.reference}.{self.method}".encode())
-            counts = self.caller._nested = self.caller._nested or Counter()
+            counts = self.caller.nested = self.caller.nested or Counter()
             counts[target] += 1
             self.id = f"{origin}.{target:x}-{counts[target]}"
             if len(self.id) > LONGEST_CALL_ID:  # other nodes would refuse it. `is_scheduled` must hold as before.
@@ -209,7 +210,7 @@ class ActorCall:
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
         """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""
         self.arguments = arguments
-        self.refused = self._nested = self.commit = self.answer = None
+        self.refused = self.nested = self.commit = self.answer = None
         self.stage, self.turn, self.afterwards = Stage.WAITING, None, ()
         if self.id:
             self.attempt = max(self.attempt, Attempt.AGAIN)

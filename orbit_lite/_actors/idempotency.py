@@ -26,8 +26,8 @@ def call_digest(method: str, arguments: str | bytes) -> str:
     return _digest(json.dumps([method, json.loads(arguments)], sort_keys=True))
 
 
-def step_of(call_id: str) -> str:
-    """Return the key of the workflow's step that has caused a call, with which its id begins; empty: none has."""
+def origin_of(call_id: str) -> str:
+    """Return the key of the accepted work that has caused a call, with which its id begins; empty: none has."""
     return call_id[:32] if call_id[32:33] == "/" else ""
 
 

@@ -10,27 +10,23 @@ import inspect
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing
 from functools import wraps
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
-from orbit_lite._actors import workflows
+from orbit_lite._actors.definition import ActorDefinition, definition_of, share_upgrades
 from orbit_lite._actors.idempotency import keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.raised import read_exception
-from orbit_lite._actors.registry import ActorType, actor_type_of
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.declaring import OWNER, is_workflow
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import ConfigurationError, InvocationFailed, quote
 from orbit_lite.model import AddressableReference, Json, Key
 
-if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.handle import Target
-
-__all__ = ["Proxy", "invoke_once", "proxy_to", "target_of"]
+__all__ = ["Proxy", "invoke_once", "proxy_to"]
 
 _MARK = "__orbit_proxy__"
-_METHOD = "__orbit_method__"
+#: The attribute of a method that needs a stub of its own: a function that takes the `Method`, and returns the stub.
+MAKE_STUB = "__orbit_stub__"
 
 
 class Proxy:
@@ -38,7 +34,7 @@ class Proxy:
 
     __slots__ = ("_caller", "_idempotency_key", "_reference", "_timeout")
 
-    _actor_type: ActorType
+    _actor_type: ActorDefinition
 
     def __init__(
         self, caller: ActorCaller, reference: AddressableReference, timeout: float | None, idempotency_key: str = ""
@@ -65,6 +61,29 @@ class Proxy:
         return f"<{type(self).__name__} {quote(str(self._reference))}>"
 
 
+class Address(NamedTuple):
+    """What a proxy stands for. A proxy has no public attributes for that: they would hide its actor's methods."""
+
+    caller: ActorCaller
+    reference: AddressableReference
+    actor_type: ActorDefinition
+    timeout: float | None
+    idempotency_key: str
+
+
+def address_of(proxy: Proxy) -> Address:
+    """Return what a proxy stands for."""
+    return Address(proxy._caller, proxy._reference, proxy._actor_type, proxy._timeout, proxy._idempotency_key)
+
+
+def proxied_type(name: str) -> ActorDefinition | None:
+    """Return the newest type of this name to which this process has made a proxy."""
+    for proxy in reversed(Proxy.__subclasses__()):
+        if proxy._actor_type.name == name:
+            return proxy._actor_type
+    return None
+
+
 def invoke_once(
     caller: ActorCaller,
     reference: AddressableReference,
@@ -89,10 +108,10 @@ def proxy_to(
     """
     proxy: type[Proxy] | None = vars(cls).get(_MARK)
     if proxy is None:
-        actor_type = actor_type_of(cls)
+        actor_type = definition_of(cls)
         if actor_type is None:
             raise ConfigurationError(f"{cls.__name__} is not an actor: decorate it with @actor(NAME)")
-        actor_type._share_upgrades()
+        share_upgrades(actor_type)
         members: dict[str, Any] = {
             name: _sender(method.typed(), actor_type.errors) for name, method in actor_type.methods.items()
         }
@@ -105,14 +124,15 @@ def proxy_to(
 
 def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., Any]:
     """Return the stub for a method."""
-    if is_workflow(method.function):
-        return _launcher(method)
+    make_stub: Callable[[Method], Callable[..., Any]] | None = getattr(method.function, MAKE_STUB, None)
+    if make_stub is not None:
+        return make_stub(method)
     name, is_plain = method.name, all(form is None or form.plain is not None for _, form in method.takes)
 
     def written(args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Json]:
         """Return the arguments as JSON. The actor's node checks those that are plain."""
         if named:
-            args = _by_position(method, args, named)
+            args = by_position(method, args, named)
         if is_plain:
             return args
         pairs = zip(args, method.forms(len(args)), strict=True)
@@ -142,41 +162,7 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
     return wraps(method.function)(stream if method.gives_many else invoke)
 
 
-def _launcher(method: Method) -> Callable[..., Any]:
-    """Return the stub for a workflow."""
-
-    @wraps(method.function)
-    def call(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
-        return target_of(getattr(self, method.name)).call(_by_position(method, args, named) if named else args)
-
-    setattr(call, _METHOD, method)
-    return call
-
-
-def target_of(function: Any) -> Target:
-    """Return the workflow that a method of a proxy, or of a hosted actor, stands for. Raises TypeError."""
-    owner = getattr(function, "__self__", None)
-    if is_workflow(function) and not isinstance(owner, Proxy) and (context := getattr(owner, "context", None)):
-        owner = proxy_to(type(owner), context.key, context._way(), None)
-    if not is_workflow(function) or not isinstance(owner, Proxy):
-        if inspect.iscoroutine(function):
-            function.close()
-        raise Misuse("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
-    method = getattr(getattr(owner, function.__name__), _METHOD)
-    return workflows.handle.Target(
-        owner._caller, owner._reference, method, owner._actor_type.errors, owner._timeout, owner._idempotency_key
-    )
-
-
-def class_target(function: Any, caller: ActorCaller) -> Target:
-    """Like `target_of`, for the method of a class. Its reference has no key."""
-    if (actor_type := actor_type_of(getattr(function, OWNER, object))) is None:
-        raise Misuse("give a method with @workflow of an actor's class: runs(Order.fulfil)")
-    method = actor_type.methods[function.__name__].typed()
-    return workflows.handle.Target(caller, AddressableReference.of(actor_type.name, None), method, actor_type.errors)
-
-
-def _by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
+def by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
     """Convert keyword arguments to positional ones. Raises TypeError as the method itself would."""
     signature = inspect.signature(method.function)
     bound = signature.bind(None, *args, **named)

@@ -12,18 +12,20 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, TypeVarTuple
 from uuid import UUID
 
 from orbit_lite import _compat
-from orbit_lite._actors import workflows
+from orbit_lite._actors import runs, subscriptions, workflows
 from orbit_lite._actors.calls.routing import refuse_key
+from orbit_lite._actors.definition import check_names
 from orbit_lite._actors.idempotency import keyed_id
+from orbit_lite._actors.indexes.fields import Indexes
 from orbit_lite._actors.ports import ActorCaller
-from orbit_lite._actors.proxy import Proxy, class_target, invoke_once, proxy_to, target_of
-from orbit_lite._actors.queries.indexes import Indexes
-from orbit_lite._actors.queries.query import FindRuns, IndexStatus, ListIndexes, Query, Search
-from orbit_lite._actors.registry import ActorRegistry, ActorType, actor_type_of, check_names
-from orbit_lite._actors.scheduled.schedule import arguments_for, as_written, check_name, first_time, rule_of, with_key
+from orbit_lite._actors.proxy import Proxy, invoke_once, proxy_to
+from orbit_lite._actors.queries.query import IndexStatus, ListIndexes, Query, Search
+from orbit_lite._actors.registry import ActorType, actor_type_of
+from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.targets import class_target, target_of
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite._values.changes.stamps import doubt_listeners
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -35,8 +37,13 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.shards import split_shard
 
 if TYPE_CHECKING:
+    # Their packages load these on first use, since a client needs none of them at its start.
+    import orbit_lite._actors.runs.query
+    import orbit_lite._actors.subscriptions.publishing
+    import orbit_lite._actors.workflows.keyed_calls
     import orbit_lite._actors.workflows.primitives
-    import orbit_lite._actors.workflows.replay.tasks.loop  # noqa: F401  # `workflows` loads them on first use
+    import orbit_lite._actors.workflows.replay.tasks.loop  # noqa: F401
+    from orbit_lite._actors.calls.cell import Cell
     from orbit_lite._actors.turns.writers import Turns
     from orbit_lite._actors.workflows.handle import WorkflowRun
 
@@ -252,8 +259,9 @@ class ActorAccess:
         target = target_of(workflow).placed(queue_key, priority, len(args))
         name = None if id is None else workflows.handle.run_id(id)
         arguments = arguments_for(target.method, args)
-        if (runs := target.own_runs()) is not None:
-            run = await runs.start(
+        own_runs = target.own_runs()
+        if own_runs is not None:
+            run = await own_runs.start(
                 target.method.name, name, arguments, key=target.keyed_id(name, arguments), place=target.place
             )
             return workflows.handle.WorkflowRun(target, run.id)
@@ -277,7 +285,8 @@ class ActorAccess:
         name, only = target.reference.addressable_type, target.reference if is_of_one else None
         statuses, cursor = [status] if isinstance(status, str) else [*(status or ())], ""
         while statuses or status is None:
-            found, cursor = await self._way()._query(FindRuns(name, target.method.name, only, statuses, cursor))
+            request = runs.query.FindRuns(name, target.method.name, only, statuses, cursor)
+            found, cursor = await self._way()._query(request)
             for actor, run in found:
                 yield workflows.handle.WorkflowRun(replace(target, reference=actor), run.id)
             if not cursor:
@@ -346,7 +355,9 @@ class ActorAccess:
         if not isinstance(actor, Proxy | ActorRef):
             raise Misuse(f"events takes what `actor(…)` returns, not {type(actor).__name__}")
         reference, form = (
-            (actor._reference, actor._actor_type._events) if isinstance(actor, Proxy) else (actor.reference, None)
+            (actor._reference, _actor_type(actor._actor_type.cls)._events)
+            if isinstance(actor, Proxy)
+            else (actor.reference, None)
         )
         cursor = check_cursor("" if after is None else after)
         return Subscription(self._way(), Topic(reference, after=cursor, with_drafts=drafts), form)
@@ -360,7 +371,7 @@ class ActorContext(ActorAccess):
     number of the node's shard that runs the actor.
     """
 
-    __slots__ = ("_caller", "_registry", "_retire", "epoch", "node_id", "recorder", "reference", "shard")
+    __slots__ = ("_caller", "_cell", "_retire", "epoch", "node_id", "recorder", "reference", "shard")
 
     def __init__(
         self,
@@ -376,8 +387,9 @@ class ActorContext(ActorAccess):
         self.epoch = epoch
         self._caller = caller
         self._retire = retire
-        #: Both are set for durable actors.
-        self._registry: ActorRegistry | None = None
+        #: Set if a node hosts the actor.
+        self._cell: Cell | None = None
+        #: Set if it is durable, too.
         self.recorder: Turns | None = None
 
     @property
@@ -425,7 +437,7 @@ class ActorContext(ActorAccess):
             target, actor_type = to._reference, to._actor_type
         else:
             raise Misuse(f"to= takes what `self.context.actor(…)` returns, not {type(to).__name__}")
-        hosted = None if self._registry is None else self._registry.get(target.addressable_type)
+        hosted = None if self._cell is None else self._cell.shared.catalog.types.get(target.addressable_type)
         if actor_type is None or (hosted is not None and hosted.cls is actor_type.cls):
             actor_type = hosted
         check_names(target, method)
@@ -440,11 +452,11 @@ class ActorContext(ActorAccess):
         if isinstance(to, Proxy) and to._idempotency_key:
             if rule:
                 raise Misuse("an idempotency key names one call, so it cannot be repeated with `every`")
-            if to._actor_type._state_type({}) is None if hosted is None else hosted.state is None:
+            if _actor_type(to._actor_type.cls)._state_type({}) is None if hosted is None else hosted.state is None:
                 raise refuse_key(target, method)
             if cast(Any, self._caller)._workflows.has_receipts():
                 once = keyed_id(to._idempotency_key, method, arguments)
-                method, arguments = WORKFLOW, with_key(once, method, arguments)
+                method, arguments = WORKFLOW, workflows.keyed_calls.with_key(once, method, arguments)
             else:  # release 0.2.0 would never make that call
                 _log.warning("the idempotency key of a scheduled `%s` counts only once the upgrade is finished", method)
         call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)
@@ -457,7 +469,9 @@ class ActorContext(ActorAccess):
 
     async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's scheduled calls, without those of the running method."""
-        calls = (replace(one, call=as_written(one.call)) for one in await self._recorder().scheduled())
+        calls = (
+            replace(one, call=workflows.keyed_calls.as_written(one.call)) for one in await self._recorder().scheduled()
+        )
         return [one for one in calls if one.call.method != WORKFLOW]
 
     # ------------------------------------------------------------ workflows
@@ -588,7 +602,7 @@ class ActorContext(ActorAccess):
     def _runs(self) -> Any:
         if self.recorder is None:
             raise ConfigurationError(f"{self.reference.addressable_type} has no method with @workflow")
-        return self.recorder.runs or cast(Any, self._caller)._workflows.runs_of(self.recorder)
+        return self.recorder.attachment or cast(Any, self._caller)._workflows.runs_of(self._cell, self.recorder)
 
     def publish(self, event: object) -> None:
         """Add an event for the actor's subscribers. It is saved with the state that the method leaves, or not at all.
@@ -596,12 +610,12 @@ class ActorContext(ActorAccess):
         event: a JSON value, or of the type that `@actor(…, events=…)` names.
         """
         turns = self._publisher()
-        actor_type = cast(ActorType, cast(ActorRegistry, self._registry).get(self.reference.addressable_type))
-        turns.publish(event, actor_type._events, actor_type._keep_events)
+        actor_type = cast(ActorType, cast("Cell", self._cell).actor_type)
+        subscriptions.publishing.publish(turns, event, actor_type._events, actor_type._keep_events)
 
     def draft(self, value: Json) -> None:
         """Send a JSON value at once to the subscribers that ask for drafts. It is not saved, and may be lost."""
-        self._publisher().draft(value)
+        subscriptions.publishing.draft(self._publisher(), value)
 
     def _publisher(self) -> Turns:
         if self.recorder is None:
@@ -615,3 +629,13 @@ class ActorContext(ActorAccess):
 
     def __repr__(self) -> str:
         return f"<ActorContext {quote(str(self.reference))} on {self.node_id}>"
+
+
+def context_for(cell: Cell) -> ActorContext:
+    """Return the context for a cell's new instance."""
+    shared = cell.shared
+    context = ActorContext(
+        cell.reference, shared.node_id, shared.caller, cell.lifecycle.reactivate, epoch=cell.epoch or None
+    )
+    context._cell = cell
+    return context

@@ -6,52 +6,45 @@ here. Names that peers send are looked up in a table and never in the class.
 
 from __future__ import annotations
 
-import difflib
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from types import FunctionType
-from typing import Any, TypedDict, TypeVar, Unpack, cast, get_origin
+from typing import Any, TypeVar, Unpack, cast
 
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.collections.discovery import check_collections, construct, declare_collections, empty_state
-from orbit_lite._actors.queries.indexes import Indexes, check_marks
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue, queue_of
-from orbit_lite._actors.scheduled.declared import Schedule
+from orbit_lite._actors.definition import (
+    DEFINITION,
+    ActorDefinition,
+    ActorOptions,
+    Catalog,
+    definition_of,
+    share_upgrades,
+)
+from orbit_lite._actors.indexes.fields import Indexes, check_marks
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.state import StateType, Upgrade, state_type
-from orbit_lite._actors.workflows.declaring import SCHEDULE, adopt_workflows, is_workflow, workflow_calls
+from orbit_lite._actors.workflows.catalog import WorkflowCatalog
+from orbit_lite._actors.workflows.declaring import adopt_workflows, is_workflow, workflow_calls
 from orbit_lite._compat import old_calls
-from orbit_lite._values.changes.upgrades import owners_of
-from orbit_lite._values.fields import hint_of, is_record
 from orbit_lite._values.forms import Form, form_of
 from orbit_lite._values.methods import Method, refusal
-from orbit_lite.config import Duration
-from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, Status, quote
-from orbit_lite.model import AddressableReference, Int32Key, Int64Key, Json, KeyKind
-from orbit_lite.model._limits import EVENTS_KEPT, LONGEST_KEY, LONGEST_NAME
+from orbit_lite.errors import ConfigurationError, InvocationFailed, Status
+from orbit_lite.model import Json, KeyKind
+from orbit_lite.model._limits import EVENTS_KEPT
 from orbit_lite.model.messages import PREPARE
 
-__all__ = ["ActorOptions", "ActorRegistry", "ActorType", "Method", "actor", "actor_type_of", "check_names", "refusal"]
+__all__ = ["ActorOptions", "ActorRegistry", "ActorType", "Method", "actor", "actor_type_of", "refusal"]
 
 _Class = TypeVar("_Class", bound=type)
 
 _HOOKS = ("on_activate", "on_deactivate")
-_MARK = "__orbit_actor_type__"
-_INTEGERS = {KeyKind.INT32: Int32Key, KeyKind.INT64: Int64Key}
-
-
-class ActorOptions(TypedDict, total=False):
-    """Settings of one actor type, which override the node's; see ActorConfig."""
-
-    mailbox_size: int
-    idle_timeout: Duration | None
-    invocation_timeout: Duration
 
 
 @dataclass(frozen=True, slots=True)
-class ActorType:
+class ActorType(ActorDefinition):
     """One kind of actor. key: the only kind of key that its actors have; None = any kind.
 
     errors: exceptions that keep their class on the way to the caller. upgrades: migrate older states. state: how its
@@ -61,23 +54,6 @@ class ActorType:
     that are not yet defined, and instances might need objects that do not yet exist.
     """
 
-    name: str
-    cls: type
-    methods: Mapping[str, Method]
-    key: KeyKind | None = None
-    options: ActorOptions = field(default_factory=ActorOptions)
-    activates: bool = False
-    """The class has an `on_activate`."""
-    is_reentrant: bool = False
-    """Calls that a method causes run while it waits for them."""
-    deactivates: bool = False
-    """The class has an `on_deactivate`."""
-    movable: bool | None = None
-    """As passed to `@actor`; see `is_movable`."""
-    errors: Sequence[type[Exception]] = ()
-    upgrades: Sequence[Upgrade] = ()
-    state: StateType | None = None
-    make: Callable[[], Any] = object
     _events: Form | None = None
     _keep_events: int = EVENTS_KEPT
     #: The names of its workflows, and of the calls about their runs.
@@ -92,7 +68,7 @@ class ActorType:
         except TypeError as error:
             hint = f"say what its instances need: register({self.cls.__name__}, name=value)"
             raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
-        self._share_upgrades(is_hosted=True)
+        share_upgrades(self, is_hosted=True)
         methods = {name: method.typed(is_lenient=True) for name, method in self.methods.items()}
         make = partial(self.cls, **given) if given else self.cls
         if has_collections:
@@ -106,69 +82,10 @@ class ActorType:
         calls = frozenset([*added, *(name for name, method in methods.items() if is_workflow(method.function))])
         return replace(self, methods=methods | added, state=state, make=make, _workflow_calls=calls, _given=given)
 
-    def _share_upgrades(self, *, is_hosted: bool = False) -> None:
-        """Let its upgrades apply wherever their classes are saved. Of two versions of a type, the hosted one counts."""
-        with suppress(Exception):  # an annotation may name a class that follows; registering reports what is wrong
-            found = [(self.name, hint_of(self.cls, "state"), self.upgrades)]
-            found += [
-                (f"{self.name}:{one.space}", one._arguments[1], one.upgrades) for one in declare_collections(self.cls)
-            ]
-            for owner, hint, upgrades in found:
-                if is_record(cls := get_origin(hint) or hint) and (is_hosted or owner not in owners_of(cls)):
-                    owners_of(cls)[owner] = tuple(upgrades)
-
     def _state_type(self, given: Mapping[str, Any]) -> StateType | None:
         state = state_type(self.cls, self.upgrades, given)
         has_rows = state is None and (check_collections(self.cls) or _has_workflows(self))
         return empty_state(self.cls, self.upgrades) if has_rows else state
-
-    def method(self, name: str) -> Method:
-        """Return a method by its name. Raises InvocationFailed (UNIMPLEMENTED, not executed) if there is none."""
-        method = self.methods.get(name)
-        if method is None:
-            names = sorted(known for known in self.methods if "$" not in known)
-            close = difflib.get_close_matches(name[:100], names, 1)
-            hint = f"did you mean {close[0]}? " if close else ""
-            there = ", ".join(names) or "none"
-            raise refusal(name, self.name, f"no such method; {hint}methods: {there}", Status.UNIMPLEMENTED)
-        return method
-
-    def canonical(self, reference: AddressableReference, method: str) -> AddressableReference:
-        """Return the reference with a key of this type's kind: callers send plain integers as 64-bit keys.
-
-        Raises InvocationFailed (INVALID_ARGUMENT, not executed) for a key of another kind.
-        """
-        kind = reference.key.kind
-        if self.key is None or kind is self.key:
-            return reference
-        if (integer := _INTEGERS.get(self.key)) is not None and isinstance(value := reference.key.value, int):
-            try:
-                return AddressableReference(reference.addressable_type, integer(value))
-            except ParseError as error:
-                raise refusal(method, self.name, error.message, Status.INVALID_ARGUMENT) from error
-        reason = (
-            f"keys of {self.name} are {self.key.name.lower()}, got {kind.name.lower()} {quote(str(reference.key))!r}"
-        )
-        raise refusal(method, self.name, reason, Status.INVALID_ARGUMENT)
-
-    @property
-    def is_movable(self) -> bool:
-        """Whether rebalancing may deactivate such actors."""
-        if self.movable is not None:
-            return self.movable
-        return self.state is not None and self.options.get("idle_timeout", 0.0) is not None
-
-    def mailbox_size(self, config: ActorConfig) -> int:
-        """Return the number of calls that may wait for one actor."""
-        return self.options.get("mailbox_size", config.mailbox_size)
-
-    def idle_timeout(self, config: ActorConfig) -> float | None:
-        """Return the seconds without calls after which an actor is deactivated; None = never."""
-        return cast("float | None", self.options.get("idle_timeout", config.idle_timeout))  # `actor` has read it
-
-    def invocation_timeout(self, config: ActorConfig) -> float:
-        """Return the seconds that a call may take."""
-        return cast(float, self.options.get("invocation_timeout", config.invocation_timeout))
 
 
 def actor(
@@ -228,8 +145,8 @@ def actor(
                 f"actor {name}: what has a `state` or a collection cannot be reentrant: nobody could undo one method"
             )
         found = replace(found, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant, movable=movable)
-        setattr(cls, _MARK, found)
-        found._share_upgrades()
+        setattr(cls, DEFINITION, found)
+        share_upgrades(found)
         adopt_workflows(cls, _functions(cls))
         return cls
 
@@ -238,8 +155,8 @@ def actor(
 
 def actor_type_of(cls: object) -> ActorType | None:
     """Return the type that `@actor` made of the class; None for anything else, even a subclass of an actor."""
-    mark = vars(cls).get(_MARK) if isinstance(cls, type) else None
-    return mark if isinstance(mark, ActorType) else None
+    definition = definition_of(cls)
+    return definition if isinstance(definition, ActorType) else None
 
 
 def _inspect(name: str, cls: type, key: KeyKind | None, options: ActorOptions) -> ActorType:
@@ -292,15 +209,8 @@ class ActorRegistry:
 
     def __init__(self, on_register: Callable[[type, Mapping[str, Any]], None] | None = None) -> None:
         self._on_register = on_register
-        self._types: dict[str, ActorType] = {}
-        #: By type; None for one without a state.
-        self._indexes: dict[str, Indexes | None] = {}
-        self._schedules: list[Schedule] = []
-        self._queues: dict[str, Queue] = {}
-        #: By type with workflows, the digest of the program that has registered it; see `note_programs`.
-        self._programs: dict[str, str] = {}
-        #: Called after each new type.
-        self._watchers: dict[Callable[[], None], None] = {}
+        self._catalog = Catalog()
+        self._workflows = WorkflowCatalog()
 
     @old_calls.register
     def register(self, cls: type, /, **given: Any) -> ActorType:
@@ -320,27 +230,20 @@ class ActorRegistry:
         actor_type = actor_type_of(cls)
         if actor_type is None:
             raise ConfigurationError(f"{getattr(cls, '__name__', cls)} is not an actor: decorate it with @actor(NAME)")
-        known = self._types.get(actor_type.name)
+        known = self.get(actor_type.name)
         if known is None:
             known = actor_type.registered(given)
             check_marks(cls, [collection.name for collection in declare_collections(cls)])
             indexes = None if known.state is None else Indexes(cls, known.state)
-            schedules = [
-                Schedule.of(method, known.key, *declared)
-                for method in known.methods.values()
-                if (declared := getattr(method.function, SCHEDULE, None))
-            ]
-            queues = dict(self._queues)
-            for queue in filter(None, map(queue_of, known.methods.values())):
-                if (other := queues.setdefault(queue.name, queue)) != queue:
-                    raise ConfigurationError(f"one queue is declared with different limits: {other} and {queue}")
+            schedules, queues = self._workflows.declared_by(known)
             if tell is not None:
                 tell(cls, given)
-            self._types[actor_type.name] = known
-            self._indexes[actor_type.name] = indexes
-            self._schedules += schedules
-            self._queues = queues
-            for watcher in list(self._watchers):
+            self._catalog.system_methods[known.name] = known._workflow_calls
+            self._catalog.types[known.name] = known
+            self._catalog.indexes[known.name] = indexes
+            self._workflows.schedules += schedules
+            self._workflows.queues.update(queues)
+            for watcher in list(self._catalog.watchers):
                 watcher()
         elif known.cls is not cls:
             raise ConfigurationError(
@@ -350,40 +253,27 @@ class ActorRegistry:
 
     def get(self, addressable_type: str) -> ActorType | None:
         """Return the type of this name, or None if it is not hosted here."""
-        return self._types.get(addressable_type)
+        return cast("ActorType | None", self._catalog.types.get(addressable_type))  # only `_add` adds any
 
     def key_kind(self, addressable_type: str) -> KeyKind:
         """Return the kind of key that a bare text stands for: STRING unless the type says otherwise."""
-        actor_type = self._types.get(addressable_type)
+        actor_type = self._catalog.types.get(addressable_type)
         return (actor_type and actor_type.key) or KeyKind.STRING
 
     @property
     def types(self) -> tuple[str, ...]:
         """Names in the order of registration."""
-        return tuple(self._types)
+        return tuple(self._catalog.types)
 
     def __contains__(self, addressable_type: object) -> bool:
-        return addressable_type in self._types
+        return addressable_type in self._catalog.types
 
     def __repr__(self) -> str:
-        return f"<ActorRegistry {', '.join(self._types) or 'empty'}>"
+        return f"<ActorRegistry {', '.join(self._catalog.types) or 'empty'}>"
 
 
 def _home(cls: type) -> str:
     return f"{cls.__module__}.{cls.__qualname__}"
-
-
-def check_names(reference: AddressableReference, method: str) -> None:
-    """Raise InvocationFailed (INVALID_ARGUMENT, not executed) for names that are too long."""
-    key = reference.key.value
-    for what, text, limit in (
-        ("actor types", reference.addressable_type, LONGEST_NAME),
-        ("methods", method, LONGEST_NAME),
-        ("keys", key if isinstance(key, str) else "", LONGEST_KEY),
-    ):
-        if len(text) > limit:
-            reason = f"{what} have at most {limit} characters, got {len(text)}"
-            raise refusal(method, reference.addressable_type, reason, Status.INVALID_ARGUMENT)
 
 
 def _prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:

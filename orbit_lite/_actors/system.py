@@ -1,4 +1,4 @@
-"""ActorSystem: the life cycle of one node's actors. Their calls are in `calls.dispatch`.
+"""ActorSystem: the life cycle of one node's actors. Their calls are in `dispatch`.
 
 An actor ends when it is idle, when it belongs to another node, when an operator asks, or when the node drains.
 """
@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from types import TracebackType
 from typing import Self
@@ -19,32 +20,40 @@ from typing import Self
 from orbit_lite import _compat
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.call import Stage
-from orbit_lite._actors.calls.cell import Cell, Surroundings
-from orbit_lite._actors.calls.dispatch import Dispatcher
+from orbit_lite._actors.calls.cell import Cell, Hooks, Surroundings
 from orbit_lite._actors.calls.home_loop import HomeLoop
 from orbit_lite._actors.calls.in_flight import InFlight
 from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite._actors.calls.places import Places
 from orbit_lite._actors.calls.population import HOOKS_AT_ONCE, Population
-from orbit_lite._actors.ports import OtherCoordinators, OtherNodes
+from orbit_lite._actors.dispatch import Dispatcher
+from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.queries.answering import Queries
-from orbit_lite._actors.queues.actor import QueueActor, host_queues
+from orbit_lite._actors.queues.actor import QueueActor
 from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
-from orbit_lite._actors.reference import ActorRef
-from orbit_lite._actors.registry import ActorRegistry
+from orbit_lite._actors.reference import ActorRef, context_for
+from orbit_lite._actors.registry import ActorRegistry, actor
+from orbit_lite._actors.runs.query import FindRuns
+from orbit_lite._actors.runs.reading import find_runs
 from orbit_lite._actors.subscriptions.subscribers import Subscribers
 from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
+from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.workflows.control.delays import is_delayed
 from orbit_lite._actors.workflows.control.hosting import Workflows, note_programs
+from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
+from orbit_lite._actors.workflows.guards import GUARDS
+from orbit_lite._actors.workflows.lending import SYSTEM_METHODS
+from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow
+from orbit_lite._actors.workflows.stops import waits_for
 from orbit_lite._compat import old_calls
 from orbit_lite.background import Tasks, create_task
 from orbit_lite.backoff import FAILOVER, Backoff
 from orbit_lite.errors import LeaseExpired
-from orbit_lite.model import AddressableReference, Homes, Key, NodeId, Records
+from orbit_lite.model import AddressableReference, Homes, Key, KeyKind, NodeId, Records
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model._updates import Topic
 from orbit_lite.model.shards import split_shard
@@ -116,42 +125,79 @@ class ActorSystem(Dispatcher):
         idempotent: Container[str] = (),
     ) -> None:
         config = config or ActorConfig()
+        self.registry = registry
+        catalog = registry._catalog
         cells: dict[AddressableReference, Cell] = {}
-        tasks, in_flight, transactions = Tasks(), InFlight(config.call_memory_bytes), None
+        tasks = Tasks()
+        in_flight = InFlight(config.call_memory_bytes)
+        queries = Queries(records, catalog.indexes, {FindRuns: find_runs})
+        transactions = None
         if records is not None:
             transactions = Transactions(
-                node_id, records, coordinators, owner=self, call=self._call_in_transaction, spawn=tasks.spawn
+                node_id,
+                records,
+                coordinators,
+                owner=self,
+                call=self._call_in_transaction,
+                spawn=tasks.spawn,
+                after_commit=partial(waits_for, self),
             )
-        wound = lambda attempt: self.transactions.ask(attempt, wound=True)  # noqa: E731
-        batcher = Batcher(self.invoke, lambda name: registry._queues.get(name))  # noqa: PLW0108  # it is replaced
-        flows = self._workflows = Workflows(self, batcher)
-        asks = flows.lend, lambda *question: is_delayed(around, *question)
-        self.deadlocks = DeadlockDetector(node_id, cells, in_flight, coordinators, wound, tasks.spawn, *asks)
-        host_queues(registry)
-        note_programs(registry)
-        around: Surroundings = Surroundings(
+        # The lambdas below name parts that do not exist yet.
+        deadlocks: RunDeadlockDetector = RunDeadlockDetector(
             node_id,
-            self,
-            registry,
-            config,
+            cells,
             in_flight,
-            Places(config.max_addressables, self._workflows.is_working),
-            tasks.spawn,
-            lambda cell: self._population.forget(cell),  # noqa: PLW0108  # it does not exist yet
-            Ownership(node_id, directory),
-            None if transactions is None else transactions.locks,
-            self.deadlocks,
-            records,
-            Queries(records, registry._indexes),
-            self._workflows.serve,
-            {QUEUE_TYPE: lambda: QueueActor(batcher)},
+            coordinators,
+            wound=lambda attempt: self.transactions.ask(attempt, wound=True),
+            spawn=tasks.spawn,
+            lend=lambda *loan: self._workflows.lend(*loan),  # noqa: PLW0108
+            is_delayed=lambda *query: is_delayed(self._shared, deadlocks, *query),
         )
-        self._population: Population = Population(around, cells, tasks)
-        self._threads = Threads(config.blocking_threads)  # `blocking` finds them through the owner of its call
+        self.deadlocks: DeadlockDetector = deadlocks
+        batcher = Batcher(self.invoke, registry._workflows.queues.get)
+        self._workflows: Workflows = Workflows(self, cells, registry._workflows, deadlocks, batcher)
+        _host_queues(registry)
+        note_programs(catalog, registry._workflows)
+        hooks = Hooks(
+            makers={QUEUE_TYPE: partial(QueueActor, batcher)},
+            make_context=context_for,
+            serve_system_method=self._workflows.serve,
+            system_methods=SYSTEM_METHODS,
+            guards=GUARDS,
+            index_keys=queries.keys_of,
+            on_wait=deadlocks.watch,
+            on_lock=None if transactions is None else transactions.locks.add,
+            is_locked=None if transactions is None else transactions.locks.has,
+            on_gone=lambda cell: self._population.forget(cell),  # noqa: PLW0108
+        )
+        shared = Surroundings(
+            node_id=node_id,
+            caller=self,
+            catalog=catalog,
+            config=config,
+            cells=cells,
+            in_flight=in_flight,
+            places=Places(config.max_addressables, self._workflows.is_working),
+            ownership=Ownership(node_id, directory),
+            records=records,
+            threads=Threads(config.blocking_threads),
+            spawn=tasks.spawn,
+            hooks=hooks,
+        )
+        self._population: Population = Population(shared, tasks)
         self._sweeper: asyncio.Task[None] | None = None
         self._streams_cut = 0
-        super().__init__(self._population, transactions, invoker, backoff, idempotent)
-        self._subscribers = Subscribers(self)
+        super().__init__(
+            self._population, transactions, deadlocks, queries, invoker, backoff=backoff, idempotent=idempotent
+        )
+        self._subscribers = Subscribers(
+            shared,
+            self._locator,
+            invoker,
+            new_call=self._call,
+            time_limit=self._time_limit,
+            home_loop=lambda: self._home,
+        )
 
     def ref(self, addressable_type: str, key: Key | str | int | None = None) -> ActorRef:
         """Return a reference to any actor of the cluster; see `Key.of` for plain keys."""
@@ -163,11 +209,11 @@ class ActorSystem(Dispatcher):
 
     async def start(self) -> None:
         """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
-        self._home = HomeLoop()
+        self._home = HomeLoop(partial(refuse_in_workflow, "call actors"))
         if self._sweeper is None and not self._is_draining:
             self._sweeper = create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
             self._queries.start()
-            self.registry._watchers[self._queries.note_new_type] = None
+            self.registry._catalog.watchers[self._queries.note_new_type] = None
 
     async def _sweep(self) -> None:
         while True:
@@ -190,7 +236,7 @@ class ActorSystem(Dispatcher):
         return await self._population.retire(cell for cell in list(self._cells.values()) if self._is_due(cell, moment))
 
     def _is_due(self, cell: Cell, now: float) -> bool:
-        is_used = cell.life.has_subscribers or self._workflows.is_working(cell) or self._workflows.is_awaited(cell)
+        is_used = cell.lifecycle.is_observed or self._workflows.is_working(cell) or self._workflows.is_awaited(cell)
         limit = None if is_used else cell.actor_type.idle_timeout(self.config)
         return cell.mailbox.is_idle and ((limit is not None and now - cell.last_used >= limit) or _is_elsewhere(cell))
 
@@ -210,7 +256,7 @@ class ActorSystem(Dispatcher):
                 if self._workflows.is_working(cell):  # its step would run again
                     continue
                 moves[cell] = self._population.moving.setdefault(cell, cell.loop.create_future())
-                cell.life.move()
+                cell.lifecycle.move()
         try:
             if moves:
                 await asyncio.wait(moves.values(), timeout=_MOVE_PATIENCE)
@@ -227,7 +273,7 @@ class ActorSystem(Dispatcher):
         while batch := list(islice(cells, HOOKS_AT_ONCE)):
             for cell in batch:
                 if not (cell.mailbox.is_idle and cell.may_run()):  # without a lease, `on_deactivate` must wait
-                    cell.life.reactivate()
+                    cell.lifecycle.reactivate()
             await self._population.retire(cell for cell in batch if cell.may_run())
 
     async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
@@ -235,7 +281,7 @@ class ActorSystem(Dispatcher):
         cells = [cell for reference in references if (cell := self._cells.get(reference)) is not None]
         active = [(cell, cell.durable) for cell in cells if cell.durable is not None]
         for cell in cells:
-            cell.life.step_aside()
+            cell.lifecycle.step_aside()
         now = asyncio.get_running_loop().time
         began = now()
         while active := [(cell, durable) for cell, durable in active if cell.durable is durable]:
@@ -248,12 +294,12 @@ class ActorSystem(Dispatcher):
         """End activations at once that an operator's claims have outdated; see `Lifecycle.supersede`."""
         for reference, epoch in claims:
             if (cell := self._cells.get(reference)) is not None:
-                cell.life.supersede(epoch)
+                cell.lifecycle.supersede(epoch)
             self._ownership.drop_claim(reference)
 
     async def make_room(self) -> int:
         """Deactivate the least recently used idle actors, to make room for others: 1% of the limit."""
-        places = self._population.around.places
+        places = self._shared.places
         resting = (cell for cell in places.idle if not self._workflows.is_working(cell))
         count = max(1, places.limit // 100)
         return await self._population.retire([*islice(resting, count)] or [*islice(places.idle, count)])
@@ -283,11 +329,11 @@ class ActorSystem(Dispatcher):
                 call.cut(f"node {self.node_id} may not run the actor any more", LeaseExpired)
         if not limit:
             for cell in lost.values():
-                cell.life.drop()
-        leaving = [create_task(cell.life.leave()) for cell in lost.values()]
+                cell.lifecycle.drop()
+        leaving = [create_task(cell.lifecycle.leave()) for cell in lost.values()]
         _, late = await asyncio.wait(leaving, timeout=max(limit, _CUT_GRACE))
         for cell in lost.values():
-            cell.life.drop()  # no effect on those that have ended
+            cell.lifecycle.drop()  # no effect on those that have ended
         for task in late:
             task.cancel()
         await asyncio.gather(*leaving, return_exceptions=True)
@@ -308,7 +354,7 @@ class ActorSystem(Dispatcher):
         if sweeper is not None:
             sweeper.cancel()
             await asyncio.wait([sweeper])
-        self.registry._watchers.pop(self._queries.note_new_type, None)
+        self.registry._catalog.watchers.pop(self._queries.note_new_type, None)
         await self._queries.close()
         before = self._in_flight.ended
         await self._quiet(timeout)
@@ -317,9 +363,9 @@ class ActorSystem(Dispatcher):
         if cut:
             _log.warning("%d actor calls cut off after a drain of %g s", cut, timeout)
             await self._in_flight.quiet(self.config.deactivation_timeout)
-        await self._threads.quiet(patience - self._loop.time())
+        await self._shared.threads.quiet(patience - self._loop.time())
         deactivated = await self._population.retire_all()
-        self._threads.close()
+        self._shared.threads.close()
         for stuck in self._in_flight:
             _log.error("%s was cut off and does not end", stuck)
         self._in_flight.close()
@@ -333,7 +379,7 @@ class ActorSystem(Dispatcher):
     async def _quiet(self, timeout: float) -> None:
         """Wait at most `timeout` seconds for the calls here. Streams need not ever end, so they get only a moment."""
         self._workflows.drain()
-        self._threads.dismiss_steps()
+        self._shared.threads.dismiss_steps()
         await self._workflows.batcher.close()
         await self._in_flight.quiet(min(timeout, STREAM_GRACE))
         if timeout <= STREAM_GRACE:
@@ -392,7 +438,7 @@ class ActorSystem(Dispatcher):
         yield Sample("orbit_actor_mailbox_depth", stages[Stage.WAITING])
         yield Sample("orbit_actor_calls_unsaved", stages[Stage.SAVING] + stages[Stage.HELD])
         yield Sample("orbit_actor_subscribers", self._subscribers.attached)
-        yield from self._threads.samples()
+        yield from self._shared.threads.samples()
         if not split_shard(self.node_id)[1]:  # the samples of a node's shards are added up
             yield from self._queries.samples()
         if self._transactions is not None:
@@ -414,6 +460,26 @@ class ActorSystem(Dispatcher):
         )
 
     circles = _compat.Moved("deadlocks")
+
+
+actor(QUEUE_TYPE, key=KeyKind.STRING)(QueueActor)
+
+
+def _host_queues(registry: ActorRegistry) -> None:
+    """Let a registry have the type of the queues, from its first queue on.
+
+    A registry may serve several actor systems. So it keeps no batcher: each system makes the instances with its own.
+    """
+    watchers = registry._catalog.watchers
+    queues = registry._workflows.queues
+
+    def add() -> None:
+        if queues:
+            watchers.pop(add, None)
+            registry._register_here(QueueActor, {"batcher": None})
+
+    watchers[add] = None
+    add()
 
 
 def _is_elsewhere(cell: Cell) -> bool:

@@ -2,10 +2,10 @@
 
 #: Modules that have moved together and kept their names, by their old and their new package.
 _TOGETHER = {
-    ("actors", "_actors"): "actor_config ports proxy raised reference registry state transactions",
-    ("actors", "_actors.calls"): "at_once cell failures in_flight mailbox places population routing",
+    ("actors", "_actors"): "actor_config mailbox ports proxy raised reference registry state transactions",
+    ("actors", "_actors.calls"): "at_once cell failures in_flight places population routing",
     ("actors", "_values"): "arguments forms messages methods plain texts",
-    ("actors.transactions", "_actors.transactions"): "coordinator driver locks running",
+    ("actors.transactions", "_actors.transactions"): "coordinator driver locks ports running",
     ("cli", "cli._cluster"): "certificates events raft rebalance top",
     ("cli", "cli._data"): "actors invoke transactions",
     ("cli", "cli._develop"): "about call explain generate sim",
@@ -56,7 +56,6 @@ RELOCATED = {
     "actors.seeking": "_actors.calls.locator",
     "actors.tenancy": "_actors.calls.ownership",
     "actors.transactions.circles": "_actors.transactions.deadlocks",
-    "actors.transactions.ports": "_actors.ports",
     "actors.values": "_actors.calls.handoff",
     "actors.views": "_actors.system",
     "admin": "_admin",
@@ -135,7 +134,7 @@ RELOCATED = {
     "raft.identity": "raft.trust",
     "raft.membership": "raft.core.configurations",
     "records.administration": "_admin.data.records",
-    "records.deliveries": "_actors.scheduled.deliveries",
+    "records.deliveries": "_actors.workflows.deliveries",
     "records.holds": "_two_phase.holds",
     "records.lone": "_store.machine",
     "records.state": "_store.rules",
@@ -187,8 +186,9 @@ MOVED_NAMES = {
     "actors.mailbox": {"orbit_lite._actors.call": "Call=ActorCall"},
     "actors.plain": {"orbit_lite._values.base": "placed", "orbit_lite._values.changes.unknown": "UNKNOWN"},
     "actors.ports": {"orbit_lite._compat.actors": "Hosts", "orbit_lite.model": "Homes"},
+    "actors.proxy": {"orbit_lite._actors.workflows.targets": "target_of"},
     "actors.routing": {
-        "orbit_lite._actors.registry": "check_names",
+        "orbit_lite._actors.definition": "check_names",
         "orbit_lite.model._limits": "MAX_KEY=LONGEST_KEY MAX_NAME=LONGEST_NAME",
     },
     "actors.state": {"orbit_lite._values.changes.unknown": "inherit"},
@@ -197,7 +197,7 @@ MOVED_NAMES = {
     "actors.transactions.driver": {"orbit_lite._actors.transactions.driver": "RemoteRun"},
     "actors.transactions.ports": {
         "orbit_lite._actors.calls.cell": "Lockable=Cell",
-        "orbit_lite._actors.transactions.enlistment": "Enlisted=Enlistment",
+        "orbit_lite._actors.transactions.enlistment": "Enlisted=OwnActor",
     },
     "actors.transactions.running": {"orbit_lite._actors.turns.scope": "Joined current_run=current_scope refuse_stream"},
     "cli.cluster": {"orbit_lite.cli._data.actors": "actors"},

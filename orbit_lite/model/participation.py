@@ -11,9 +11,9 @@ from orbit_lite.model.records import Change
 __all__ = ["Held", "Resolution", "Tentative", "Trail", "TransactionContext", "TransactionView", "Wait"]
 
 
-#: Begins the id of the transaction in which a workflow's step calls an actor. That method must run once, so the
-#: transaction does not yield to older ones, but only in a cycle of its own kind.
-STEP_CALL = "~step "
+#: Begins the id of a transaction whose methods must run once, such as that in which a workflow's step calls an actor.
+#: It does not yield to older transactions, but only in a cycle of its own kind.
+PROTECTED = "~step "
 
 
 @dataclass(slots=True)  # see `InvocationRequest`

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.scheduled.clock import Clock
-from orbit_lite._actors.scheduled.declared import schedule_tags
+from orbit_lite._actors.workflows.catalog import schedule_tags
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
 from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
@@ -99,7 +99,7 @@ class LocalNode:
             tags[STEPS_TAG] = str(steps)
         if self._url.startswith("https:") and allowed_version("ids", 2, self.config.compatible_with) > 1:
             tags[IDS_TAG] = "2"
-        tags |= schedule_tags(self.registry._schedules)
+        tags |= schedule_tags(self.registry._workflows.schedules)
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 

@@ -11,8 +11,8 @@ from dataclasses import replace
 from importlib.util import find_spec
 from typing import Generic, TypeVar
 
-from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.workflows.control.scheduler import Scheduler
+from orbit_lite._actors.workflows.deliveries import Deliveries
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
 from orbit_lite._store.machine import ACTORS
@@ -97,10 +97,11 @@ class Wiring(Generic[_Hosting]):
     def _schedule(self, node: LocalNode) -> Part:
         scheduler = Scheduler(
             str(node.node_id),
-            node.registry,
+            node.registry._catalog,
+            node.registry._workflows,
             node.actors.invoke,
             self.records,
-            self._deliveries,
+            marks=self._deliveries,
             check_clock=node._check_clock,
             members=self.homes.members,
             is_held=lambda: self.raft is not None and self.raft.holds_calls,

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from orbit_lite._actors.calls.probation import Probation
-from orbit_lite._actors.ports import OtherCoordinators
 from orbit_lite._actors.tracing import traced
+from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._admin.status.diagnosis import judge_attempt
 from orbit_lite.actors import ActorRegistry, ActorSystem
@@ -154,7 +154,7 @@ class GrpcHosting(Hosting):
         options.update(peers=peers, coordinators=TransactionPeers(peers, pool), ask_verdict=self._ask_verdict)
         super().__init__(shard, config, directory=routes, members=directory.members, pool=pool, count=count, **options)
         self._config = config
-        self.actors._is_cut_off = is_cut_off
+        self.actors._ownership.is_cut_off = is_cut_off
         if protection.guard is not None:
             self.actors._workflows.launchers = KnownLaunchers(config.cluster_id, self.actors.transactions.records)
         self._pool = pool

@@ -467,7 +467,7 @@ class OrbitNode(LocalNode, ActorAccess):
     async def _drain(self, limit: float, *, close_calls: bool) -> DrainReport:
         _log.info("node %s drains, %g s at most", self.node_id, limit, extra={"node": str(self.node_id)})
         self.state = NodeState.DRAINING
-        self.actors._threads.pause_steps()
+        self.actors._shared.threads.pause_steps()
         report = await self._parts.drain(limit, without=() if close_calls else ("server",))
         finished, cancelled = report.finished_calls, report.cancelled_calls
         _log.info("node %s drained: %d calls finished, %d cancelled", self.node_id, finished, cancelled)
@@ -498,7 +498,7 @@ class OrbitNode(LocalNode, ActorAccess):
     async def _close(self) -> None:
         was_active = self.state in (NodeState.ACTIVE, NodeState.DRAINING)
         self.state = NodeState.STOPPED
-        self.actors._threads.pause_steps()
+        self.actors._shared.threads.pause_steps()
         if self._draining is not None:
             self._draining.cancel()
             await asyncio.gather(self._draining, return_exceptions=True)

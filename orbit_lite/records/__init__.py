@@ -1,7 +1,7 @@
 """The public names for the records of durable actors. Their code is in `_store` and its users."""
 
 from orbit_lite import _lazy
-from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite._actors.workflows.deliveries import Deliveries
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.machine import ACTORS, LoneLog, RecordsMachine

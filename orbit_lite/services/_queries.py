@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from time import monotonic
-from typing import Any
+from typing import Any, cast
 
 from orbit_lite._actors.queries.query import (
     Asked,
     Condition,
     Finder,
-    FindRuns,
     Found,
     IndexStatus,
     ListIndexes,
     Match,
     Search,
 )
+from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters._derived import Converter, Field
 from orbit_lite.converters._forms import Form
@@ -124,7 +124,7 @@ async def ask_node(channel: Any, question: Asked, timeout: float, **options: Any
                 asked.actor = AddressableReferenceConverter.to_proto(question.actor)
             found = await stub.find_runs(asked, timeout=timeout, **options)
             return [(AddressableReferenceConverter.from_proto(run.actor), run) for run in found.runs], found.cursor
-        request = lite.ListIndexesRequest(name, question.with_duplicates)
+        request = lite.ListIndexesRequest(name, cast(ListIndexes, question).with_duplicates)
         listed = await stub.list_indexes(request, timeout=timeout, **options)
     except OrbitError as error:
         if error.code is Status.UNIMPLEMENTED:

@@ -100,7 +100,7 @@ class MemoryCluster(ActorAccess):
         self._world.clean_up()
         for member in self._cluster.members:
             if hasattr(member, "system"):  # it has started
-                member.system._threads.close()
+                member.system._shared.threads.close()
 
     def _watch(self, task: asyncio.Task[_Result]) -> _Result:
         while not task.done():

@@ -44,7 +44,7 @@ async def node():
         node.register(Video, gate=node.gate)
         yield node
         node.gate.set()
-        await asyncio.gather(*(job.done for job in node.system._threads._started))
+        await asyncio.gather(*(job.done for job in node.system._shared.threads._started))
 
 
 async def launch(node, keys, *args):
@@ -65,7 +65,7 @@ async def test_steps_wait_for_their_own_threads_without_timing_out(node, monkeyp
     quick = await launch(node, ["quick"], how, False, 20)
     await skip(monkeypatch, 100)
     await node.actor(Video, "caller").convert(False)
-    assert len(node.system._threads.calls) == PLACES
+    assert len(node.system._shared.threads.calls) == PLACES
     node.gate.set()
     assert [await run.result() for run in slow + quick] == [None] * (PLACES + 1)
 

@@ -86,7 +86,7 @@ def node_with(mailer, **settings):
 async def until_threads(node, *, working=None, waiting):
     async with asyncio.timeout(20):
         while True:
-            now_working, now_waiting = (sample.value for sample in node.actors._threads.samples())
+            now_working, now_waiting = (sample.value for sample in node.actors._shared.threads.samples())
             if now_waiting == waiting and working in (None, now_working):
                 return
             await asyncio.sleep(0.005)

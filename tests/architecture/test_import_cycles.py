@@ -30,14 +30,8 @@ Graph = dict[str, set[str]]
 #: Classes that refer to each other: the first module names a class of the second, under `if TYPE_CHECKING:` only.
 BACK_REFERENCES = {
     ("_actors.calls.lifecycle", "_actors.calls.cell"),
-    ("_actors.transactions.deadlocks", "_actors.calls.cell"),
     ("_actors.transactions.driver", "_actors.transactions.enlistment"),
-    ("_actors.transactions.locks", "_actors.calls.cell"),
-    ("_actors.turns.turn", "_actors.calls.cell"),
-    ("_actors.turns.working_rows", "_actors.calls.cell"),
-    ("_actors.turns.working_state", "_actors.calls.cell"),
-    ("_actors.turns.working_state", "_actors.turns.state_attribute"),
-    ("_actors.turns.writers", "_actors.transactions.enlistment"),
+    ("_actors.turns.writers", "_actors.turns.enlistment"),
     ("_actors.workflows.execution.queueing", "_actors.workflows.service"),
     ("_actors.workflows.execution.attempts", "_actors.workflows.execution.execution"),
     ("_actors.workflows.execution.children", "_actors.workflows.service"),
@@ -166,7 +160,6 @@ def test_no_module_is_imported_by_what_it_imports(nodes_of) -> None:
         raise AssertionError(f"these import each other: {' → '.join(error.args[1])}") from None
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the folders of _actors are no floors yet")
 def test_no_folders_of_actors_import_each_other(nodes_of) -> None:
     files = files_in(ROOT)
     culprits = imports_in_folder_circles(graph_of(files, nodes_of), files)

@@ -1,1 +1,1 @@
-"""How accepted work waits for busy actors: steps of workflows, and scheduled calls."""
+"""How accepted work waits for busy actors. Such work is saved already, as a scheduled call is, and must get done."""

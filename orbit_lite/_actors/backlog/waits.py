@@ -1,4 +1,4 @@
-"""Gives a step or a scheduled call back the time that its calls wait for actors or threads, on any node.
+"""Gives accepted work back the time that its calls wait for actors or threads, on any node.
 
 Only the actor's node knows whether a call waits or runs. So calls that last are looked at now and then, and quick ones
 cost no message. A deadline that is sent cannot move, so such a call travels with `SPARE` seconds more. Its sender keeps
@@ -9,50 +9,33 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from concurrent.futures import Future
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from contextvars import Context, ContextVar
 from typing import Any, NamedTuple
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.idempotency import step_of
+from orbit_lite._actors.idempotency import origin_of
 from orbit_lite.errors import Executed, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText
 from orbit_lite.model.records import is_scheduled
 
-#: Those of the step or scheduled call to which the running code belongs.
+#: Those of the accepted work to which the running code belongs.
 current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default=None)
 
 #: Looks within a time limit, and the most seconds between two.
 _LOOKS, _LONGEST_PAUSE = 10, 5.0
 #: The longest wait on another node, in seconds.
 SPARE = 86_400.0
-#: Seconds after which a wait is taken for a deadlock, if it holds actors and no search can tell: for room, or a run.
+#: Seconds after which a wait is taken for a deadlock, if it holds actors and no search can tell.
 PRESUMED_DEADLOCK = 3_600.0
 
 
 def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
     """Return whether another node has added `SPARE` to a call's limit. An inherited deadline may have cut some off."""
     return timeout > SPARE / 2 and bool(
-        request.transaction or step_of(request.call_id) or is_scheduled(request.call_id)
+        request.transaction or origin_of(request.call_id) or is_scheduled(request.call_id)
     )
-
-
-@contextmanager
-def lending(awaited: tuple[AddressableReference, str] | ActorCall) -> Iterator[None]:
-    """In a step, share its run's slots with a run, or with those that a call awaits on other nodes."""
-    offers = waits.lend(awaited) if (waits := current_waits.get()) and waits.lend else None
-    try:
-        yield
-    finally:
-        if offers is not None:
-            offers.cancel()
-
-
-def awaits_run(call: ActorCall) -> bool:
-    """Return whether a call only waits for the end of a run."""
-    return call.method.endswith("$wait")
 
 
 class Detector(NamedTuple):
@@ -66,10 +49,9 @@ class Detector(NamedTuple):
 class Waits:
     """The calls of one attempt. limit, seconds: its own time limit, if any. `close` must follow."""
 
-    __slots__ = ("_given", "_pause", "_timer", "calls", "is_closed", "lend", "limits")
+    __slots__ = ("_given", "_pause", "_timer", "calls", "is_closed", "limits")
 
     def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
-        self.lend: Callable[..., Future[None]] | None = None  # `Queueing.keep_lending` for the step's run
         self.limits = [] if limit is None else [limit]  # and those of its running transactions
         self._pause = _LONGEST_PAUSE if seconds is None else min(seconds / _LOOKS, _LONGEST_PAUSE)
         self.calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
@@ -91,9 +73,8 @@ class Waits:
         if call in self.calls:
             self.calls[call], timeout = limit, timeout + SPARE
         try:
-            with lending(call) if self.lend and not (call.transaction or awaits_run(call)) else nullcontext():
-                async with limit:
-                    return await send(timeout=timeout)
+            async with limit:
+                return await send(timeout=timeout)
         except builtins.TimeoutError:
             if not limit.expired():
                 raise
@@ -141,7 +122,8 @@ class Waits:
 
     def close(self) -> None:
         """Note the end of the attempt. Tasks that it has left behind get no more time."""
-        self.is_closed, self.limits, self.lend = True, [], None
+        self.is_closed = True
+        self.limits = []
         self.calls.clear()
         if self._timer is not None:
             self._timer.cancel()

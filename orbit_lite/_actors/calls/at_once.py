@@ -16,7 +16,7 @@ from typing import Any
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind, lease_over, method_failed
-from orbit_lite._actors.calls.mailbox import IDLE
+from orbit_lite._actors.mailbox import IDLE
 from orbit_lite._runtime.nesting import may_nest
 from orbit_lite._values.arguments import render_json
 from orbit_lite.errors import Executed, InternalError
@@ -74,7 +74,7 @@ class AtOnce:
             return None
         call, stats = self._call, self._stats.method(method.label)
         mailbox.admit(call)
-        cell.around.places.idle.pop(cell, None)
+        cell.shared.places.idle.pop(cell, None)
         results: list[object] = []
         token = _set_call(call)
         try:
@@ -87,7 +87,7 @@ class AtOnce:
             if not results:
                 raise InternalError(f"{method.label} waits, although its code has no `await`")
             if cell.epoch and not cell.may_run():
-                raise lease_over(cell.around.node_id, cell.reference, name, Executed.MAYBE)
+                raise lease_over(cell.shared.node_id, cell.reference, name, Executed.MAYBE)
             value = method.write_result(results[0], render_json)
         except BaseException as error:
             stats.failed(failure_kind(error), monotonic() - began)

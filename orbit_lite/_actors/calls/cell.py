@@ -10,21 +10,22 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.call import ActorCall, Stage
-from orbit_lite._actors.calls.in_flight import InFlight
+from orbit_lite._actors.calls.in_flight import CALL_SIZE, InFlight
 from orbit_lite._actors.calls.lifecycle import Lifecycle
-from orbit_lite._actors.calls.mailbox import BUSY, Mailbox, MailboxState
 from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite._actors.calls.places import Places
+from orbit_lite._actors.definition import ActorDefinition, Catalog
+from orbit_lite._actors.indexes.filler import ActorKeys
+from orbit_lite._actors.mailbox import BUSY, Mailbox, MailboxState
 from orbit_lite._actors.ports import ActorCaller
-from orbit_lite._actors.queries.answering import Queries
-from orbit_lite._actors.registry import ActorRegistry, ActorType
-from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
-from orbit_lite._actors.transactions.locks import Locks
+from orbit_lite._actors.system_methods import SystemMethods
+from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.turns.turn import DurableTurn
+from orbit_lite._actors.turns.writers import Guards
 from orbit_lite.errors import (
     CommitRefused,
     quote,
@@ -35,38 +36,64 @@ from orbit_lite.telemetry.tracing import step
 __all__ = ["Cell", "Surroundings"]
 
 
-@dataclass(frozen=True, slots=True)
-class Surroundings:
-    """What the cells of a node share.
+class Hooks(NamedTuple):
+    """How the higher floors take part in the life of cells, which know nothing of them. `ActorSystem` wires them."""
 
-    spawn: runs a coroutine as a task, and logs its failure. on_gone: is called once for each cell, when it has closed:
-    forget the cell, and let no call enter it. ownership: says which actors may run here. locks: knows which of them
-    transactions hold. deadlocks: checks waiting calls for deadlocks. records: None if no actor here has a
-    `state`.
-    """
+    #: By type, replaces its `make` for actors that need parts of this system: a registry may serve several.
+    makers: Mapping[str, Callable[[], object]]
+    #: Returns the `context` of a cell's new instance.
+    make_context: Callable[[Cell], object]
+    #: Serves a call of one of `Cell.system_methods`, in place of `serving.run_saved`.
+    serve_system_method: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
+    #: The kinds of system methods.
+    system_methods: SystemMethods
+    #: Forbid uses of the state.
+    guards: Guards
+    #: Takes a type's name and a claimed state. Returns its keys in the type's indexes; None if that has none.
+    index_keys: Callable[[str, bytes | None], ActorKeys | None]
+    #: Is called when a call begins to wait for its turn.
+    on_wait: Callable[[Cell, ActorCall], None]
+    #: Is called when a transaction's call begins to run. None, as the next one, if the node has no transactions.
+    on_lock: Callable[[Cell, TransactionContext], None] | None
+    #: Returns whether `on_lock` was called for a transaction that has not ended.
+    is_locked: Callable[[Cell, TransactionContext], bool] | None
+    #: Is called once for each cell, when it has closed. It must forget the cell, so that no call enters it.
+    on_gone: Callable[[Cell], None]
+
+
+@dataclass(eq=False, repr=False, slots=True)
+class Surroundings:
+    """What the cells of one actor system share. The floors above `calls` get this instead of the system itself."""
 
     node_id: NodeId
+    #: The actor system: it makes calls and runs transactions, and is the `owner` of the calls that it serves.
     caller: ActorCaller
-    registry: ActorRegistry
+    catalog: Catalog
     config: ActorConfig
+    #: The active actors. Only `Population` changes it.
+    cells: dict[AddressableReference, Cell]
     in_flight: InFlight
     places: Places[Cell]
-    spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
-    on_gone: Callable[[Cell], None]
+    #: Says which actors may run here.
     ownership: Ownership
-    locks: Locks | None
-    deadlocks: DeadlockDetector
+    #: None if no actor here can have a `state`.
     records: Records | None
-    queries: Queries
-    serve_workflow: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
-    #: By type, replaces `ActorType.make` for actors that need parts of this system: a registry may serve several.
-    makers: Mapping[str, Callable[[], Any]]
+    #: For code that blocks. A simulator replaces them.
+    threads: Threads
+    #: Runs a coroutine as a task, and logs its failure.
+    spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
+    hooks: Hooks
+
+    @property
+    def max_accepted(self) -> int:
+        """How much accepted work of one kind may be under way at once. That leaves room for the calls that it makes."""
+        return max(1, min(self.places.limit // 4, self.config.call_memory_bytes // (8 * CALL_SIZE)))
 
 
 class Cell:
     """One actor, which its first call activates.
 
-    reference: as `ActorType.canonical` returns it. epoch: the actor's epoch here; see `Homes.epoch_of`.
+    reference: as `ActorDefinition.canonical` returns it. epoch: the actor's epoch here; see `Homes.epoch_of`.
     durable: set while an actor with a `state` has an instance.
     """
 
@@ -76,49 +103,56 @@ class Cell:
         "_late_change",
         "_permit",
         "actor_type",
-        "around",
         "born",
         "calls",
         "durable",
         "epoch",
         "instance",
         "last_used",
-        "life",
+        "lifecycle",
         "loop",
         "mailbox",
         "reference",
+        "shared",
+        "system_calls",
+        "system_methods",
         "time_limit",
-        "workflow_calls",
     )
 
     def __init__(
         self,
-        actor_type: ActorType,
+        actor_type: ActorDefinition,
         reference: AddressableReference,
-        around: Surroundings,
+        shared: Surroundings,
         *,
         epoch: int,
         permit: int | None = None,
     ) -> None:
         self.actor_type = actor_type
         self.reference = reference
-        self.mailbox = Mailbox(actor_type.mailbox_size(around.config), around.config.mailbox_bytes)
-        self.time_limit = actor_type.invocation_timeout(around.config)
-        self.calls = self.workflow_calls = 0
+        self.mailbox = Mailbox(
+            actor_type.mailbox_size(shared.config), shared.config.mailbox_bytes, shared.hooks.system_methods
+        )
+        self.time_limit = actor_type.invocation_timeout(shared.config)
+        #: The methods of its type that a feature serves.
+        self.system_methods = shared.catalog.system_methods[actor_type.name]
+        self.calls = 0
+        #: How many of its `calls` did only a feature's own work. The feature counts them.
+        self.system_calls = 0
         self.loop = asyncio.get_running_loop()  # cached: each call needs it, and a lookup costs a system call
         self.born = self.last_used = self.loop.time()
         self.epoch = epoch
-        self.around = around
+        self.shared = shared
         self._permit = permit  # the last one under which the epoch was checked
         self.instance: Any = None
         self.durable: DurableTurn | None = None
         self._is_unlocking = False
         self._late_change: Change | None = None  # what the holder has committed while a thread of it still ran
-        self.life: Lifecycle = Lifecycle(self)
+        self.lifecycle: Lifecycle = Lifecycle(self)
 
     def may_run(self) -> bool:
         """Return whether this node may run the actor now, under its epoch."""
-        ownership = self.around.ownership
+        ownership = self.shared.ownership
         permit = ownership.permit()
         if permit is None:
             return False
@@ -132,9 +166,9 @@ class Cell:
         """Wait until a call in the mailbox has its turn; `end_turn` must follow. Raises why it gets none."""
         turn = call.turn = self.loop.create_future()
         call.stage = Stage.WAITING
-        self.around.deadlocks.watch(self, call)
+        self.shared.hooks.on_wait(self, call)
         if self.mailbox.state is MailboxState.NEW:
-            self.life.open(call)
+            self.lifecycle.open(call)
         elif self.actor_type.is_reentrant and call.circle() is not None:
             self.let_in(call)
         try:
@@ -181,10 +215,10 @@ class Cell:
             if turns.commits.undecided is not None:  # its caller has left
                 turns.commits.undecided.add_done_callback(lambda _: self.end_turn(call), context=Context())
                 return
-            turns.strays.watch()
-            has_ended = not turns.commits.is_alive or (self.life.is_outdated and self.mailbox.holder is None)
+            turns.background.watch()
+            has_ended = not turns.commits.is_alive or (self.lifecycle.is_outdated and self.mailbox.holder is None)
             if has_ended and len(self.mailbox.running) == 1:
-                self.life.begin_anew()
+                self.lifecycle.begin_anew()
                 return
         self.last_used = self.loop.time()
         following = self.mailbox.finish(call)
@@ -198,7 +232,7 @@ class Cell:
             if self._is_unlocking or not self.is_locked_by(holder):
                 self.unlock(holder, None)
         else:
-            self.life.rest()
+            self.lifecycle.rest()
 
     def unlock(self, transaction: TransactionContext, change: Change | None) -> bool:
         """Release a transaction's lock. change: what was committed; None: the actor is as it was before.
@@ -212,7 +246,7 @@ class Cell:
         if mailbox.current is not None and mailbox.current.transaction == transaction:
             self._is_unlocking = True  # the lock ends with its last call
             self._late_change = self._late_change or change
-            for call in self.around.in_flight:
+            for call in self.shared.in_flight:
                 if call.transaction == transaction and call.reference == self.reference:
                     call.cut("its transaction was rolled back", CommitRefused)
             return is_ours
@@ -220,27 +254,23 @@ class Cell:
         if self.durable is not None and not self.durable.turns.decide(change):
             is_ours = False
             if mailbox.state is MailboxState.LOCKED:
-                self.life.begin_anew()
+                self.lifecycle.begin_anew()
                 return False
         following = mailbox.unlock()
         if mailbox.is_idle:
-            self.life.rest()
+            self.lifecycle.rest()
         elif following is not None:
             self.begin_turn(following)
         return is_ours
 
     def is_locked_by(self, transaction: TransactionContext) -> bool:
         """Return False if the transaction's only call left just as its turn came, so nothing would unlock the actor."""
-        return self.around.locks is not None and self.around.locks.has(self, transaction)
+        is_locked = self.shared.hooks.is_locked
+        return is_locked is not None and is_locked(self, transaction)
 
-    def admits_tasks(self) -> bool:
-        """Return whether the node may run the actor, and no transaction has locked it."""
-        return self.mailbox.holder is None and (not self.epoch or self.may_run())
-
-    @property
-    def is_deactivating(self) -> bool:
-        """Whether the activation ends."""
-        return self.mailbox.state is MailboxState.RETIRING
+    def is_exclusive(self) -> bool:
+        """Return whether no other node may run the actor now. Without epochs, nothing says that one may."""
+        return not self.epoch or self.may_run()
 
     def __repr__(self) -> str:
         return f"<Cell {quote(str(self.reference))} {self.mailbox!r}, {self.calls} calls>"

@@ -7,8 +7,8 @@ import re
 import secrets
 
 from orbit_lite._actors.collections.discovery import Declarable
+from orbit_lite._actors.definition import ActorDefinition
 from orbit_lite._actors.raised import registered_class, write_exception
-from orbit_lite._actors.registry import ActorType
 from orbit_lite._actors.state import BadState
 from orbit_lite.errors import (
     AddressableNotFound,
@@ -46,7 +46,7 @@ _ADVICE = (
 
 
 def method_failed(
-    actor_type: ActorType, reference: AddressableReference, method: str, cause: BaseException, doing: str = ""
+    actor_type: ActorDefinition, reference: AddressableReference, method: str, cause: BaseException, doing: str = ""
 ) -> InvocationFailed:
     """Return the caller's error for what a method or hook raised. doing: put before an unexpected error's class.
 

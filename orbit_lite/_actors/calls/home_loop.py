@@ -11,7 +11,6 @@ from typing import Any, TypeVar
 
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.threads import current_job
-from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow
 from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite.errors import ConfigurationError, ConnectionLost, Executed, TimeoutError
@@ -23,9 +22,14 @@ _GRACE = 5.0
 
 
 class HomeLoop:
-    """The loop that runs now, as callers in any thread see it."""
+    """The loop that runs now, as callers in any thread see it.
 
-    def __init__(self) -> None:
+    Args:
+        check_caller: is called in the other loop before each call from there, and raises to refuse it.
+    """
+
+    def __init__(self, check_caller: Callable[[], None]) -> None:
+        self._check_caller = check_caller
         self._loop = asyncio.get_running_loop()
         #: The same loop; None in a forked child, whose copy of it only claims to run.
         self._own: asyncio.AbstractEventLoop | None = self._loop
@@ -44,7 +48,7 @@ class HomeLoop:
 
     async def run(self, begin: Callable[[], Coroutine[Any, Any, _Result]], timeout: float) -> _Result:
         """Await `begin()` in the home loop, from another one. timeout: seconds in which it ends by itself."""
-        refuse_in_workflow("call actors")
+        self._check_caller()
         if self._own is None:
             raise self.refusal("the node runs in the process that forked this one")
         if (job := current_job.get()) is not None and job.call is current_call.get() and job.loop is self._own:

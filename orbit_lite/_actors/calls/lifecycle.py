@@ -14,11 +14,13 @@ from weakref import proxy
 
 from orbit_lite._actors.call import ActorCall, Stage, current_call
 from orbit_lite._actors.calls.failures import method_failed
-from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.calls.routing import Moved
-from orbit_lite._actors.reference import ActorContext
-from orbit_lite._actors.subscriptions.feed import Feed
+from orbit_lite._actors.mailbox import MailboxState
+from orbit_lite._actors.turns.host import Host
+from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.turn import DurableTurn
+from orbit_lite._actors.turns.working_state import WorkingState
+from orbit_lite._actors.turns.writers import Turns
 from orbit_lite.errors import (
     ClusterError,
     CommitRefused,
@@ -51,26 +53,28 @@ class Lifecycle:
 
     __slots__ = (
         "_activation",
-        "_around",
         "_cell",
         "_deactivation",
         "_fate",
         "_gone",
+        "_host",
         "_is_permanent",
         "_mailbox",
         "_refusal",
+        "_shared",
         "_type",
         "is_outdated",
     )
 
     def __init__(self, cell: Cell) -> None:
         self._cell = cell
-        self._type, self._mailbox, self._around = cell.actor_type, cell.mailbox, cell.around
+        self._type, self._mailbox, self._shared = cell.actor_type, cell.mailbox, cell.shared
         self._fate = Fate.STAYS
         self.is_outdated = False
-        self._is_permanent = self._type.idle_timeout(self._around.config) is None
+        self._is_permanent = self._type.idle_timeout(self._shared.config) is None
         self._activation: asyncio.Task[None] | None = None
         self._deactivation: asyncio.Task[None] | None = None
+        self._host: Host | None = None
         self._gone: asyncio.Future[None] | None = None
         self._refusal: OrbitError | None = None  # why the activation has failed
 
@@ -83,9 +87,9 @@ class Lifecycle:
         if self._mailbox.is_moving:
             self._close(Moved("the actor has moved"))
         elif self._cell.epoch and not self._cell.may_run():
-            self._close(LeaseExpired(f"node {self._around.node_id} may not run the actor any more"))
+            self._close(LeaseExpired(f"node {self._shared.node_id} may not run the actor any more"))
         elif self._type.activates or (self._type.state is not None and (claimed := self._claimed()) is None):
-            self._activation = self._around.spawn(self._activate(opener), f"activate {self._cell.reference}")
+            self._activation = self._shared.spawn(self._activate(opener), f"activate {self._cell.reference}")
             self._activation.add_done_callback(self._activation_ended)
         else:
             try:
@@ -109,28 +113,41 @@ class Lifecycle:
 
     def _claimed(self) -> Life | None:
         """Return the life of a new actor whose claim came with its home, unless it has to wait for its indexes."""
-        if self.is_outdated or self._around.queries.keys_of(self._type.name, None) is not None:
+        if self.is_outdated or self._shared.hooks.index_keys(self._type.name, None) is not None:
             return None
-        return self._around.ownership.take_claim(self._cell.reference)
+        return self._shared.ownership.take_claim(self._cell.reference)
 
     def _make(self, claimed: Life | None) -> None:
-        around = self._around
-        make = around.makers.get(self._type.name, self._type.make)
-        self._cell.instance = make()
-        self._cell.instance.context = ActorContext(
-            self._cell.reference, around.node_id, around.caller, self.reactivate, epoch=self._cell.epoch or None
+        cell = self._cell
+        shared = self._shared
+        make = shared.hooks.makers.get(self._type.name) or self._type.make
+        cell.instance = make()
+        cell.instance.context = shared.hooks.make_context(cell)
+        if claimed is None or self._type.state is None or shared.records is None:
+            return
+        self._host = Host(
+            cell.reference,
+            cell.instance,
+            cell.loop,
+            self._mailbox,
+            shared.caller,
+            cell.is_exclusive,
+            self.lose_activation,
         )
-        if claimed is not None and self._type.state is not None and around.records is not None:
-            self._cell.instance.context._registry = around.registry
-            self._cell.durable = DurableTurn(self._cell, self._type.state, claimed, around.records)
+        state = WorkingState(self._host, StateAttribute.of(self._type.cls), self._type.state, claimed)
+        state.activation.keys = shared.hooks.index_keys(self._type.name, claimed.state)
+        durable = DurableTurn(state, self._type.methods, shared.records, shared.hooks.guards)
+        if state.must_save:
+            durable.save_defaults(has_record=claimed.state is not None)
+        cell.durable = durable
 
     async def _activate(self, opener: ActorCall | None) -> None:
-        actor_type, around, claimed = self._type, self._around, None
-        if actor_type.state is not None and around.records is not None:
+        actor_type, shared, claimed = self._type, self._shared, None
+        if actor_type.state is not None and shared.records is not None:
             try:
                 while claimed is None or self.is_outdated:
                     self.is_outdated = False
-                    claimed = await around.records.claim(self._cell.reference)
+                    claimed = await shared.records.claim(self._cell.reference)
             except OrbitError as error:
                 self._close(error)
                 return
@@ -144,7 +161,7 @@ class Lifecycle:
                         self._cell.durable.turns.commits.saved()
                     )  # the defaults of a new state may violate a unique index
             if actor_type.activates:
-                async with asyncio.timeout(around.config.activation_timeout):
+                async with asyncio.timeout(shared.config.activation_timeout):
                     work = self._cell.instance.on_activate()
                     await (work if self._cell.durable is None else self._cell.durable.run(hook, None, work))
         except BaseException as error:
@@ -158,7 +175,7 @@ class Lifecycle:
 
     def _enter_hook(self, name: str, opener: ActorCall | None) -> ActorCall:
         """Return a call that represents the hook, as the parent of all calls that the hook makes."""
-        hook = ActorCall(self._around.caller, self._cell.reference, name, opener)
+        hook = ActorCall(self._shared.caller, self._cell.reference, name, opener)
         hook.enter(Stage.RUNNING)
         current_call.set(hook)
         return hook
@@ -171,7 +188,7 @@ class Lifecycle:
         if _log.isEnabledFor(logging.DEBUG):
             _log.debug("= %s active", quote(str(self._cell.reference)))
         if self._cell.durable is not None:
-            self._cell.durable.turns.strays.watch()
+            self._cell.durable.turns.background.watch()
         self._cell.last_used = self._cell.loop.time()
         first = self._mailbox.activated()
         if first is None:
@@ -245,7 +262,7 @@ class Lifecycle:
     def drop(self) -> None:
         """End the actor as soon as no method runs, and skip or cancel `on_deactivate`: other nodes may run it now."""
         self._fate = Fate.DROPPED
-        self._close_feed()
+        self._close_observer()
         if self._mailbox.holder is not None:
             self._cell.unlock(self._mailbox.holder, None)
         self.give_up_activation()
@@ -279,7 +296,7 @@ class Lifecycle:
         elif self._mailbox.is_moving:
             self.drop()
         elif not self._is_permanent:
-            self._around.places.idle[self._cell] = None
+            self._shared.places.idle[self._cell] = None
 
     def retire(self) -> asyncio.Task[None] | None:
         """Deactivate the actor if it is idle. Return the task to wait for; None: done already, or not idle."""
@@ -292,11 +309,11 @@ class Lifecycle:
         self._wind_up()
 
     def _wind_up(self) -> asyncio.Task[None] | None:
-        self._around.places.idle.pop(self._cell, None)
+        self._shared.places.idle.pop(self._cell, None)
         if self._cell.durable is not None:
             self._cell.durable.turns.close()
         if (self._type.deactivates or self._cell.durable is not None) and self._fate is not Fate.DROPPED:
-            self._deactivation = self._around.spawn(self._deactivate(), f"deactivate {self._cell.reference}")
+            self._deactivation = self._shared.spawn(self._deactivate(), f"deactivate {self._cell.reference}")
             # Not in the coroutine: a task that is cancelled before its first step never enters it.
             self._deactivation.add_done_callback(lambda _: self._deactivated())
             return self._deactivation
@@ -306,7 +323,7 @@ class Lifecycle:
     async def _deactivate(self) -> None:
         hook = self._enter_hook("on_deactivate", None)
         try:
-            async with asyncio.timeout(self._around.config.deactivation_timeout):
+            async with asyncio.timeout(self._shared.config.deactivation_timeout):
                 if self._cell.durable is None:
                     await self._cell.instance.on_deactivate()
                 else:
@@ -330,49 +347,53 @@ class Lifecycle:
             self._forget()
 
     def _drop_instance(self) -> None:
-        self._close_feed()
+        self._close_observer()
         self.end_activation()
-        if self._cell.durable is not None:  # without these two cycles, all is freed at once
-            self._cell.durable.turns.runs = None
+        # Without these cycles, all is freed at once.
+        if self._cell.durable is not None:
+            self._cell.durable.turns.attachment = None
+        if self._host is not None:
+            self._host.instance = None
+            self._host = None
         self._cell.instance = self._cell.durable = self._activation = None
 
     def _forget(self) -> None:
-        self._around.on_gone(self._cell)
+        self._shared.hooks.on_gone(self._cell)
         self._cell = proxy(self._cell)  # without the cycle, both are freed at once
         if self._gone is not None and not self._gone.done():
             self._gone.set_result(None)
 
-    # ------------------------------------------------------------ subscribers
+    # ------------------------------------------------------------ observers
 
-    async def feed(self) -> Feed:
-        """Activate the actor, and return its feed without waiting for a turn. Raises OrbitError."""
+    async def active_turns(self) -> Turns:
+        """Activate a durable actor, and return its turns without waiting for one. Raises OrbitError."""
         if self._mailbox.state is MailboxState.NEW:
             self.open(None)
         if self._mailbox.state is MailboxState.ACTIVATING and self._activation is not None:
             await asyncio.wait([self._activation])
         if self._refusal is not None:
             raise self._refusal
+        durable = self._cell.durable
         if (
-            self._cell.durable is None
+            durable is None
             or self._fate is Fate.DROPPED
-            or not self._cell.durable.turns.commits.is_alive
+            or not durable.turns.commits.is_alive
             or not self._cell.may_run()
         ):
             raise Moved(f"{quote(str(self._cell.reference))} has left meanwhile")
-        return self._cell.durable.turns.commits.open_feed()
+        return durable.turns
 
     @property
-    def has_subscribers(self) -> bool:
-        """Whether anyone watches the actor, or waits for its events."""
-        return (
-            self._cell.durable is not None
-            and (feed := self._cell.durable.turns.commits.feed) is not None
-            and feed.is_used
-        )
+    def is_observed(self) -> bool:
+        """Whether anyone listens to the actor's commits."""
+        durable = self._cell.durable
+        observer = None if durable is None else durable.turns.commits.observer
+        return observer is not None and observer.is_used
 
-    def _close_feed(self) -> None:
-        if self._cell.durable is not None and (feed := self._cell.durable.turns.commits.feed) is not None:
-            feed.close()
+    def _close_observer(self) -> None:
+        durable = self._cell.durable
+        if durable is not None and durable.turns.commits.observer is not None:
+            durable.turns.commits.observer.close()
 
 
 def _leaving() -> DrainingError:

@@ -15,7 +15,7 @@ from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.routing import Forward, route
-from orbit_lite._actors.registry import ActorType, check_names
+from orbit_lite._actors.definition import ActorDefinition, check_names
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.messages import EVENTS_METHOD
@@ -35,8 +35,8 @@ class Locator:
 
     def __init__(self, population: Population) -> None:
         self._population = population
-        self._around = population.around
-        self._ownership = population.around.ownership
+        self._shared = population.shared
+        self._ownership = population.shared.ownership
 
     async def find(self, call: ActorCall, forwards: int, *, is_own: bool, is_retry: bool) -> Cell | Forward:
         """Return the cell in which the call runs, opened if necessary, or the node to forward it to.
@@ -45,18 +45,18 @@ class Locator:
         another node, since this one may be cut off from the others.
         """
         check_names(call.reference, call.method)
-        if (actor_type := self._around.registry.get(call.reference.addressable_type)) is not None:
+        if (actor_type := self._shared.catalog.types.get(call.reference.addressable_type)) is not None:
             call.reference = actor_type.canonical(call.reference, call.method)
         known = self._ownership.known_home(call.reference)
         home = known or self._ownership.next_home(call.reference)
-        is_here = home == self._around.node_id
+        is_here = home == self._shared.node_id
         if home is not None and not (is_here or forwards or is_retry or call.reference in self._population.cells):
             return Forward(home, 1)
         kept = 0.0
         if not is_own and call.deadline < math.inf:
             kept = (call.deadline - asyncio.get_running_loop().time()) * (1 - _SEEKING)
             call.deadline -= kept
-            self._around.in_flight.take_back(call)
+            self._shared.in_flight.take_back(call)
         call.enter(Stage.SEEKING)
         is_claimed = is_here and known is None and self._claim_early(call, actor_type)
         try:
@@ -78,7 +78,7 @@ class Locator:
             if is_claimed and call.reference not in self._population.cells:
                 self._ownership.drop_claim(call.reference)
 
-    def _claim_early(self, call: ActorCall, actor_type: ActorType | None) -> bool:
+    def _claim_early(self, call: ActorCall, actor_type: ActorDefinition | None) -> bool:
         """Claim the call's actor, which is about to get its home here, if it is durable. Return whether it is."""
         if actor_type is None or actor_type.state is None:
             return False
@@ -109,9 +109,9 @@ class Locator:
     def other_home(self, reference: AddressableReference) -> NodeId | None:
         """Return the other node that is the actor's home, if we know it without waiting."""
         home = self._ownership.known_home(reference)
-        return None if home == self._around.node_id else home
+        return None if home == self._shared.node_id else home
 
-    async def _find_place(self, call: ActorCall, actor_type: ActorType | None, forwards: int) -> Cell | Forward:
+    async def _find_place(self, call: ActorCall, actor_type: ActorDefinition | None, forwards: int) -> Cell | Forward:
         is_admitted = False
         while True:
             forward = await self._route(call, actor_type is not None, forwards)
@@ -141,7 +141,7 @@ class Locator:
             if epoch is not None and (cell is None or cell.epoch == epoch):
                 return None
             if cell is not None and epoch is not None:
-                cell.life.drop()  # other nodes may have run the actor since the cell's epoch
+                cell.lifecycle.drop()  # other nodes may have run the actor since the cell's epoch
                 await self._end_here(cell, call)
                 epoch = ownership.epoch_of(reference)
                 continue
@@ -150,7 +150,7 @@ class Locator:
             except OrbitError as error:
                 error.executed = Executed.NO  # the home lookup may have run, but not the call
                 raise
-            forward = route(reference, home, self_id=self._around.node_id, is_hosted=is_hosted, attempts=forwards)
+            forward = route(reference, home, self_id=self._shared.node_id, is_hosted=is_hosted, attempts=forwards)
             if forward is not None:
                 if cell is not None and not cell.epoch:
                     await self._end_here(cell, call)  # nothing else ends the cell before the actor lives elsewhere
@@ -163,5 +163,5 @@ class Locator:
         call.refuse_circle()
         _log.debug("= %s is to end here", quote(str(cell.reference)))
         call.stage = Stage.MOVING
-        await cell.life.leave()
+        await cell.lifecycle.leave()
         call.stage = Stage.SEEKING

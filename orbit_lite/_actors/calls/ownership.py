@@ -33,6 +33,8 @@ class Ownership:
         self.claim_early: Callable[[AddressableReference], None] = lambda _: None
         self.take_claim: Callable[[AddressableReference], Life | None] = lambda _: None
         self.drop_claim: Callable[[AddressableReference], None] = lambda _: None
+        #: Returns whether this node reaches too few others, so that callers should ask another one.
+        self.is_cut_off: Callable[[], bool] = lambda: False
         self._used_up: dict[AddressableReference, int] = {}
 
     def epoch_of(self, reference: AddressableReference) -> int | None:

@@ -13,7 +13,7 @@ from itertools import islice
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell, Surroundings
-from orbit_lite._actors.registry import ActorType
+from orbit_lite._actors.definition import ActorDefinition
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference
@@ -33,15 +33,15 @@ _LAST_ROUNDS = 10
 
 
 class Population:
-    """The cells of one node. around: what they share; its `on_gone` must be `forget`. tasks: behind its `spawn`.
+    """The cells of one node. shared: what they share; its `on_gone` must be `forget`. tasks: behind its `spawn`.
 
     cells: by reference; only `open` adds to them. keeps_homes: set while the node drains, because it gives all its
     homes back together at the end.
     """
 
-    def __init__(self, around: Surroundings, cells: dict[AddressableReference, Cell], tasks: Tasks) -> None:
-        self.around = around
-        self.cells = cells
+    def __init__(self, shared: Surroundings, tasks: Tasks) -> None:
+        self.shared = shared
+        self.cells = shared.cells
         #: The number of cells by type.
         self.by_type = Counter[str]()
         self.keeps_homes = False
@@ -49,27 +49,27 @@ class Population:
         self.is_busy = asyncio.Event()
         #: The cells that `ActorSystem.move` ends. Each future is done once the home is released.
         self.moving: dict[Cell, asyncio.Future[None]] = {}
-        self._node_id, self._ownership, self._places = around.node_id, around.ownership, around.places
+        self._node_id, self._ownership, self._places = shared.node_id, shared.ownership, shared.places
         self._evictions = asyncio.Semaphore(HOOKS_AT_ONCE)
         self._leaving: set[asyncio.Task[None]] = set()  # hooks of actors whose places others wait for
         self._tasks = tasks
 
     # ------------------------------------------------------------ starting actors
 
-    def open(self, actor_type: ActorType, call: ActorCall) -> Cell | None:
+    def open(self, actor_type: ActorDefinition, call: ActorCall) -> Cell | None:
         """Return a new cell for the call's actor; None if there is no place, see `make_room`. Raises LeaseExpired."""
         if len(self.cells) >= self._places.limit:
             # Work that has begun frees its places only by going on. An actor without idle timeout would keep this one.
-            may_exceed = call.is_accepted and not delivery_of(call.id) and actor_type.idle_timeout(self.around.config)
+            may_exceed = call.is_accepted and not delivery_of(call.id) and actor_type.idle_timeout(self.shared.config)
             if not may_exceed or self._leaving or self._places.oldest() is not None:
                 return None
         reference = call.reference
         permit = self._ownership.permit()
         if (epoch := self._ownership.epoch_of(reference)) is None:
             raise self._ownership.refusal(reference)
-        if actor_type.state is not None and self.around.records is None:
+        if actor_type.state is not None and self.shared.records is None:
             raise ConfigurationError(f"{actor_type.name} has a `state`, but node {self._node_id} has no place for it")
-        cell = self.cells[reference] = Cell(actor_type, reference, self.around, epoch=epoch, permit=permit)
+        cell = self.cells[reference] = Cell(actor_type, reference, self.shared, epoch=epoch, permit=permit)
         self.by_type[reference.addressable_type] += 1
         self.is_busy.set()
         return cell
@@ -93,7 +93,7 @@ class Population:
             if len(self.cells) < self._places.limit:
                 return
             oldest = self._places.oldest()
-            if oldest is not None and (hook := oldest.life.retire()) is not None:
+            if oldest is not None and (hook := oldest.lifecycle.retire()) is not None:
                 self._leaving.add(hook)
                 hook.add_done_callback(self._leaving.discard)
             elif oldest is None and not self._leaving:
@@ -143,7 +143,7 @@ class Population:
             await self.retire(leaving)
             found += leaving
             await asyncio.sleep(0)  # let others run: this takes a second with 100,000 actors
-        await asyncio.gather(*(cell.life.leave() for cell in found if self.cells.get(cell.reference) is cell))
+        await asyncio.gather(*(cell.lifecycle.leave() for cell in found if self.cells.get(cell.reference) is cell))
         return len(found)
 
     async def retire(self, cells: Iterable[Cell]) -> int:
@@ -152,7 +152,7 @@ class Population:
         remaining = iter(cells)
         while batch := list(islice(remaining, HOOKS_AT_ONCE)):
             retired += sum(cell.mailbox.is_idle for cell in batch)
-            hooks = [task for cell in batch if (task := cell.life.retire()) is not None]
+            hooks = [task for cell in batch if (task := cell.lifecycle.retire()) is not None]
             if hooks:
                 await asyncio.wait(hooks)
         return retired
@@ -162,7 +162,7 @@ class Population:
         deactivated = 0
         for _ in range(_LAST_ROUNDS):
             for cell in list(self.cells.values()):
-                cell.life.give_up_activation()
+                cell.lifecycle.give_up_activation()
             deactivated += await self.retire(list(self.cells.values()))
             if self._tasks.running:
                 await asyncio.wait(list(self._tasks.running))  # each is bounded by its hook's time limit

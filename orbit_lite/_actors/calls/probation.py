@@ -29,8 +29,8 @@ from typing import Any, NamedTuple, TypeVar
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
-from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.idempotency import is_from_key
+from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._runtime.futures import Batched
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import CommitRefused, Executed, InvocationFailed, OrbitError, quote
@@ -47,7 +47,7 @@ _PATIENCE, _PAUSE = 20.0, 0.25
 #: Other lives with open marks in a row after which a call is refused whatever the verdicts say: a task of it may be to
 #: blame. An open mark of this life is that of an attempt which still waits or runs.
 _MOST_OPEN = 3
-#: The same with the lives in which a step or scheduled call came behind others, so that it may only have waited.
+#: The same with the lives in which accepted work came behind others, so that it may only have waited.
 _MOST_BEHIND = 10
 #: Seconds of one step from which its call is to blame if the lease has ended meanwhile.
 _LONG_STEP = 0.5
@@ -141,7 +141,7 @@ class Probation:
 
     def is_due(self, call: ActorCall, cell: Cell) -> bool:
         """Return whether a call whose `attempt` is not the first must be admitted before it runs."""
-        if call.method.endswith("$wait"):  # it only waits for a run, through any number of failures
+        if cell.shared.hooks.system_methods.only_waits(call.method):  # through any number of failures
             return False
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
             return self._records.now() - (cell.loop.time() - cell.born) * 1000 > call.transaction.since

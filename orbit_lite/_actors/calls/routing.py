@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from orbit_lite._actors.registry import refusal
+from orbit_lite._values.methods import refusal
 from orbit_lite.errors import AddressableNotFound, CommitRefused, InvocationFailed, Status
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.shards import node_of

@@ -17,11 +17,11 @@ from typing import Any, TypeVar
 from orbit_lite._actors.call import RUNNING, SAVING, ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import lease_over, method_failed
-from orbit_lite._actors.calls.mailbox import MailboxState
 from orbit_lite._actors.calls.routing import Moved
-from orbit_lite._actors.registry import Method
+from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._values.arguments import parse_arguments, parsed_size, render_json
 from orbit_lite._values.changes.stamps import UNSTAMPED
+from orbit_lite._values.methods import Method
 from orbit_lite.errors import (
     Executed,
     InvocationFailed,
@@ -53,8 +53,8 @@ def run(
     """
     if cell.actor_type.state is None:
         return run_turn(cell, call, give, sink)
-    if call.method in cell.actor_type._workflow_calls and sink is None:
-        return cell.around.serve_workflow(cell, call, give)
+    if call.method in cell.system_methods and sink is None:
+        return cell.shared.hooks.serve_system_method(cell, call, give)
     return run_saved(cell, call, give, sink)
 
 
@@ -104,7 +104,7 @@ async def run_turn(
     """Like `run`, but return before the turn's commit is durable."""
     method = _method_for(cell, call, gives_many=sink is not None)
     if is_first := cell.mailbox.admit(call):
-        cell.around.places.idle.pop(cell, None)
+        cell.shared.places.idle.pop(cell, None)
     else:
         await cell.wait_turn(call)
     durable, token = cell.durable, current_call.set(call)
@@ -160,7 +160,7 @@ def _wait_for_threads(cell: Cell, call: ActorCall) -> None:
 def _after_threads(cell: Cell, call: ActorCall) -> None:
     """End the turn of a call whose threads have outlived it."""
     if cell.durable is not None:
-        cell.durable.turns.strays.restore()
+        cell.durable.turns.background.restore()
     cell.end_turn(call)
 
 
@@ -173,7 +173,7 @@ def _method_for(cell: Cell, call: ActorCall, *, gives_many: bool) -> Method:
         if call.parent is not None and not cell.actor_type.is_reentrant:
             call.refuse_circle()
     except OrbitError:
-        cell.life.close_unused()
+        cell.lifecycle.close_unused()
         raise
     call.is_reading = method.is_read_only and call.transaction is None
     return method
@@ -199,12 +199,12 @@ async def _pour(
 
 def _begin(cell: Cell, call: ActorCall, method: Method) -> Any:
     """Parse the arguments and call the method. They stay text until now, because they take more memory parsed."""
-    if call.transaction is not None and cell.around.locks is not None:
-        cell.around.locks.add(cell, call.transaction)
+    if call.transaction is not None and cell.shared.hooks.on_lock is not None:
+        cell.shared.hooks.on_lock(cell, call.transaction)
     arguments, call.arguments = call.arguments, ()
     if not isinstance(arguments, tuple):
         if call.size > _SMALL and (size := parsed_size(arguments)) > call.size:
-            cell.around.in_flight.grow(call, size - call.size)
+            cell.shared.in_flight.grow(call, size - call.size)
         arguments = tuple(parse_arguments(arguments))
     if tuple(map(type, arguments)) not in method.fitting:
         arguments = method.take(arguments, UNSTAMPED if call.id and delivery_of(call.id) else None)
@@ -234,4 +234,4 @@ def told(cell: Cell, call: ActorCall, error: BaseException) -> OrbitError | None
 
 
 def _lease_over(cell: Cell, call: ActorCall, executed: Executed) -> LeaseExpired:
-    return lease_over(cell.around.node_id, cell.reference, call.method, executed)
+    return lease_over(cell.shared.node_id, cell.reference, call.method, executed)

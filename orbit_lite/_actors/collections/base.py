@@ -105,7 +105,7 @@ class Collection(Declarable):
         """Raise Misuse if a plain list or dict would still have its old items here. The turn then saves nothing."""
         if (usage := self._usage) is not None and usage.assignments.get(self._name, 0) != self._assignments:
             if (turn := current_turn.get()) is not None and turn.usage is usage:
-                turn.flaw = swap_problem(self._name)
+                turn.failure = swap_problem(self._name)
             raise Misuse(swap_problem(self._name))
 
     def _access(self) -> Access:

@@ -7,12 +7,11 @@ import builtins
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from orbit_lite._actors.queries.filler import ActorKeys, Filler
-from orbit_lite._actors.queries.indexes import PATIENCE, Indexes
+from orbit_lite._actors.indexes.fields import PATIENCE, Indexes
+from orbit_lite._actors.indexes.filler import ActorKeys, Filler
 from orbit_lite._actors.queries.paging import Orders
-from orbit_lite._actors.queries.query import Asked, FindRuns, Found, IndexStatus, ListIndexes, Match, Search
+from orbit_lite._actors.queries.query import Asked, Found, IndexStatus, ListIndexes, Match, Search
 from orbit_lite._actors.queries.search import InDoubt, PageSearch
-from orbit_lite._actors.runs.reading import find_runs
 from orbit_lite._actors.state import show_state
 from orbit_lite._values.record import UPGRADES
 from orbit_lite.background import Tasks
@@ -34,14 +33,20 @@ from orbit_lite.telemetry import Sample
 #: Seconds between two attempts meanwhile, at first and at most.
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
 
+#: Answers a kind of request that a feature has added. It needs only the records, so any node can.
+Reader = Callable[[Records, Any], Awaitable[Any]]
+
 
 class Queries:
     """hosted: the fields of each type that this node hosts; None for one without a state. It may grow.
 
-    forward: has a node that hosts the type answer a question, within so many seconds.
+    forward: has a node that hosts the type answer a request, within so many seconds.
     """
 
-    def __init__(self, records: Records | None, hosted: Mapping[str, Indexes | None]) -> None:
+    def __init__(
+        self, records: Records | None, hosted: Mapping[str, Indexes | None], readers: Mapping[type[Asked], Reader]
+    ) -> None:
+        self._readers = readers
         self.forward: Callable[[Search | ListIndexes, float], Awaitable[Any]] | None = None
         self._records = records
         self._hosted = hosted
@@ -93,25 +98,25 @@ class Queries:
             for field in filler.indexes.fields:
                 yield Sample("orbit_index_ready", int(field not in filler.lacked), {"type": name, "field": field.name})
 
-    async def answer(self, question: Asked, timeout: float) -> Any:
+    async def answer(self, request: Asked, timeout: float) -> Any:
         """See `Finder`."""
-        if isinstance(question, FindRuns):
+        if not isinstance(request, Search | ListIndexes):
             if self._records is None:
-                raise AddressableNotFound(quote(question.actor_type))
+                raise AddressableNotFound(quote(request.actor_type))
             await self._records.read([], is_fresh=True)
-            return await find_runs(self._records, question)
-        name, limit = question.actor_type, asyncio.timeout(timeout)
+            return await self._readers[type(request)](self._records, request)
+        name, limit = request.actor_type, asyncio.timeout(timeout)
         if name not in self._hosted or self._records is None:
             if self.forward is None:
                 raise AddressableNotFound(quote(name))
-            return await self.forward(question, timeout)
+            return await self.forward(request, timeout)
         if (filler := self._filler(name)) is None:
             raise InvalidQuery(f"{name} has no `state`, so nothing of it is saved")
         try:
             async with limit:
-                if isinstance(question, ListIndexes):
-                    return await _status(filler, question)
-                return await self._find(self._records, filler, question, timeout * PATIENCE)
+                if isinstance(request, ListIndexes):
+                    return await _status(filler, request)
+                return await self._find(self._records, filler, request, timeout * PATIENCE)
         except builtins.TimeoutError as error:
             if not limit.expired():
                 raise
@@ -141,7 +146,7 @@ class Queries:
         return Found(matches, len(saved), cursor)
 
 
-async def _status(filler: Filler, question: ListIndexes) -> Sequence[IndexStatus]:
+async def _status(filler: Filler, request: ListIndexes) -> Sequence[IndexStatus]:
     if lacked := await filler.look():
         filler.wake()
     return [
@@ -150,7 +155,7 @@ async def _status(filler: Filler, question: ListIndexes) -> Sequence[IndexStatus
             field.is_unique,
             field not in lacked,
             filler.problem if field in lacked else "",
-            await filler.duplicates(field) if question.with_duplicates and field.is_unique else (),
+            await filler.duplicates(field) if request.with_duplicates and field.is_unique else (),
         )
         for field in filler.indexes.fields
     ]

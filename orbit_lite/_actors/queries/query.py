@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, Self, TypeAlias, TypeVar
 
-from orbit_lite._actors.queries.indexes import Field, Indexes
+from orbit_lite._actors.indexes.fields import Field, Indexes
 from orbit_lite._actors.state import BadState
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._values.arguments import parse_result, render_json
@@ -21,7 +21,6 @@ __all__ = [
     "COMPARISONS",
     "Asked",
     "Condition",
-    "FindRuns",
     "Finder",
     "Found",
     "IndexStatus",
@@ -59,10 +58,16 @@ class Condition:
 
 
 @dataclass(frozen=True, slots=True)
-class Search:
-    """Asks for the next page of a query, as `Found`; see schema/orbit/lite/queries.proto for the fields."""
+class Asked:
+    """A request about the saved actors of one type. A feature may add a kind; see `Queries`."""
 
     actor_type: str
+
+
+@dataclass(frozen=True, slots=True)
+class Search(Asked):
+    """Asks for the next page of a query, as `Found`; see schema/orbit/lite/queries.proto for the fields."""
+
     conditions: Sequence[Condition] = ()
     order_by: str = ""
     is_descending: bool = False
@@ -91,27 +96,10 @@ class Found:
 
 
 @dataclass(frozen=True, slots=True)
-class ListIndexes:
+class ListIndexes(Asked):
     """Asks for the `IndexStatus` of each index of a type."""
 
-    actor_type: str
     with_duplicates: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class FindRuns:
-    """Asks for a page of runs, as `find_runs` returns it. launcher: only those of the caller of this name."""
-
-    actor_type: str
-    method: str
-    actor: AddressableReference | None
-    statuses: Sequence[str]
-    after: str = ""
-    limit: int = 0
-    launcher: str | None = None
-
-
-Asked = Search | ListIndexes | FindRuns
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,8 +23,8 @@ from hashlib import sha256
 from itertools import accumulate
 from typing import Any, Final, NamedTuple, cast
 
-from orbit_lite._actors.queries.filler import Filler
-from orbit_lite._actors.queries.indexes import WHOLE, Field, Indexes, shortened
+from orbit_lite._actors.indexes.fields import WHOLE, Field, Indexes, shortened
+from orbit_lite._actors.indexes.filler import Filler
 from orbit_lite._actors.queries.paging import Orders, Position, Sorted, as_spaces, read_cursor, write_cursor
 from orbit_lite._actors.queries.query import COMPARISONS, Condition, Search, key_for
 from orbit_lite._actors.state import BadState

@@ -16,20 +16,18 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from orbit_lite._actors.queues.batcher import Batcher
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.messages import Notification, QueueOperation, Reply, TicketEvent, parse_notifications
 from orbit_lite._actors.queues.table import Table
-from orbit_lite._actors.reference import ActorContext
-from orbit_lite._actors.registry import ActorRegistry, actor
 from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.spaces import Spaces
 from orbit_lite._actors.runs.states import UNDER_WAY, RunState
+from orbit_lite._actors.turns.state_attribute import turns_of
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
-from orbit_lite.model import KeyKind, LaterCall
+from orbit_lite.model import LaterCall
 from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model.messages import WORKFLOW
 
@@ -74,7 +72,6 @@ class Pace:
 class QueueActor:
     """A queue, whose name is the actor's key. Its only method is WORKFLOW, which only nodes may call."""
 
-    context: ActorContext
     state: Pace
     _line: Line
 
@@ -91,8 +88,9 @@ class QueueActor:
 
     @property
     def _turns(self) -> Turns:
-        assert self.context.recorder is not None  # noqa: S101  (the actor has a state)
-        return self.context.recorder
+        turns = turns_of(self)
+        assert turns is not None  # noqa: S101  (the actor has a state)
+        return turns
 
     # ------------------------------------------------------------ in a turn
 
@@ -109,7 +107,9 @@ class QueueActor:
             await self._load()
         line = self._line
         line.now = self._turns.records.now()
-        line.declare(self._batcher.declared_limits(str(self.context.key.value)) or limits or line.summary.limits)
+        line.declare(
+            self._batcher.declared_limits(str(self._turns.activation.actor.key.value)) or limits or line.summary.limits
+        )
 
         if operation == QueueOperation.PAUSE:
             line.summary.is_paused = True
@@ -185,7 +185,7 @@ class QueueActor:
             due = now + _MIN_PAUSE + min(abs(now - state.changed), _MIN_CHECK_INTERVAL)
         if due < (state.due or math.inf):
             state.due = int(due)
-            self._turns.schedule(LaterCall("tick", self.context.reference, WORKFLOW, _TICK, state.due))
+            self._turns.schedule(LaterCall("tick", self._turns.activation.actor, WORKFLOW, _TICK, state.due))
 
     def _check_time(self) -> float:
         """Return when to check the holders: the longer nothing has changed, the later. An idle queue needs no check."""
@@ -273,19 +273,3 @@ class QueueActor:
 
 
 setattr(QueueActor, WORKFLOW, QueueActor._serve)
-actor(QUEUE_TYPE, key=KeyKind.STRING)(QueueActor)
-
-
-def host_queues(registry: ActorRegistry) -> None:
-    """Let a registry have the type of the queues, from its first queue on.
-
-    A registry may serve several actor systems. So it keeps no batcher: each system makes the instances with its own.
-    """
-
-    def add() -> None:
-        if registry._queues:
-            registry._watchers.pop(add, None)
-            registry._register_here(QueueActor, {"batcher": None})
-
-    registry._watchers[add] = None
-    add()

@@ -6,3 +6,7 @@ problems    what the saved sentences of a row mean
 spaces      where the rows lie in their actor, and how a turn reads and writes them
 reading     reads them from the store, without the actor
 """
+
+from orbit_lite import _lazy
+
+_lazy.offer(__name__)  # most clients need none of the modules

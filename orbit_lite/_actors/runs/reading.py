@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
-from orbit_lite._actors.queries.query import FindRuns
+from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.spaces import KEYS, OPEN, RUNS, STEPS, key_row, steps_range
 from orbit_lite._actors.runs.states import ENDED

@@ -28,12 +28,12 @@ from orbit_lite._actors.runs.rows import CANCEL, CHILD, RunRow, Signal, StepRow
 from orbit_lite._actors.runs.states import ENDED, StepKind
 from orbit_lite._actors.turns.declared import Declared, key_of_position, list_header, positions_in
 from orbit_lite._actors.turns.working_rows import WorkingRows
-from orbit_lite._actors.turns.writers import RUNS as RUNS  # noqa: PLC0414
-from orbit_lite._actors.turns.writers import Turns, open_runs
+from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._store.keys import after
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
 
+RUNS: Final = "workflow runs"
 OPEN: Final = "workflow open"
 STEPS: Final = "workflow steps"
 INBOX: Final = "workflow inbox"
@@ -113,6 +113,11 @@ class Spaces:
                 if problem:
                     raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
             self._buffer.write(space, change)
+
+
+def open_runs(turns: Turns) -> int:
+    """Return how many runs of the actor have not ended."""
+    return int(turns.activation.buffer.header(RUNS) or 0)
 
 
 class RunRows(Spaces):

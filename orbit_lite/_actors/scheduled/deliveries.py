@@ -13,11 +13,10 @@ import logging
 import random
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.backlog.waits import Waits, current_waits
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.scheduled.schedule import next_time
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
@@ -27,12 +26,11 @@ from orbit_lite.converters.records import actor_from_text, call_from_proto
 from orbit_lite.errors import AddressableNotFound, Executed, InvocationFailed, OrbitError, OverloadedError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest, LaterCall
 from orbit_lite.model._retries import NO_HOST, SCHEDULED_ATTEMPTS, scheduled_pause
-from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_id
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
-__all__ = ["Deliveries", "is_paused_run"]
+__all__ = ["Deliveries", "SavedCall", "Treatment"]
 
 _log = logging.getLogger("orbit_lite.records")
 
@@ -61,20 +59,29 @@ _LAG_MS, _TAKEOVER_MS = 1_000, 150
 _MOST_FAILING, _RECOUNT = 100, 10.0
 #: Maximum length of a stored problem.
 _PROBLEM: Final = 500
-#: The attempt whose pause, about a minute, repeats while a run waits for its class.
+#: The attempt whose pause, about a minute, repeats while a driver waits for its receiver's class.
 _PATIENT: Final = 7
 
 
-def is_paused_run(call: lite.RecordedCall) -> bool:
-    """Return whether a call stands for a paused run. It is parked in place of its first attempt."""
-    return call.method == WORKFLOW and not call.due_ms
+#: A scheduled call as the store has it.
+SavedCall: TypeAlias = lite.RecordedCall
 
 
-def _drives_run(call: lite.RecordedCall) -> bool:
-    return call.method == WORKFLOW and not call.arguments.startswith('["once"')
+class Treatment(NamedTuple):
+    """How a scheduled call differs from one that an actor's own code has scheduled."""
+
+    #: It drives accepted work, and is short. It does not queue behind other calls, and outlasts any deploy.
+    is_driver: bool = False
+    #: While no node hosts its receiver's type, it waits, and uses up no attempts.
+    may_be_dormant: bool = False
+    #: If not empty, it is parked with this problem in place of its first attempt.
+    parked_as: str = ""
 
 
-def _keeps_failing(call: lite.RecordedCall | lite.RecordedCallUpdate) -> bool:
+_ORDINARY: Final = Treatment()
+
+
+def _keeps_failing(call: SavedCall | lite.RecordedCallUpdate) -> bool:
     return call.at_ms > 0 and call.attempts >= SCHEDULED_ATTEMPTS
 
 
@@ -82,7 +89,7 @@ class Deliveries:
     """leads: whether this node does the work now. longest_pause: maximum seconds between polls.
 
     check_clock: awaited when this node takes the work over, before it trusts the journal's time.
-    last_held: while a restore has paused the cluster, only the calls of workflows after this number are made.
+    last_held: while a restore has paused the cluster, only the drivers after this number are made.
     """
 
     def __init__(
@@ -112,8 +119,8 @@ class Deliveries:
         self._missed: int | None = None
         self._doubts = _DOUBTS
         self._lag = 0.0
-        # The calls that drive and cancel runs are short, and do not queue behind the others.
-        self._for_methods, self._for_runs = Admission(1, _AT_ONCE), Admission(_AT_ONCE, _AT_ONCE)
+        # Drivers do not queue behind the others.
+        self._for_methods, self._for_drivers = Admission(1, _AT_ONCE), Admission(_AT_ONCE, _AT_ONCE)
         self._begun = 0  # attempts so far
         self._failing: set[int] = set()  # calls that would be parked if they did not repeat
 
@@ -126,6 +133,10 @@ class Deliveries:
         """Make no more calls, and cancel those in flight: another node retries them."""
         self._store.on_recorded = None
         await self._tasks.cancel()
+
+    def _treatment_of(self, actor: str, call: SavedCall) -> Treatment:
+        """Return how to treat a call that an actor has scheduled. A feature with calls of its own overrides this."""
+        return _ORDINARY
 
     def _is_soon(self, at_ms: float) -> bool:
         moment = asyncio.get_running_loop().time() + (at_ms - self._now()) / 1000
@@ -177,7 +188,7 @@ class Deliveries:
         if (held := self._last_held()) is None:
             due = await self._store.take_due(now, max(0, free), self._under_way)
         else:
-            due = (await self._store.read(partial(self._of_new_runs, held)))[: max(0, free)]
+            due = (await self._store.read(partial(self._new_drivers, held)))[: max(0, free)]
         if self._missed is None:
             self._missed, self._doubts = now - _TAKEOVER_MS, _DOUBTS
         missed = self._missed
@@ -197,10 +208,10 @@ class Deliveries:
             task.add_done_callback(partial(self._ended, call.number))
         return min(self._longest_pause, _SLOW) if self._quick else self._longest_pause
 
-    def _of_new_runs(self, held: int, state: RecordsState) -> list[StoredCall]:
+    def _new_drivers(self, held: int, state: RecordsState) -> list[StoredCall]:
         (known, seen), last = self._unheld, state.head.last_number
         calls = filter(None, map(state.call, [*known, *range(max(held, seen) + 1, last + 1)]))
-        found = [stored for stored in calls if _drives_run(stored[1])]
+        found = [stored for stored in calls if self._treatment_of(*stored).is_driver]
         self._unheld = [call.number for _, call in found], last
         ready = (stored for stored in found if stored[1].at_ms and stored[1].number not in self._under_way)
         return sorted(ready, key=lambda stored: stored[1].at_ms)
@@ -210,14 +221,16 @@ class Deliveries:
         self._quick.pop(number, None)
         self._news.set()
 
-    async def _deliver(self, calls: InvocationHandler, actor: str, call: lite.RecordedCall, *, was_lost: bool) -> None:
+    async def _deliver(self, calls: InvocationHandler, actor: str, call: SavedCall, *, was_lost: bool) -> None:
         """Make a call once, and note in the log how that ended. was_lost: an attempt may have ended with a node."""
         update = lite.RecordedCallUpdate(number=call.number, due_ms=call.due_ms, next_ms=call.next_ms)
-        admission = self._for_runs if _drives_run(call) else self._for_methods
+        treatment = self._treatment_of(actor, call)
+        admission = self._for_drivers if treatment.is_driver else self._for_methods
         current_waits.set(waits := Waits())
         try:
-            if is_paused_run(call) and not call.attempts:
-                update.attempts, update.problem = 1, "the run is paused"  # an operator's retry is then delivered
+            if treatment.parked_as and not call.attempts:
+                update.attempts = 1  # an operator's retry is then delivered
+                update.problem = treatment.parked_as
                 await self._journal.update(update)
                 return
             if not admission.try_enter(call.target, waits):
@@ -239,10 +252,7 @@ class Deliveries:
             await calls.handle(request, source=None)
             update.is_done = True
         except OrbitError as error:
-            # No node has a queue now. Its tick stays, since one may come back with runs that need it.
-            is_dormant = (
-                isinstance(error, AddressableNotFound) and actor_from_text(actor).addressable_type == QUEUE_TYPE
-            )
+            is_dormant = treatment.may_be_dormant and isinstance(error, AddressableNotFound)
             is_refused = isinstance(error, OverloadedError) and error.executed is Executed.NO
             if is_dormant or is_refused:  # that was no attempt
                 pause = min(max((self._now() - call.due_ms) // 2, _SOONEST_MS), _LATEST_MS)
@@ -260,14 +270,14 @@ class Deliveries:
             _log.warning("the call %r that %s scheduled is made again: %s", call.name, actor, error)
             await asyncio.sleep(_TURN)
 
-    async def _is_gone(self, call: lite.RecordedCall) -> bool:
+    async def _is_gone(self, call: SavedCall) -> bool:
         return await self._store.read(lambda state: state.is_delivered(call.number, call.due_ms))
 
-    def _put_off(self, actor: str, call: lite.RecordedCall, update: lite.RecordedCallUpdate, error: OrbitError) -> None:
+    def _put_off(self, actor: str, call: SavedCall, update: lite.RecordedCallUpdate, error: OrbitError) -> None:
         update.attempts = call.attempts + 1
         update.problem = str(error)[:_PROBLEM]
         update.at_ms = 0
-        is_patient = _drives_run(call) and isinstance(error, AddressableNotFound)  # a run outlasts any deploy
+        is_patient = self._treatment_of(actor, call).is_driver and isinstance(error, AddressableNotFound)
         if is_patient:
             update.problem = NO_HOST + update.problem
         most = _PATIENT if is_patient else SCHEDULED_ATTEMPTS - 1 if call.every else update.attempts

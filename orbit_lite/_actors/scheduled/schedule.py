@@ -4,28 +4,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta, tzinfo
-from typing import Any, cast
 
 from cronsim import CronSim, CronSimError
 
 from orbit_lite._values.arguments import (
     json_copy,
     parse_arguments,
-    render_arguments,
     render_json,
-    split_stamps,
     with_stamps,
 )
-from orbit_lite._values.base import ARGUMENT, Run
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
-from orbit_lite._values.notes import note_of, noted
 from orbit_lite.config import DURATION, Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, ParseError, SerializationError, quote
-from orbit_lite.model import Json, LaterCall
-from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model import Json
 
 __all__ = ["arguments_for", "check_name", "check_time", "first_time", "next_time", "rule_of"]
 
@@ -58,28 +51,6 @@ def arguments_for(method: Method, args: Sequence[object], *, is_saved: bool = Fa
     text = with_stamps(values, ["" if stamp == BLANK else stamp for stamp in stamps])
     method.take(parse_arguments(text))
     return text
-
-
-def without_key(call: LaterCall) -> LaterCall:
-    """Return a scheduled call without its idempotency key. With one, it is saved as a call of WORKFLOW."""
-    if call.method != WORKFLOW or not call.arguments.startswith('["once"'):
-        return call
-    _, _, method, values = cast(Any, parse_arguments(call.arguments))
-    return replace(call, method=method, arguments=render_arguments(values))
-
-
-def as_written(call: LaterCall) -> LaterCall:
-    """Return a scheduled call without its key and its stamps."""
-    call = without_key(call)
-    return replace(call, arguments=split_stamps(call.arguments)[0])
-
-
-def with_key(once: str, method: str, arguments: str) -> str:
-    """Return the arguments of the call that `without_key` reads."""
-    values = parse_arguments(arguments)
-    if any(map(note_of, values)):
-        values = noted(values, {"inside": True}, Run(ARGUMENT))
-    return render_arguments(["once", once, method, values])
 
 
 def check_name(name: object) -> str:

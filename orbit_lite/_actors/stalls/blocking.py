@@ -14,7 +14,7 @@ from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
-from orbit_lite._actors.idempotency import step_of
+from orbit_lite._actors.idempotency import origin_of
 from orbit_lite._actors.system import ActorSystem
 from orbit_lite._actors.threads import Lane, Threads
 from orbit_lite._actors.turns.writers import current_turn
@@ -43,7 +43,7 @@ def blocking(function: Callable[_P, _Result]) -> Callable[_P, Coroutine[Any, Any
         work, call = partial(function, *args, **named), current_call.get()
         if call is None or (system := cast(ActorSystem, call.owner))._loop is not asyncio.get_running_loop():
             return await asyncio.to_thread(work)  # no node hosts the instance, or a blocking method waits for this one
-        result: _Result = await _run(system._threads, call, work)
+        result: _Result = await _run(system._shared.threads, call, work)
         return result
 
     return on_thread
@@ -54,9 +54,9 @@ async def _run(threads: Threads, call: ActorCall, work: Callable[[], Any]) -> An
     if turn is not None and turn.call is not call:  # that of a durable caller
         turn = None
     if turn is not None:
-        turn.turns.strays.catch_up()
+        turn.turns.background.catch_up()
     id = call.identify()
-    job = threads.submit(call, work, Lane.BACKGROUND if is_scheduled(id) or step_of(id) else Lane.CALLER)
+    job = threads.submit(call, work, Lane.BACKGROUND if is_scheduled(id) or origin_of(id) else Lane.CALLER)
     is_in_turn = not call.is_over and (turn is None or turn.instance is not None)  # else a task has outlived it
     if is_in_turn:
         call.add_job(job)
@@ -65,6 +65,6 @@ async def _run(threads: Threads, call: ActorCall, work: Callable[[], Any]) -> An
     except asyncio.CancelledError:
         job.abandon()
         if turn is not None and is_in_turn:
-            turn.flaw = "it stopped waiting for a blocking method, which may have changed the state"
+            turn.failure = "it stopped waiting for a blocking method, which may have changed the state"
         raise
     return job.result()

@@ -46,7 +46,7 @@ def _call_of(frame: FrameType) -> ActorCall | None:
         with suppress(KeyError, AttributeError):
             call = context_of_callback(frame).get(current_call)
     elif code is AtOnce.run.__code__ and (cell := _first(frame, Cell)) is not None:
-        call = ActorCall(cell.around.caller, cell.reference, _first(frame, str) or "")
+        call = ActorCall(cell.shared.caller, cell.reference, _first(frame, str) or "")
     return call if call is not None and call.method else None  # all calls of `AtOnce` share one without a name
 
 

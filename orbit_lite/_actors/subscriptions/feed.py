@@ -16,6 +16,8 @@ from typing import Final, TypeAlias, cast
 
 from orbit_lite._actors.subscriptions.events import EVENTS, NOW, START, Event, Head, key_after, number_of
 from orbit_lite._actors.turns.activation import Activation
+from orbit_lite._actors.turns.buffer import Changes
+from orbit_lite._actors.turns.hooks import Observer
 from orbit_lite.errors import CommitRefused, CursorExpired, OrbitError, Status, quote
 from orbit_lite.fast import FAST
 from orbit_lite.model import Change, Records
@@ -104,7 +106,7 @@ def _copy_of(error: BaseException) -> BaseException:
     return copy
 
 
-class Feed:
+class Feed(Observer):
     """The subscribers of an activation. commit: its last one, unless that is durable.
 
     lose: ends the activation, for a reason. on_change: called for each change, before it is durable, and at the end.
@@ -138,17 +140,14 @@ class Feed:
 
     # ------------------------------------------------------------ what the actor does
 
-    def note(self, change: Change, commit: asyncio.Future[None] | None, last_words: SpaceChange | None) -> None:
-        """Send a change's events once `commit` is done. Call it before the activation accepts the change.
-
-        last_words: the events that the turn had published when it deleted the state.
-        """
+    def note(self, change: Change, commit: asyncio.Future[None] | None, deleted_rows: Changes) -> None:
+        """Send a change's events once `commit` is done. See `Observer`."""
         events, self._commit = change.spaces.get(EVENTS), commit
         is_deleted = change.state is None or (events is not None and events.is_cleared)
         if self._subscribers and (is_deleted or events is not None):
             cursor = self.head().cursor
             if is_deleted:
-                self._after(commit, partial(self._send, cursor, last_words, is_last=True))
+                self._after(commit, partial(self._send, cursor, deleted_rows.get(EVENTS), is_last=True))
             if events is not None:
                 self._after(commit, partial(self._send, START if is_deleted else cursor, events))
         for listener in self.on_change:

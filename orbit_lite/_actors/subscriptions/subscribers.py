@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from contextlib import aclosing
 from contextvars import Context, copy_context
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
-from orbit_lite._actors.call import current_call
+from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
-from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.cell import Cell, Surroundings
+from orbit_lite._actors.calls.home_loop import HomeLoop
+from orbit_lite._actors.calls.locator import Locator
 from orbit_lite._actors.calls.routing import Forward
+from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.subscriptions.feed import Feed, Inbox
+from orbit_lite._actors.subscriptions.publishing import open_feed
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.subscriptions.subscription import PAUSES, Attempt, is_passing
 from orbit_lite._actors.turns.scope import current_scope, refuse_stream
@@ -27,21 +30,46 @@ from orbit_lite._values.arguments import render_json
 from orbit_lite._values.methods import refusal
 from orbit_lite.background import create_task
 from orbit_lite.errors import AddressableNotFound, DrainingError, OrbitError, Status
+from orbit_lite.model import AddressableReference, Json, JsonText
 from orbit_lite.model._updates import Kind, Topic, Update
 from orbit_lite.model.messages import EVENTS_METHOD
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.calls.dispatch import Dispatcher
 
 #: Runs of watched methods take at most one in so many places of a mailbox. The others wait outside.
 _SHARE = 16
 
 
-class Subscribers:
-    """The subscribers that have reached one actor system."""
+#: Creates a call and counts it as in flight; see `Dispatcher._call`.
+_NewCall = Callable[[Cell | None, AddressableReference, str, JsonText | tuple[Json, ...], float | None], ActorCall]
 
-    def __init__(self, system: Dispatcher) -> None:
-        self._system = system
+
+class Subscribers:
+    """The subscribers that have reached one actor system.
+
+    Args:
+        shared: what the system's cells share.
+        locator: finds actors.
+        invoker: reaches other nodes.
+        new_call: creates the calls that find an actor, or run a watched method.
+        time_limit: returns the seconds that a call of an actor may take.
+        home_loop: returns the system's event loop, once it has started.
+    """
+
+    def __init__(
+        self,
+        shared: Surroundings,
+        locator: Locator,
+        invoker: OtherNodes,
+        *,
+        new_call: _NewCall,
+        time_limit: Callable[[AddressableReference], float],
+        home_loop: Callable[[], HomeLoop | None],
+    ) -> None:
+        self._shared = shared
+        self._locator = locator
+        self._invoker = invoker
+        self._new_call = new_call
+        self._time_limit = time_limit
+        self._home_loop = home_loop
         self._inboxes: dict[Inbox, bool] = {}  # whether each is attached to an actor here
         self._watches: dict[Hashable, _Watch] = {}
         self._relays = Relays()
@@ -58,11 +86,14 @@ class Subscribers:
         forwards: how often nodes have forwarded it; then the first of them retries. caller: the identity that the
         running code serves, which a watched method may ask for.
         """
-        system = self._system
-        if (home := system._home) is not None and home.is_elsewhere():
+        home = self._home_loop()
+        if home is not None and home.is_elsewhere():
             raise home.refusal("a node has subscribers only in its own event loop")
-        refuse_stream(system, topic.actor, topic.method or "events")
-        deadline, failures, has_begun = system._loop.time() + system._time_limit(topic.actor), 0, False
+        refuse_stream(self._shared.caller, topic.actor, topic.method or "events")
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._time_limit(topic.actor)
+        failures = 0
+        has_begun = False
         while True:
             self._inboxes[inbox := Inbox()] = False
             try:
@@ -73,7 +104,7 @@ class Subscribers:
                 return
             except OrbitError as error:
                 is_unknown = isinstance(error, AddressableNotFound) and not error.retryable
-                is_over = self._is_closed or system._is_cut_off() or system._loop.time() >= deadline
+                is_over = self._is_closed or self._shared.ownership.is_cut_off() or loop.time() >= deadline
                 if has_begun or forwards or is_unknown or is_over or not is_passing(error):
                     raise
             finally:
@@ -88,33 +119,33 @@ class Subscribers:
             inbox.end(self._closed())
 
     def _closed(self) -> DrainingError:
-        return DrainingError(f"node {self._system.node_id} is shutting down, and ends its subscriptions")
+        return DrainingError(f"node {self._shared.node_id} is shutting down, and ends its subscriptions")
 
     async def _open(self, topic: Topic, inbox: Inbox, forwards: int, caller: Hashable) -> Attempt:
-        system = self._system
         if self._is_closed:
             error = self._closed()
             error.retryable = False  # the node's own program has no other node to ask
             raise error
         self._check(topic)
-        if system._is_cut_off():  # another node may serve the subscriber at once
-            raise system._ownership.refusal(topic.actor)
-        call = system._call(None, topic.actor, topic.method or EVENTS_METHOD, (), None)
+        if self._shared.ownership.is_cut_off():  # another node may serve the subscriber at once
+            raise self._shared.ownership.refusal(topic.actor)
+        call = self._new_call(None, topic.actor, topic.method or EVENTS_METHOD, (), None)
         try:
-            place = await system._locator.find(call, forwards, is_own=True, is_retry=False)
+            place = await self._locator.find(call, forwards, is_own=True, is_retry=False)
         finally:
-            system._in_flight.remove(call)
+            self._shared.in_flight.remove(call)
         if isinstance(place, Forward):
-            source = system._invoker._subscribe(place.node_id, topic, forwards=place.attempts)
+            source = self._invoker._subscribe(place.node_id, topic, forwards=place.attempts)
             # A forwarded subscription must not share a stream: that may lead back to the node that it came from.
             return (Relays() if forwards else self._relays).relay(topic, source, inbox)
-        feed, topic = await place.life.feed(), replace(topic, actor=place.reference)
+        feed = open_feed(await place.lifecycle.active_turns())
+        topic = replace(topic, actor=place.reference)
         self._inboxes[inbox] = True
         return self._watch(place, feed, topic, inbox, caller) if topic.method else feed.events(topic, inbox)
 
     def _check(self, topic: Topic) -> None:
         """Raise InvocationFailed if the type is known here, and has no such topic."""
-        if (actor_type := self._system.registry.get(topic.actor.addressable_type)) is None:
+        if (actor_type := self._shared.catalog.types.get(topic.actor.addressable_type)) is None:
             return
         method, problem = actor_type.method(topic.method) if topic.method else None, ""
         if actor_type.state is None:
@@ -128,7 +159,7 @@ class Subscribers:
         key = feed, topic.method, topic.arguments, caller
         if (watch := self._watches.get(key)) is None or watch.task.done():
             context = Context() if caller is None else copy_context()
-            watch = self._watches[key] = _Watch(self._system, cell, feed, topic, context)
+            watch = self._watches[key] = _Watch(self._new_call, cell, feed, topic, context)
         watch.add(inbox)
         try:
             while updates := await inbox.take():
@@ -147,9 +178,12 @@ class _Watch:
     inboxes: the last result that each subscriber has got, and the number of the first run that it may get.
     """
 
-    def __init__(self, system: Dispatcher, cell: Cell, feed: Feed, topic: Topic, context: Context) -> None:
+    def __init__(self, new_call: _NewCall, cell: Cell, feed: Feed, topic: Topic, context: Context) -> None:
         self.inboxes: dict[Inbox, tuple[str | None, int]] = {}
-        self._system, self._cell, self._feed, self._topic = system, cell, feed, topic
+        self._new_call = new_call
+        self._cell = cell
+        self._feed = feed
+        self._topic = topic
         self._is_due = asyncio.Event()
         self._runs = 0
         self.task = create_task(self._run(), name=f"watch {topic.actor}", context=context)
@@ -165,7 +199,9 @@ class _Watch:
         feed, ending = self._feed, self._feed.refusal()
         feed.on_change[self._is_due.set] = None
         if feed.watching is None:
-            feed.watching = asyncio.Semaphore(max(1, self._cell.actor_type.mailbox_size(self._system.config) // _SHARE))
+            feed.watching = asyncio.Semaphore(
+                max(1, self._cell.actor_type.mailbox_size(self._cell.shared.config) // _SHARE)
+            )
         try:
             while True:
                 async with feed.watching:
@@ -188,15 +224,16 @@ class _Watch:
 
     async def _evaluate(self) -> Update:
         """Return the result with the cursor of the same turn, once both are durable."""
-        system, cell, topic = self._system, self._cell, self._topic
+        cell = self._cell
+        topic = self._topic
 
         def give(result: object, name: str) -> Update:
             if self._feed.is_closed:
                 raise self._feed.refusal()
             return Update(Kind.VALUE, self._feed.head().cursor, render_json(result, name))
 
-        call = system._call(cell, cell.reference, topic.method, topic.arguments, None)
+        call = self._new_call(cell, cell.reference, topic.method, topic.arguments, None)
         try:
             return await serving.run(cell, call, give)
         finally:
-            system._in_flight.remove(call)
+            cell.shared.in_flight.remove(call)

@@ -18,18 +18,15 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from orbit_lite._actors.backlog.waits import PRESUMED_DEADLOCK
 from orbit_lite._actors.call import ActorCall, Stage
+from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.in_flight import Forwarded, InFlight
-from orbit_lite._actors.ports import OtherCoordinators
+from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite.errors import DeadlockError, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId, Trail, TransactionContext, Wait
-from orbit_lite.model.participation import STEP_CALL
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.calls.cell import Cell
+from orbit_lite.model.participation import PROTECTED
 
 __all__ = ["DeadlockDetector", "victim_of"]
 
@@ -42,28 +39,29 @@ _MOST_LOOKS = 20
 #: Least seconds between checks for each call of the node, since a search passes over all of them.
 _PER_CALL = 2e-5
 #: Maximum waits that a search follows.
-LONGEST_TRAIL = 32
-#: The numbers of a trail's first wait if it is a question, which ends no call: whether a call leads to any wait, or to
-#: a cycle. Both also follow the calls of a method's tasks, for which it may or may not wait.
-_ANY_WAIT, _ANY_CYCLE = 0, 1
-#: The same for `offer_slots`. That wait names the run's actor, and the goal, which is no actor, has its id as key.
-_OFFER = 2
-#: Before a run's id, where a question names that in place of a call.
-RUN = "run "
+MAX_TRAIL = 32
+#: A trail whose first wait has one of these numbers is a query, which ends no call. A query also follows the calls of a
+#: method's tasks, for which the method may or may not wait. The first asks whether a call leads to any wait.
+ANY_WAIT = 0
+#: Asks whether a call leads to a cycle.
+_ANY_CYCLE = 1
+#: Asks nothing: it lets a subclass of the detector see each call on its way.
+VISIT = 2
 
 
 def victim_of(cycle: Trail) -> Wait:
-    """Return the wait that has to end: the youngest transaction's, or else the one that began last; see STEP_CALL."""
+    """Return the wait that has to end: the youngest transaction's, or else the one that began last; see PROTECTED."""
     return max(cycle.waits, key=_priority)
 
 
 def _priority(wait: Wait) -> tuple[bool, int, str, float, str, int]:
     age = (0, "") if wait.transaction is None else wait.transaction.age
-    return (not age[1].startswith(STEP_CALL), *age, wait.since, str(wait.node_id), wait.number)
+    return (not age[1].startswith(PROTECTED), *age, wait.since, str(wait.node_id), wait.number)
 
 
-def _asks(trail: Trail, *questions: int) -> bool:
-    return bool(trail.waits) and trail.waits[0].number in questions
+def asks(trail: Trail, *queries: int) -> bool:
+    """Return whether a trail is one of these queries."""
+    return bool(trail.waits) and trail.waits[0].number in queries
 
 
 @dataclass(slots=True)
@@ -85,7 +83,7 @@ class DeadlockDetector:
     """The searches of one node.
 
     cells: its actors. others: None if there are no other nodes. wound: asks a transaction to yield. spawn: runs a task,
-    and logs its failure. lend: see `Workflows.lend`. is_delayed: see `workflows.control.delays`.
+    and logs its failure. A subclass may follow further kinds of waits.
     """
 
     node_id: NodeId
@@ -94,8 +92,6 @@ class DeadlockDetector:
     others: OtherCoordinators | None
     wound: Callable[[TransactionContext], Awaitable[object]]
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
-    lend: Callable[[ActorCall, AddressableReference, str], Awaitable[None]]
-    is_delayed: Callable[[str, Trail, bool], Awaitable[bool]]
     _looks: dict[Cell, _Look] = field(default_factory=dict)
     _timer: asyncio.TimerHandle | None = None
     _known: dict[object, list[ActorCall | Forwarded]] | None = None
@@ -139,7 +135,7 @@ class DeadlockDetector:
             cycle = await self._behind(actor, Trail(actor.reference))
             if cycle is None:
                 if look.count >= _MOST_LOOKS:
-                    look.is_stuck = bool(await self._behind(actor, self._question(actor.reference, _ANY_CYCLE)))
+                    look.is_stuck = bool(await self._behind(actor, self._query(actor.reference, _ANY_CYCLE)))
                 return
             victim = victim_of(cycle)
             if victim.transaction is not None:
@@ -191,7 +187,7 @@ class DeadlockDetector:
         """Follow each call that `_calls_of` returns, up to the first cycle."""
         for nested in self._calls_of(whom):
             is_of_task = nested.caller is whom and nested.parent is None
-            if (not is_of_task or _asks(trail, _ANY_WAIT, _ANY_CYCLE, _OFFER)) and (
+            if (not is_of_task or asks(trail, ANY_WAIT, _ANY_CYCLE, VISIT)) and (
                 cycle := await self._follow(nested, trail)
             ):
                 return cycle
@@ -199,19 +195,18 @@ class DeadlockDetector:
 
     async def _follow(self, call: ActorCall | Forwarded, trail: Trail) -> Trail | None:
         if call.away is not None:
-            if _asks(trail, _ANY_WAIT) and isinstance(call, ActorCall) and call.is_waiting:
+            if asks(trail, ANY_WAIT) and isinstance(call, ActorCall) and call.is_waiting:
                 return trail
             return None if self.others is None else await self.others.follow(call.away, call.id, trail)
-        if _asks(trail, _OFFER):
-            await self.lend(call, trail.waits[0].actor, str(trail.goal.key.value))
-        if _asks(trail, _ANY_WAIT) and call.awaited:
-            is_delayed = await self.is_delayed(call.awaited, replace(trail, goal=call.reference), call.is_waiting)
-            return trail if is_delayed else None
-        if _asks(trail, _ANY_WAIT) and (call.is_waiting or call.stage is Stage.WAITING):
+        return await self._follow_here(call, trail)
+
+    async def _follow_here(self, call: ActorCall, trail: Trail) -> Trail | None:
+        """Follow a call that is on this node."""
+        if asks(trail, ANY_WAIT) and (call.is_waiting or call.stage is Stage.WAITING):
             return trail if self.waits_here(call) else None
         if call.stage is Stage.WAITING:
             wait = Wait(call.reference, call.waits_since, self.node_id, id(call), call.transaction)
-            if wait in trail.waits or len(trail.waits) >= LONGEST_TRAIL:
+            if wait in trail.waits or len(trail.waits) >= MAX_TRAIL:
                 return None  # a cycle without the actor where the search began
             actor = self.cells.get(call.reference)
             if call.is_reading and actor is not None and actor.mailbox.holds_readers:
@@ -223,15 +218,13 @@ class DeadlockDetector:
             trail = replace(trail, waits=(*trail.waits, wait))
             return None if actor is None else await self._behind(actor, trail)
         if call.stage is Stage.RUNNING and call.transaction is None:
-            if _asks(trail, _ANY_WAIT) and (actor := self.cells.get(call.reference)) and actor.mailbox.holder:
+            if asks(trail, ANY_WAIT) and (actor := self.cells.get(call.reference)) and actor.mailbox.holder:
                 return await self._behind(actor, trail)  # its own transaction
             return await self._after(call, trail)
         return None  # calls that a transaction's methods await belong to it, too
 
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
         """Follow a call that another node has sent here. Return the cycle, if there is one. Raises OrbitError."""
-        if _asks(trail, _ANY_WAIT) and call_id.startswith(RUN):
-            return trail if await self.is_delayed(call_id.removeprefix(RUN), trail, False) else None
         if (cycle := await self._after(call_id, trail)) is not None:
             self.end_victim(cycle)
         return cycle
@@ -247,41 +240,25 @@ class DeadlockDetector:
     def waits_here(self, call: ActorCall) -> bool:
         """Return whether a call waits on this node, unless perhaps for ever: then its time limit must end it."""
         look = None if (actor := self.cells.get(call.reference)) is None else self._looks.get(actor)
-        return call.is_waiting and not (call.awaited or call.is_over) and not (look is not None and look.is_stuck)
+        return call.is_waiting and not call.is_over and not (look is not None and look.is_stuck)
 
-    def _may_await_run(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a wait for a run may go on. It, or one before it in a queue, may need a caller's actor."""
-        while (caller := call.parent or call.caller) is not None:
-            call, actor = caller, self.cells.get(caller.reference)
-            is_held = actor is not None and call in actor.mailbox.running
-            if actor is not None and is_held and (seconds > PRESUMED_DEADLOCK or actor.mailbox.has_steps):
-                return False
-        return True
-
-    def _question(self, goal: AddressableReference, number: int) -> Trail:
+    def _query(self, goal: AddressableReference, number: int) -> Trail:
         """Return a trail whose first wait is the latest, and so the victim of any cycle."""
         return Trail(goal, (Wait(goal, time.time() + 86_400, self.node_id, number, None),))
 
     async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a call waits on another node, or for a run that load delays. seconds: waited so far."""
-        if not (call.awaited or (call.away and call.id and not call.is_waiting)):
+        """Return whether a call waits on another node. seconds: how long it has waited so far."""
+        if not (call.away and call.id) or call.is_waiting:
             return False
-        question = self._question(call.reference, _ANY_WAIT)
-        if not self._may_await_run(call, seconds):  # a full trail leads through no run
-            question = replace(question, waits=question.waits * LONGEST_TRAIL)
-        return await self.any_waits([call], question)
+        return await self.any_waits([call], self._query(call.reference, ANY_WAIT))
 
-    async def any_waits(self, calls: Iterable[ActorCall], question: Trail) -> bool:
+    async def any_waits(self, calls: Iterable[ActorCall], query: Trail) -> bool:
         """Return whether one of the calls leads to a wait, as far as the nodes answer."""
         for call in [*calls]:
             with suppress(OrbitError):
-                if not call.is_over and await self._follow(call, question):
+                if not call.is_over and await self._follow(call, query):
                     return True
         return False
-
-    async def offer_slots(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
-        """Lend a run's slots in queues to all runs to which its step's call leads. Raises OrbitError."""
-        await self._follow(call, replace(self._question(actor, _OFFER), goal=AddressableReference.of("orbit.Run", run)))
 
     def close(self) -> None:
         """Stop checking."""

@@ -15,12 +15,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from orbit_lite._actors.backlog.waits import SPARE, current_waits, has_spare_time
 from orbit_lite._actors.call import ActorCall, call_ids, current_call
-from orbit_lite._actors.idempotency import step_of
-from orbit_lite._actors.ports import OtherCoordinators
+from orbit_lite._actors.idempotency import origin_of
 from orbit_lite._actors.transactions.coordinator import CANCELLED, Coordinator, State, is_abandoned
 from orbit_lite._actors.transactions.locks import Locks
+from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.transactions.running import Run, run_transaction, without_stamp
-from orbit_lite._actors.transactions.stops import waits_for
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
@@ -61,7 +60,7 @@ from orbit_lite.model import (
 from orbit_lite.telemetry import Sample
 
 if TYPE_CHECKING:
-    from orbit_lite._actors.transactions.enlistment import Enlistment
+    from orbit_lite._actors.transactions.enlistment import OwnActor
 
 __all__ = ["LocalRun", "Transactions"]
 
@@ -79,6 +78,8 @@ _LATE_MS = 500
 Call = Callable[[InvocationRequest, float | None], Awaitable[JsonText]]
 #: Commits operations outside the cluster's log together with own changes: see `TwoPhaseCommit.commit`.
 CommitOutside = Callable[[Sequence[TransactionOperation], Callable[[Change], Awaitable[None]]], Awaitable[None]]
+#: Takes what a transaction has committed. Returns what its caller must wait for; each wait takes a deadline.
+AfterCommit = Callable[[ChangeSet], Sequence[Callable[[float], Awaitable[None]]]]
 
 
 class Transactions:
@@ -96,7 +97,9 @@ class Transactions:
         owner: object,
         call: Call,
         spawn: Callable[[Coroutine[Any, Any, None], str], object],
+        after_commit: AfterCommit,
     ) -> None:
+        self.after_commit = after_commit
         self.node_id = node_id
         self.records = records
         self._others = others
@@ -156,7 +159,7 @@ class Transactions:
         since = time.time_ns() // 1_000_000 if since is None else since
         attempt = TransactionContext(since, name, begun, self.node_id, next(self._numbers))
         run = self._runs[attempt] = LocalRun(self, attempt, is_named=transaction is not None)
-        if call is not None and (key := step_of(call.identify())):
+        if call is not None and (key := origin_of(call.identify())):
             run.origin = f"{key}/"
         return run
 
@@ -330,7 +333,7 @@ class LocalRun:
         self._calls_are = Attempt.AGAIN if time.time_ns() // 1_000_000 - attempt.since > _LATE_MS else Attempt.FIRST
         #: The nodes to which calls were sent.
         self.reached: dict[NodeId, None] = {}
-        #: How the ids of its calls begin; see `step_of`.
+        #: How the ids of its calls begin; see `origin_of`.
         self.origin = ""
         #: Takes the place of `Records.commit`, also if nothing has changed.
         self.save: Callable[[ChangeSet], Awaitable[None]] | None = None
@@ -345,7 +348,7 @@ class LocalRun:
         #: The ids of nested transactions that end with the attempt, and have its result.
         self._aliases: list[str] = []
         self._coordinator = Coordinator(attempt, transactions.tally)
-        self._enlisted: Enlistment | None = None
+        self._enlisted: OwnActor | None = None
         self._callers: list[asyncio.Task[Any]] = []
         self._cut: set[asyncio.Task[Any]] = set()
         #: The operations of participants outside the cluster's log.
@@ -360,7 +363,7 @@ class LocalRun:
         """Return the attempt as operators see it."""
         return TransactionView.of(self.attempt, self.state.value, self._coordinator.actors)
 
-    def enlist(self, actor: Enlistment, held: Held) -> None:
+    def enlist(self, actor: OwnActor, held: Held) -> None:
         """Enlist the actor whose method began the transaction, and which is locked for it."""
         self._enlisted = actor
         self._coordinator.hold(held)
@@ -544,7 +547,7 @@ class LocalRun:
             raise TransactionInDoubt(f"{problem}: {error.message}") from error
         if (call := current_call.get()) is not None:
             call.has_counted = True
-        self.afterwards = waits_for(self.owner, changes)
+        self.afterwards = self._transactions.after_commit(changes)
         return Outcome(is_committed=True, result=changes.result)
 
     def _decided(self, proposal: asyncio.Future[None]) -> None:

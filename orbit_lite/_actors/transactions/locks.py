@@ -14,15 +14,13 @@ import logging
 import secrets
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.transactions.coordinator import State
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import ANSWERS_KEPT, Change, Records, TransactionContext, TransactionEnd, TransactionView
 from orbit_lite.model._actor_text import actor_to_text
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.calls.cell import Cell
 
 __all__ = ["Locks"]
 
@@ -155,7 +153,7 @@ class Locks:
             return
         if is_committed or asyncio.get_running_loop().time() - holding.began >= _REMEMBERED:
             for cell in holding.cells:
-                cell.life.end_activation()
+                cell.lifecycle.end_activation()
         self.roll_back(attempt)
 
     # ------------------------------------------------------------ stuck locks

@@ -7,45 +7,45 @@ from functools import partial
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.transactions.locks import Locks
 from orbit_lite._actors.turns.writers import Turn
 from orbit_lite._values.arguments import render_json
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Change, Held, Tentative, TransactionContext
 
 
-async def take_part(cell: Cell, call: ActorCall) -> Tentative:
+async def take_part(cell: Cell, locks: Locks, call: ActorCall) -> Tentative:
     """Run a call of a transaction, which locks the actor until `Cell.unlock`."""
     try:
-        return await serving.run(cell, call, partial(_tentative, cell))
+        return await serving.run(cell, call, partial(_tentative, cell, locks))
     except OrbitError as error:
         if cell.mailbox.holder == call.transaction:
-            error.details = (*error.details, _held(cell, 0))
+            error.details = (*error.details, _held(cell, locks, 0))
         raise
 
 
-def _tentative(cell: Cell, result: object, name: str) -> Tentative:
-    return Tentative.of(render_json(result, name), _held(cell, cell.calls + 1))
+def _tentative(cell: Cell, locks: Locks, result: object, name: str) -> Tentative:
+    return Tentative.of(render_json(result, name), _held(cell, locks, cell.calls + 1))
 
 
-def _held(cell: Cell, turn: int, change: Change | None = None) -> Held:
+def _held(cell: Cell, locks: Locks, turn: int, change: Change | None = None) -> Held:
     """Return what the transaction holds here. turn: see `Held`."""
-    locks, holder = cell.around.locks, cell.mailbox.holder
+    holder = cell.mailbox.holder
     if change is None and cell.durable is not None:
         change = cell.durable.tentative(has_returned=turn > 0)
-    return Held(cell.around.node_id, 0 if locks is None or holder is None else locks.number(holder), change, turn)
+    return Held(cell.shared.node_id, 0 if holder is None else locks.number(holder), change, turn)
 
 
-def lock_for(cell: Cell, transaction: TransactionContext) -> Held:
+def lock_for(cell: Cell, locks: Locks, transaction: TransactionContext) -> Held:
     """Lock the actor for a transaction of its running method. Return what the transaction holds."""
     if cell.durable is not None:
         cell.durable.turns.commits.check_alive()
     cell.mailbox.lock(transaction)
-    if cell.around.locks is not None:
-        cell.around.locks.add(cell, transaction)
-    return _held(cell, 0)
+    locks.add(cell, transaction)
+    return _held(cell, locks, 0)
 
 
-def propose(cell: Cell, turn: Turn, *, is_commit: bool) -> Held:
-    """Return what a turn has done to the actor up to now, for its own transaction; see `Enlistment.written`."""
+def propose(cell: Cell, locks: Locks, turn: Turn, *, is_commit: bool) -> Held:
+    """Return what a turn has done to the actor up to now, for its own transaction; see `OwnActor.written`."""
     change = None if cell.durable is None else cell.durable.propose(turn, is_commit=is_commit)
-    return _held(cell, cell.calls + 1, change)
+    return _held(cell, locks, cell.calls + 1, change)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from orbit_lite._actors.queries.filler import ActorKeys
+from orbit_lite._actors.indexes.filler import ActorKeys
 from orbit_lite._actors.turns.buffer import NO_CHANGES, WriteBuffer
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, AddressableReference, Change, LaterCall, Life

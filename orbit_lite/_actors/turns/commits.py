@@ -9,8 +9,8 @@ from contextvars import Context
 from dataclasses import replace
 from typing import Any
 
-from orbit_lite._actors.queries.indexes import PATIENCE
-from orbit_lite._actors.subscriptions.feed import Feed
+from orbit_lite._actors.indexes.fields import PATIENCE
+from orbit_lite._actors.turns.hooks import Observer
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._store.prepared import prepared_state
@@ -32,17 +32,17 @@ _FIRST_PAUSE, _LONGEST_PAUSE, _HOOK_PATIENCE = 0.05, 1.0, 5.0
 
 class Commits:
     """is_alive: the activation lasts. last: the last commit, until it is durable. undecided: one that the store may yet
-    refuse for a unique key. feed: hears of each commit, from the first subscriber on.
+    refuse for a unique key. observer: hears of each commit.
     """
 
-    __slots__ = ("_activation", "_host", "_records", "_state", "feed", "is_alive", "last", "undecided")
+    __slots__ = ("_activation", "_host", "_records", "_state", "is_alive", "last", "observer", "undecided")
 
     def __init__(self, state: WorkingState, records: Records) -> None:
         self._host, self._state, self._activation, self._records = state.host, state, state.activation, records
         self.is_alive = True
         self.last: asyncio.Future[None] | None = None
         self.undecided: asyncio.Future[None] | None = None
-        self.feed: Feed | None = None
+        self.observer: Observer | None = None
 
     def add(self, change: Change) -> None:
         """Commit a change, and build on it at once."""
@@ -89,8 +89,8 @@ class Commits:
 
     def accept(self, change: Change) -> None:
         """Build on a change that is committed, or on its way."""
-        if self.feed is not None:
-            self.feed.note(change, self.last, self._state.last_events)
+        if self.observer is not None:
+            self.observer.note(change, self.last, self._state.deleted_rows)
         self._activation.accept(change, now=self._host.loop.time)
         if change.state is None or prepared_state(change.state) is not None:
             self._state.clear()
@@ -115,7 +115,7 @@ class Commits:
         if self.is_alive:
             _log.warning("%s is activated anew, because %s", quote(str(self._host.reference)), reason)
             self.is_alive = False
-            self._host.life.lose_activation(reason)
+            self._host.on_lost(reason)
 
     async def saved(self) -> None:
         """Wait until all commits up to now are durable. Raises the error of one that gets lost."""
@@ -131,8 +131,3 @@ class Commits:
         """Wait for the commits in flight, if they take too much memory."""
         if self.is_congested and self.last is not None:
             await asyncio.wait([self.last])
-
-    def open_feed(self) -> Feed:
-        """Return `feed`, for a subscriber."""
-        self.feed = self.feed or Feed(self._activation, self._records, self.last, self.lose)
-        return self.feed

@@ -33,7 +33,7 @@ _LONGEST_SAMPLE = 200
 
 
 class Misuse(BadState, TypeError):
-    """A collection or workflow is used wrongly. The message says what to write, and reaches callers."""
+    """A feature of actors is used wrongly. The message says what to write, and reaches callers."""
 
 
 def key_of_position(position: int) -> bytes:
@@ -83,6 +83,11 @@ class Declared:
     @cached_property
     def _arguments(self) -> tuple[Any, Any]:
         return self._key_and_value(hint_of(self.owner, self.name, self.hint))
+
+    @property
+    def value_hint(self) -> Any:
+        """The annotation of its values."""
+        return self._arguments[1]
 
     @cached_property
     def _constrained(self) -> tuple[Any, Any]:

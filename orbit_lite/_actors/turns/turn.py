@@ -11,19 +11,17 @@ keeps the actor until the store has decided, and fails alone.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import aclosing, closing
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import is_from_key, key_mark, read_mark
-from orbit_lite._actors.state import StateType
 from orbit_lite._actors.turns.phases import FAIL, KEEP, RETURN
 from orbit_lite._actors.turns.repeats import Repeats, is_chosen
-from orbit_lite._actors.turns.state_attribute import StateAttribute
 from orbit_lite._actors.turns.working_state import WorkingState
-from orbit_lite._actors.turns.writers import Turn, Turns, current_turn
+from orbit_lite._actors.turns.writers import Guards, Turn, Turns, current_turn
 from orbit_lite._store.answers import METHOD_OF, Failure, failure_in
 from orbit_lite._store.prepared import prepare
 from orbit_lite._values.arguments import parse_result, render_json
@@ -37,11 +35,8 @@ from orbit_lite.errors import (
     SerializationError,
     UniqueViolation,
 )
-from orbit_lite.model import Change, ChangeSet, Life, Records
+from orbit_lite.model import Change, ChangeSet, Records
 from orbit_lite.model.records import delivery_of
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.calls.cell import Cell
 
 __all__ = ["DurableTurn"]
 
@@ -50,21 +45,30 @@ _NO_VALUE = object()
 
 
 class DurableTurn:
-    """The durable side of one activation. It gives the host's new instance the claimed state, or raises OrbitError."""
+    """The durable side of one activation. Creating it gives the instance its state, or raises OrbitError.
 
-    __slots__ = ("_activation", "_repeats", "_state", "turns")
+    Args:
+        state: the instance's state, as the claim has found it.
+        methods: those of the actor's type.
+        records: take the commits.
+        guards: see `Guards`.
+    """
 
-    def __init__(self, host: Cell, states: StateType, claimed: Life, records: Records) -> None:
-        state = self._state = WorkingState(host, StateAttribute.of(host.actor_type.cls), states, claimed)
+    __slots__ = ("_activation", "_methods", "_repeats", "_state", "turns")
+
+    def __init__(self, state: WorkingState, methods: Mapping[str, Method], records: Records, guards: Guards) -> None:
+        self._state = state
         self._activation = state.activation
+        self._methods = methods
         self._repeats = Repeats()
-        self._activation.keys = host.around.queries.keys_of(host.actor_type.name, claimed.state)
-        self.turns = host.instance.context.recorder = Turns(state, records)
-        if state.must_save:
-            self._activation.keep(state.written())
-            if self._activation.keys is not None and claimed.state is not None:  # as in a fill, it takes no value
-                self._activation.keys.accept(self._activation.state)
-            self.turns.commits.add(self._activation.change())
+        self.turns = state.host.instance.context.recorder = Turns(state, records, guards)
+
+    def save_defaults(self, *, has_record: bool) -> None:
+        """Commit a state whose defaults the next activation would not repeat. Raises OrbitError."""
+        self._activation.keep(self._state.written())
+        if self._activation.keys is not None and has_record:  # as in a fill, it takes no value
+            self._activation.keys.accept(self._activation.state)
+        self.turns.commits.add(self._activation.change())
 
     # ------------------------------------------------------------ turns
 
@@ -75,7 +79,7 @@ class DurableTurn:
         """
         self.turns.commits.check_alive()
         if not is_locked:
-            self.turns.strays.compare()
+            self.turns.background.compare()
         if method.gives_many:
             return self._perform_many(call, method, begin())
         if call.id and call.transaction is None:
@@ -217,7 +221,7 @@ class DurableTurn:
             if self.turns.commits.undecided is not None:
                 await asyncio.shield(self.turns.commits.undecided)
                 if turn.has_returned:
-                    self.turns.strays.save()  # what its tasks have done meanwhile, while it still tracks their values
+                    self.turns.background.save()  # its tasks' changes, while it still tracks their values
         except OrbitError as error:
             if isinstance(error, IndexNotReady):
                 error.executed = Executed.YES
@@ -233,10 +237,10 @@ class DurableTurn:
             leaves = _leaves(error)
             if all(any(leaf is aborted for aborted in turn.aborted) for leaf in leaves):
                 turn.call.refused = error = leaves[0]
-        self.turns.strays.catch_up()
+        self.turns.background.catch_up()
         self.turns.end(turn, FAIL)
         if not turn.call.jobs:
-            self.turns.strays.restore()
+            self.turns.background.restore()
         return error
 
     async def deactivate(self, call: ActorCall, *, has_hook: bool) -> None:
@@ -244,7 +248,7 @@ class DurableTurn:
         turns, activation = self.turns, self._activation
         try:
             self._state.codec.drop_snapshot()
-            turns.strays.save()
+            turns.background.save()
             if has_hook:
                 await self.run(call, None, turns.host.instance.on_deactivate())
             if turns.commits.is_alive and not activation.version:
@@ -268,12 +272,12 @@ class DurableTurn:
         return Change(activation.actor, activation.epoch, activation.version, activation.version)
 
     def propose(self, turn: Turn, *, is_commit: bool) -> Change:
-        """Return what the turn has done to the actor up to now, for its own transaction; see `Enlistment.written`."""
+        """Return what the turn has done to the actor up to now, for its own transaction; see `OwnActor.written`."""
         call = turn.call
         state = self._checked(turn)
         if turn.prepares and (state != self._activation.state or self._activation.has_written()):
-            turn.flaw = "an operation of a two-phase commit cannot save its actor in a transaction of its own"
-            raise InvocationFailed.because(turn.flaw)
+            turn.failure = "an operation of a two-phase commit cannot save its actor in a transaction of its own"
+            raise InvocationFailed.because(turn.failure)
         self._activation.keep(state)
         if not call.id or not (is_commit or self._activation.has_changed):
             return self.tentative(has_returned=True)
@@ -290,26 +294,26 @@ class DurableTurn:
         """Return the state that a turn has left so far. Raises OrbitError if the turn must not save it."""
         turns, activation = self.turns, self._activation
         turns.commits.check_alive()
-        turns.strays.catch_up()
-        if turn.flaw:
-            raise InvocationFailed.because(turn.flaw)
+        turns.background.catch_up()
+        if turn.failure:
+            raise InvocationFailed.because(turn.failure)
         if (rows := self._state.rows) is not None and turn.has_returned:
             rows.check(turn if turn.is_read_only else None)
         if (usage := turn.usage) is not None and (usage.unawaited or usage.swapped):
             usage.check(has_returned=turn.has_returned)
         if turn.is_read_only and turn.method is not None and self._state.codec.is_safe_from(turn.method):
             turn.is_pure = True
-            if len(turns.running) == 1 and not turns.strays.has_threads():  # else it may have seen another's change
+            if len(turns.running) == 1 and not turns.background.has_threads():  # else it may have seen another's change
                 return activation.state
         state = self._state.written()
         if turn.is_read_only and (state != activation.state or activation.has_written()):
             problem = "a read-only method has changed the state"
-            if turns.strays.has_tasks and turn.method is not None and turn.method.may_wait:
+            if turns.background.has_tasks and turn.method is not None and turn.method.may_wait:
                 problem = (
                     "the state changed during a read-only method: by it, or by a task that keeps a reference to it"
                 )
             for reader in turns.running:  # they may have seen the change
-                reader.flaw = problem
+                reader.failure = problem
             raise InvocationFailed.because(problem)
         return state
 
@@ -320,7 +324,9 @@ class DurableTurn:
         taken effect through a committed transaction.
         """
         if turn.call.jobs:
-            raise InvocationFailed.because(turn.flaw or "it ended before a blocking method that it began: await that")
+            raise InvocationFailed.because(
+                turn.failure or "it ended before a blocking method that it began: await that"
+            )
         if not self.turns.commits.is_alive and (turn.method is None or self._state.is_blank()):
             return  # an earlier commit has deleted the state
         activation, state = self._activation, self._checked(turn)
@@ -360,7 +366,7 @@ class DurableTurn:
         if call is None or not call.id:
             return self._activation.change()
         answers, notes = {call.id: answer}, self._repeats.add(call.id)
-        form = getattr(self.turns.host.actor_type.methods.get(call.method), "result", None)
+        form = getattr(self._methods.get(call.method), "result", None)
         mark = None if notes else _mark_of(call.id)
         if mark or (form is not None and delivery_of(call.id) is None):
             notes[mark or METHOD_OF + call.id] = f'"{call.method}"{"" if form is None else form.stamp()}'

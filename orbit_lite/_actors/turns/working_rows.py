@@ -10,18 +10,16 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.buffer import WriteBuffer
 from orbit_lite._actors.turns.declared import Declared, Misuse
+from orbit_lite._actors.turns.host import Host
 from orbit_lite._actors.turns.tracking import Kept, Live, Tracked
 from orbit_lite._actors.turns.usage import Usage
 from orbit_lite.errors import InvocationFailed, quote
 from orbit_lite.model._rows import SpaceChange
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.calls.cell import Cell
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -37,7 +35,7 @@ class WorkingRows:
 
     __slots__ = ("_host", "_kept", "_live", "_state", "_timer", "buffer", "reads", "unawaited", "usage")
 
-    def __init__(self, buffer: WriteBuffer, host: Cell | None = None, state: Callable[[], object] = object) -> None:
+    def __init__(self, buffer: WriteBuffer, host: Host | None = None, state: Callable[[], object] = object) -> None:
         self.buffer = buffer
         self.unawaited: dict[object, str] = {}
         self.reads = 0

@@ -6,23 +6,20 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from orbit_lite._actors.state import StateCodec, StateType
-from orbit_lite._actors.subscriptions.events import EVENTS
 from orbit_lite._actors.turns.activation import Activation
-from orbit_lite._actors.turns.buffer import Changes
+from orbit_lite._actors.turns.buffer import NO_CHANGES, Changes
 from orbit_lite._actors.turns.frozen import thaw
+from orbit_lite._actors.turns.host import Host
+from orbit_lite._actors.turns.state_slot import StateSlot
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import Life
 from orbit_lite.model._limits import LARGEST_STATE
 from orbit_lite.model._rows import SpaceChange
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.calls.cell import Cell
-    from orbit_lite._actors.turns.state_attribute import StateAttribute
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -42,19 +39,19 @@ class WorkingState:
     """Gives the host's new instance the state of the claimed record. Raises OrbitError if that does not load.
 
     activation: what has been committed. must_save: the next activation would begin with other defaults. rows: None
-    until a collection is used. last_events: those that were not yet committed when the state was last deleted.
+    until a collection is used. deleted_rows: those that were not yet committed when the state was last deleted.
     """
 
-    __slots__ = ("_attribute", "_blank", "_type", "activation", "codec", "host", "last_events", "must_save", "rows")
+    __slots__ = ("_attribute", "_blank", "_type", "activation", "codec", "deleted_rows", "host", "must_save", "rows")
 
-    def __init__(self, host: Cell, attribute: StateAttribute, states: StateType, claimed: Life) -> None:
+    def __init__(self, host: Host, attribute: StateSlot, states: StateType, claimed: Life) -> None:
         self.host = host
         self._attribute = attribute
         self._type = states
         self.codec = StateCodec(states, has_snapshots=True)
         self._blank: bytes | None = None
         self.rows: WorkingRows | None = None
-        self.last_events: SpaceChange | None = None
+        self.deleted_rows = NO_CHANGES
         state, written = self.codec.begin(claimed.state, self.value)
         attribute.set(host.instance, state)
         self.activation = Activation(host.reference, claimed, written or b"", now=host.loop.time())
@@ -77,7 +74,7 @@ class WorkingState:
     def delete_rows(self) -> None:
         """Clear all collections, because the running method has deleted the state."""
         with (buffer := self.activation.buffer).lock:
-            self.last_events = buffer.savepoint().get(EVENTS)
+            self.deleted_rows = buffer.savepoint()
             for space in buffer.names():
                 (self.rows or buffer).write(space, SpaceChange(is_cleared=True))
 
@@ -117,7 +114,7 @@ class WorkingState:
     def return_to(self, savepoint: Savepoint) -> None:
         """Undo what the running method has done since a savepoint."""
         self.activation.forget_recorded(savepoint.recorded)
-        self.last_events = None
+        self.deleted_rows = NO_CHANGES
         self.activation.buffer.return_to(self.activation.buffer.kept if savepoint.rows is None else savepoint.rows)
         if self.rows is not None:
             self.rows.end(None, has_failed=True)

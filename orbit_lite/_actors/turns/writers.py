@@ -1,52 +1,33 @@
 """Who may change a durable actor.
 
 State changes in a turn (`phases`), which commits as a whole or leaves nothing (`commits`). A task that outlives its
-turn may change it between other turns (`strays`).
+turn may change it between other turns (`background`).
 """
 
 from __future__ import annotations
 
 import asyncio
-import secrets
-from collections.abc import Sequence
-from contextvars import Context, ContextVar
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from threading import get_ident
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple
 from weakref import ref
 
 from orbit_lite._actors.call import ActorCall, Stage
-from orbit_lite._actors.state import BadState
-from orbit_lite._actors.subscriptions.events import EVENTS, Head, stamped
+from orbit_lite._actors.turns.background import BackgroundTasks
 from orbit_lite._actors.turns.commits import Commits
-from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.frozen import refuse_change
+from orbit_lite._actors.turns.hooks import Attachment
 from orbit_lite._actors.turns.phases import FAIL, KEEP, RAISED, REJECTED, RUNNING, TRANSITIONS, Event
 from orbit_lite._actors.turns.scope import current_scope, scope_of
-from orbit_lite._actors.turns.strays import Strays
 from orbit_lite._actors.turns.usage import Usage
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._runtime.futures import settle
-from orbit_lite._values.arguments import render_json
-from orbit_lite._values.forms import Form
 from orbit_lite._values.methods import Method
-from orbit_lite.errors import (
-    InvocationFailed,
-    OverloadedError,
-    SerializationError,
-)
 from orbit_lite.model import Change, LaterCall, RecordedCall, Records
-from orbit_lite.model._limits import LARGEST_EVENT, LARGEST_IN_FLIGHT
 
 if TYPE_CHECKING:
-    from orbit_lite._actors.transactions.enlistment import Enlistment
-
-#: The space with the runs of the actor's workflows. Its header counts the open ones.
-RUNS = "workflow runs"
-
-_NOT_IN_WORKFLOW = (
-    "a workflow can use its actor's state, collections, signals, events and scheduled calls only in a step that is a "
-    "method of the actor: write `await self.context.step(name, self.method, *arguments)`"
-)
+    from orbit_lite._actors.turns.enlistment import Enlistment
 
 
 class Turn:
@@ -61,7 +42,7 @@ class Turn:
         "__weakref__",
         "aborted",
         "call",
-        "flaw",
+        "failure",
         "instance",
         "is_pure",
         "is_read_only",
@@ -82,7 +63,7 @@ class Turn:
         self.scope = current_scope.get()
         self.phase = RUNNING
         self.is_pure = False
-        self.flaw = self.prepares = ""
+        self.failure = self.prepares = ""
         self.aborted: tuple[BaseException, ...] = ()
         self.usage: Usage | None = None  # from its first use of a collection on
         turns.running.append(self)
@@ -106,25 +87,33 @@ class Turn:
 
 #: The turn to which the running code belongs. It stays in the tasks that the turn leaves behind.
 current_turn: ContextVar[Turn | None] = ContextVar("orbit_lite.turn", default=None)
-#: The actor whose workflow the running code belongs to: its own code, or that of a step.
-current_workflow: ContextVar[Turns | None] = ContextVar("orbit_lite.workflow", default=None)
+
+
+class Guards(NamedTuple):
+    """The checks by which a feature forbids a use of the state. Each raises to refuse it."""
+
+    #: Is called when code that belongs to none of the actor's turns uses the actor.
+    outside_turn: Callable[[Turns], None]
+    #: Is called before `del self.state`, which deletes all rows too.
+    before_deletion: Callable[[Turns], None]
 
 
 class Turns:
     """The turns of one activation.
 
     running: those in progress; several only if they read. enlistment: the transaction that one of them runs. thread:
-    the event loop's. runs: those of its workflows, once they are used.
+    the event loop's. attachment: a feature's own object, once it is used.
     """
 
-    def __init__(self, state: WorkingState, records: Records) -> None:
+    def __init__(self, state: WorkingState, records: Records, guards: Guards) -> None:
+        self.guards = guards
         self.host, self.state, self.activation, self.records = state.host, state, state.activation, records
         self.thread = get_ident()
         self.running: list[Turn] = []
         self.commits = Commits(state, records)
-        self.strays = Strays(state, self.commits, self.running, self.thread)
+        self.background = BackgroundTasks(state, self.commits, self.running, self.thread)
         self.enlistment: Enlistment | None = None
-        self.runs: Any = None
+        self.attachment: Attachment | None = None
         self._waiting: list[asyncio.Future[None]] = []
 
     def end(self, turn: Turn, event: Event) -> None:
@@ -141,7 +130,7 @@ class Turns:
         if self._waiting:
             self.wake()
         if event is KEEP and not turn.is_pure:  # once only its tasks refer to it, `watch` must follow
-            self.strays.ended.add(ref(turn, self.strays.ended.discard))
+            self.background.ended.add(ref(turn, self.background.ended.discard))
 
     async def finish_transactions(self, turn: Turn) -> None:
         """Wait until no transaction of the turn has the actor's state."""
@@ -160,9 +149,9 @@ class Turns:
 
     def close(self) -> None:
         """Stop all that works in the background, because the activation ends."""
-        self.strays.close()
-        if self.runs is not None:
-            self.runs.close()
+        self.background.close()
+        if self.attachment is not None:
+            self.attachment.close()
         if self.state.rows is not None:
             self.state.rows.close()
 
@@ -177,7 +166,7 @@ class Turns:
 
     async def hold(self, call: ActorCall) -> None:
         """Hold back a call that the actor makes until the state that it may tell of is durable."""
-        self.strays.catch_up()
+        self.background.catch_up()
         own = self.commits.undecided if current_turn.get() in self.running else None
         if (commit := own or self.commits.last) is not None:
             await call.wait_for(commit, Stage.HELD)
@@ -198,7 +187,7 @@ class Turns:
             activation.take_back()  # the method goes on, and the enlistment restores its state
         elif activation.has_changed:
             activation.roll_back()
-            self.strays.restore()
+            self.background.restore()
         if enlistment is not None:
             enlistment.unlocked(is_committed=change is not None)
         return self.commits.is_alive
@@ -214,10 +203,9 @@ class Turns:
         """Return whether the running code may change the actor now. If so, its change will be saved or rolled back."""
         turn = current_turn.get()
         if turn is None or turn.turns is not self:  # such as a thread of an executor, which has no context
-            if current_workflow.get() is self:
-                raise Misuse(_NOT_IN_WORKFLOW)
+            self.guards.outside_turn(self)
             turn = self.running[0] if self.running else None
-        scope = scope_of(self.host.around.caller)
+        scope = scope_of(self.host.owner)
         if scope is not None and scope.has_ended:
             return False
         if turn is None or turn.instance is None:
@@ -226,49 +214,14 @@ class Turns:
                 may_save
                 and scope is None
                 and not is_deleting
-                and self.strays.admit(is_enlisted=self.enlistment is not None)
+                and self.background.admit(is_enlisted=self.enlistment is not None)
             )
-        self.strays.catch_up()
+        self.background.catch_up()
         is_inside = scope is not None and turn.call.transaction is None  # a transaction that the turn has begun
         if self.enlistment is not None and (scope is None or scope.run is self.enlistment.run):
             self.enlistment.note_access(is_inside=is_inside)
             return True
         return not is_inside
-
-    # ------------------------------------------------------------ events
-
-    def publish(self, event: object, form: Form | None, keep: int) -> None:
-        """Add an event to the running turn. form: that of the actor's events. Raises OrbitError."""
-        if not self.admit() or not self.commits.is_alive:
-            refuse_change()
-        if (turn := current_turn.get()) is not None and turn.turns is self and turn.is_read_only:
-            raise InvocationFailed.because("a read-only method cannot publish an event")
-        try:
-            text = render_json(event if form is None else form.dump(event, "the event"), "the event")
-        except SerializationError as error:
-            hint = "" if form is not None else f": declare its type, as in `@actor(…, events={type(event).__name__})`"
-            raise BadState(error.message + hint) from error
-        rows = self.state.rows or self.state.open_rows(())
-        if rows.buffer.bytes_in_flight > LARGEST_IN_FLIGHT:
-            raise OverloadedError("too many events wait to be saved: publish in a method, which waits for that")
-        with rows.buffer.lock:
-            text, tag = stamped(text, secrets.token_hex(6), "" if form is None else form.stamp())
-            rows.write(EVENTS, Head.of(rows.buffer.header(EVENTS)).append(text, tag, keep))
-
-    def draft(self, value: object) -> None:
-        """Send a draft to the present subscribers, from any thread. Raises OrbitError if it is no JSON or too large."""
-        try:
-            text = render_json(value, "the draft")
-        except SerializationError as error:
-            raise BadState(error.message) from error
-        if (size := len(text.encode())) > LARGEST_EVENT:
-            raise InvocationFailed.because(f"{size:,} bytes in a draft are past the limit of {LARGEST_EVENT:,}")
-        if (feed := self.commits.feed) is None or feed.is_closed:
-            return
-        if get_ident() == self.thread:
-            feed.draft(text)
-        else:
-            self.host.loop.call_soon_threadsafe(feed.draft, text, context=Context())
 
     # ------------------------------------------------------------ scheduled calls
 
@@ -283,8 +236,3 @@ class Turns:
         if get_ident() == self.thread:
             return await self.records.recorded(self.host.reference)
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.scheduled(), self.host.loop))
-
-
-def open_runs(turns: Turns) -> int:
-    """Return how many runs of the actor have not ended."""
-    return int(turns.activation.buffer.header(RUNS) or 0)

@@ -15,8 +15,10 @@ from functools import partial, wraps
 from types import FunctionType
 from typing import Any, TypeVar, cast, overload
 
+from orbit_lite._actors.proxy import MAKE_STUB
 from orbit_lite._actors.queues.declaring import QUEUE, Queue
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.targets import OWNER, make_stub
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError
@@ -29,8 +31,6 @@ _Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
 _MARK = "__orbit_workflow__"
 #: The attribute of a workflow that has its `every` and its `zone`, if it has either.
 SCHEDULE = "__orbit_schedule__"
-#: The attribute of a workflow that has its class.
-OWNER = "__orbit_owner__"
 #: The attribute that tells one use of `@workflow` from all others. Copies and decorators keep it.
 DECLARATION = "__orbit_declaration__"
 #: Seconds for which an ended run is kept by default.
@@ -93,6 +93,7 @@ def workflow(
 
     setattr(in_workflow, DECLARATION, declaration)
     setattr(in_workflow, _MARK, seconds)
+    setattr(in_workflow, MAKE_STUB, make_stub)
     setattr(in_workflow, QUEUE, queue)
     if every is not None or zone is not None:
         setattr(in_workflow, SCHEDULE, (every, zone))

@@ -11,16 +11,16 @@ from functools import partial
 from typing import Any, Generic, TypeVar, cast
 from uuid import UUID
 
-from orbit_lite._actors.backlog.waits import lending
 from orbit_lite._actors.idempotency import call_digest, keyed_id
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.declaring import place_of, queue_of
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.scheduled.schedule import arguments_for
-from orbit_lite._actors.transactions.stops import stop_run
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._actors.workflows.lending import lending
+from orbit_lite._actors.workflows.stops import stop_run
 from orbit_lite._values.arguments import json_copy, parse_result, split_stamps
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method

@@ -22,7 +22,6 @@ from typing import Any, Final, NoReturn, cast
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.collections.pending import Pending
 from orbit_lite._actors.ports import ActorCaller
-from orbit_lite._actors.proxy import target_of
 from orbit_lite._actors.runs.rows import Signal
 from orbit_lite._actors.runs.states import StepKind
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
@@ -40,6 +39,7 @@ from orbit_lite._actors.workflows.replay.making import RequestMaker
 from orbit_lite._actors.workflows.replay.replay import Replay, StartOver, current_replay
 from orbit_lite._actors.workflows.replay.requests import Child, Place, Request, Step
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
+from orbit_lite._actors.workflows.targets import target_of
 from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.forms import Form, form_of

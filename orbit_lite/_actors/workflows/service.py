@@ -24,17 +24,20 @@ from typing import TYPE_CHECKING, Any
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
+from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.declaring import queue_of
 from orbit_lite._actors.queues.messages import TicketEvent
 from orbit_lite._actors.runs.links import Parent, Ticket
 from orbit_lite._actors.runs.rows import CANCEL, MAX_WAITS, RunRow, Signal
-from orbit_lite._actors.runs.spaces import RunRows
+from orbit_lite._actors.runs.spaces import RunRows, open_runs
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
-from orbit_lite._actors.turns.writers import Turns, open_runs
+from orbit_lite._actors.turns.hooks import Attachment
+from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.control.stopping import Stops
 from orbit_lite._actors.workflows.declaring import is_workflow, keep_of
 from orbit_lite._actors.workflows.execution.children import (
@@ -97,13 +100,13 @@ def short_digest(*parts: object) -> str:
     return sha256(repr(parts).encode()).digest()[:16].hex()
 
 
-class Runs:
+class Runs(Attachment):
     """The runs of one activation.
 
     executions, waiters: by the id of their run. savers: by token, what a step's transaction does as its last call.
     """
 
-    def __init__(self, workflows: Workflows, system: Any, turns: Turns) -> None:
+    def __init__(self, workflows: Workflows, system: ActorCaller, cell: Cell, turns: Turns) -> None:
         self.system = system
         self.now = turns.records.now
         self.is_closed = False  # the activation has ended, or ends now
@@ -112,7 +115,7 @@ class Runs:
         self.waiters: dict[str, dict[asyncio.Future[_View | None], None]] = {}
         self.savers: dict[str, Callable[[], Awaitable[None]]] = {}
         self.workflows = workflows
-        self.cell, self.turns, self.rows = turns.host, turns, RunRows(turns)
+        self.cell, self.turns, self.rows = cell, turns, RunRows(turns)
         self.receipts = Receipts(turns)
         self.stops = Stops(self)
         self.step_in_turn = ""  # the key of the `self.method` step that holds the actor
@@ -124,7 +127,7 @@ class Runs:
     @property
     def program(self) -> str:
         """The `program_digest` of the actor's class; empty if that has no workflow."""
-        return str(self.system.registry._programs.get(self.cell.actor_type.name, ""))
+        return self.workflows.declared.programs.get(self.cell.actor_type.name, "")
 
     @property
     def operations(self) -> Any:
@@ -140,7 +143,7 @@ class Runs:
 
         is_durable: also wait for its commit. is_step: run it again if a transaction of it must yield.
         """
-        cell, in_flight = self.cell, self.cell.around.in_flight
+        cell, in_flight = self.cell, self.cell.shared.in_flight
         has_begun = False
 
         def begin() -> Awaitable[Json]:
@@ -158,7 +161,7 @@ class Runs:
             try:
                 in_flight.add(call, is_begun=True)
                 try:
-                    cell.workflow_calls += 1
+                    cell.system_calls += 1
                     if is_durable or is_step:
                         return await serving.run_saved(cell, call, json_copy, None, has_reply=is_durable)
                     return await serving.run_turn(cell, call, json_copy, None)
@@ -447,11 +450,11 @@ class Runs:
             or self.reports
             or self._is_called
             or self.is_closed
-            or cell.life.has_subscribers
+            or cell.lifecycle.is_observed
         ):
             return
-        if cell.calls <= cell.workflow_calls and cell in cell.around.places.idle and cell.may_run():
-            cell.life.retire()
+        if cell.calls <= cell.system_calls and cell in cell.shared.places.idle and cell.may_run():
+            cell.lifecycle.retire()
 
     def close(self) -> None:
         """End all executions. If the actor can still save, their runs go on at once, wherever it lives next."""

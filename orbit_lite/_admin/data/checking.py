@@ -160,7 +160,7 @@ class Check:
 
     def _check_state(self, actor: AddressableReference, record: bytes) -> None:
         hosted = self._hosted(actor)
-        if (indexes := self.registry._indexes[hosted.name]) is None:
+        if (indexes := self.registry._catalog.indexes[hosted.name]) is None:
             raise InvocationFailed.because(f"{hosted.cls.__name__} saves no state any more")
         if hosted.canonical(actor, "") != actor:
             raise InvocationFailed.because(f"its key is {actor.key.kind.name.lower()}, so no call would reach it")

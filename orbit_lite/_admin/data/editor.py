@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeAlias
 
-from orbit_lite._actors.queries.indexes import shortened
+from orbit_lite._actors.indexes.fields import shortened
 from orbit_lite._admin.data.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite._admin.data.fences import Fences
 from orbit_lite._admin.node import Node
@@ -152,7 +152,7 @@ class Editor:
 
         Raises BadState if the state does not load, and ClusterError if a newer class has written it.
         """
-        if (indexes := self.registry._indexes.get(actor_type)) is None:
+        if (indexes := self.registry._catalog.indexes.get(actor_type)) is None:
             return []
         loaded = indexes.states.load(state)
         keys = [(one, shortened(one.key_in(loaded))) for one in indexes.fields]
@@ -186,7 +186,7 @@ class Editor:
     def _with_keys(self, edit: Edit) -> Edit:
         if (size := len(edit.state or b"")) > LARGEST_STATE:
             raise ParseError(f"the state has {size:,} bytes, which is past the limit of {LARGEST_STATE:,}")
-        indexes = self.registry._indexes.get(edit.actor.addressable_type)
+        indexes = self.registry._catalog.indexes.get(edit.actor.addressable_type)
         if edit.state and indexes and indexes.fields and (state := indexes.lasting(edit.state)) != edit.state:
             edit = replace(edit, state=state, index_keys=None)
         if edit.state is None or edit.index_keys is not None:

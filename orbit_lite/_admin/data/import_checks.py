@@ -11,10 +11,10 @@ from orbit_lite._actors.registry import ActorType
 from orbit_lite._actors.runs.rows import RunRow, Signal, StepRow
 from orbit_lite._actors.runs.spaces import INBOX, RUNS, SIGNALS, STEPS
 from orbit_lite._actors.runs.states import ENDED
-from orbit_lite._actors.scheduled.schedule import without_key
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.keyed_calls import without_key
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.dump import Part

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import astuple
 from functools import partial
 
-from orbit_lite._actors.scheduled.deliveries import is_paused_run
+from orbit_lite._actors.workflows.deliveries import is_paused_run
 from orbit_lite._admin.data.audit import AUDIT
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.layers import StoredSpace

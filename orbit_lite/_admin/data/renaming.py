@@ -98,7 +98,7 @@ class Rename:
                 targets = [self._renamed(part.actor) for part in own if part.state is not None]
                 taken += [one.actor for one in await saved_actors(self._records, targets) if self._is_taken(one)]
                 if any(part.actor.addressable_type == self._new for part in parts):
-                    indexes = self._node.actors.registry._indexes.get(self._new)
+                    indexes = self._node.actors.registry._catalog.indexes.get(self._new)
                     self._unique = {one.index for one in indexes.fields if one.is_unique} if indexes else set()
                 yield found
         if taken:

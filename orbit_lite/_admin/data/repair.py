@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from orbit_lite._actors.registry import check_names
+from orbit_lite._actors.definition import check_names
 from orbit_lite._actors.state import BadState, StateCodec, StateType, show_state
 from orbit_lite._admin.data.audit import operator_of_call
 from orbit_lite._admin.data.editor import Edit, Editor

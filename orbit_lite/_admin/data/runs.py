@@ -9,15 +9,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
-from orbit_lite._actors.queries.query import FindRuns
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
 from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.queues.messages import QueueOperation
+from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite._actors.runs.reading import find_runs, latest_rows, saved_run
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.spaces import STEPS, steps_range
 from orbit_lite._actors.runs.states import ENDED
-from orbit_lite._actors.transactions.stops import stop_run
+from orbit_lite._actors.workflows.stops import stop_run
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._part import Part
 from orbit_lite._runtime.internals import running_loop
@@ -179,7 +179,7 @@ class Runs(lite.RunsBase):
     async def queues(self) -> Sequence[dict[str, Any]]:
         """Return the fields of each `RunQueue`. Raises OrbitError."""
         try:
-            self._queues = await list_queues(self._records, self._system.registry._queues)
+            self._queues = await list_queues(self._records, self._system.registry._workflows.queues)
         finally:
             self._is_listing = False
         return self._queues
@@ -202,7 +202,7 @@ class Runs(lite.RunsBase):
             with suppress(OrbitError):
                 await self.queues()
 
-        if self._system.registry._queues and not self._is_listing and running_loop():
+        if self._system.registry._workflows.queues and not self._is_listing and running_loop():
             self._is_listing = True
             self._tasks.spawn(renew(), "list queues")
         for one in self._queues:

@@ -171,7 +171,7 @@ class Watchdog:
     def _stuck_actors(self, culprit: Culprit) -> Sequence[AddressableReference]:
         """Return the actors whose code still runs: the culprit's, and those of `@blocking` methods."""
         calls = [] if culprit.call is None else [culprit.call]
-        return list(dict.fromkeys(call.reference for call in (*calls, *self.actors._threads.calls)))
+        return list(dict.fromkeys(call.reference for call in (*calls, *self.actors._shared.threads.calls)))
 
     def _describe(self, culprit: Culprit, seconds: float) -> Stall:
         call = culprit.call

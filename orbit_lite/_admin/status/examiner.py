@@ -205,7 +205,7 @@ class CodeDigests:
         self.by_type: dict[str, str] = {}
         self._registry = registry
         self._modules: dict[str, bytes] = {}
-        registry._watchers[self._note] = None
+        registry._catalog.watchers[self._note] = None
         self._note()
 
     def _note(self) -> None:

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import Any
 
-from orbit_lite._actors.registry import check_names
+from orbit_lite._actors.definition import check_names
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_to_text
 from orbit_lite.directory._stuck import StuckReports

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
-from orbit_lite._actors.calls.dispatch import is_new_work
+from orbit_lite._actors.dispatch import is_new_work
 from orbit_lite._actors.system import ActorsDrained
 from orbit_lite.actors import ActorSystem
 from orbit_lite.errors import ConfigurationError

@@ -164,7 +164,7 @@ class Node:
         """Save actors with two entries of the log, without activating them."""
         claims = lite.RecordsEntry("benchmark", entry, claims=[f"Order:s:{key}" for key in keys])
         epoch = lite.RecordsReply.FromString(await self.node.consensus.propose(ACTORS, bytes(claims))).epoch
-        indexes, changes = self.node.registry._indexes["Order"], []
+        indexes, changes = self.node.registry._catalog.indexes["Order"], []
         if indexes is None:
             raise works.WrongMessage
         for key in keys:

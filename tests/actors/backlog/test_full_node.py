@@ -175,7 +175,7 @@ async def test_a_transaction_waits_for_a_home_in_a_full_cluster(orbit):
 @virtual_time
 async def test_a_step_that_holds_the_only_place_does_not_wait_for_ever(monkeypatch):
     limit_nodes(monkeypatch, max_addressables=1)
-    monkeypatch.setattr("orbit_lite._actors.calls.dispatch.PRESUMED_DEADLOCK", 20)
+    monkeypatch.setattr("orbit_lite._actors.dispatch.PRESUMED_DEADLOCK", 20)
     async with MemoryNode(actors=[Shop, Resident]) as node:
         with pytest.raises(OrbitError, match="OverloadedError"):
             await node.actor(Shop, 0, timeout=30).do("visit", [], False)

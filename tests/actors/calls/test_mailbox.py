@@ -4,7 +4,7 @@ import pytest
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.calls.mailbox import Mailbox, MailboxState
+from orbit_lite._actors.mailbox import Mailbox, MailboxState
 from orbit_lite.errors import Executed, InternalError, OverloadedError
 from orbit_lite.model import AddressableReference, NodeId, TransactionContext
 

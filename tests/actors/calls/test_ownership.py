@@ -322,8 +322,8 @@ async def test_a_hook_that_is_cut_off_before_its_first_step_leaves_nothing_behin
     """asyncio does not enter a coroutine whose task is cancelled before it began, nor its `finally`."""
     await system.ref("Guest", "alice").invoke("epoch")
     cell = system._cells[ALICE]
-    assert cell.life.retire() is not None
-    cell.life.drop()
+    assert cell.lifecycle.retire() is not None
+    cell.lifecycle.drop()
     await settled()
     assert not system.snapshot()
     assert Guest.farewells == []

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.calls.mailbox import Mailbox
+from orbit_lite._actors.mailbox import Mailbox
 from orbit_lite.actors import ActorSystem, actor, read_only
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference

@@ -22,9 +22,9 @@ from orbit_lite import (
     UniqueViolation,
     actor,
 )
-from orbit_lite._actors.queries import filler as _filler
+from orbit_lite._actors.indexes import filler as _filler
+from orbit_lite._actors.indexes.fields import Indexes
 from orbit_lite._actors.queries import search as _search
-from orbit_lite._actors.queries.indexes import Indexes
 from orbit_lite._store.prepared import PREPARED
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import TransactionOperation

@@ -82,7 +82,7 @@ async def finish(runs, timeout=600):
 
 
 async def left_in(system):
-    return sum(one["depth"] + one["running"] for one in await list_queues(system._population.around.records, {}))
+    return sum(one["depth"] + one["running"] for one in await list_queues(system._shared.records, {}))
 
 
 async def test_priorities_go_first_and_keys_take_turns():
@@ -355,11 +355,11 @@ async def test_runs_follow_a_deploy_from_behind_those_that_have_and_keep_their_a
             await asyncio.sleep(20)
         await node.restart(actors=[new])
         await asyncio.sleep(60)
-        records = node.system._population.around.records
+        records = node.system._shared.records
         assert [one["depth"] for one in await list_queues(records, {})] == [3, 0]
         await node.restart(actors=[old])
         await asyncio.sleep(10)
-        _, queue = await list_queues(node.system._population.around.records, {})
+        _, queue = await list_queues(node.system._shared.records, {})
         assert (queue["depth"], queue["oldest_wait_ms"] >= 110_000) == (3, True)
 
 
@@ -367,7 +367,7 @@ async def test_the_list_has_the_new_limits_of_an_idle_queue():
     cls = jobs(Queue("q", concurrency=9), Seen())
     async with MemoryNode(actors=[cls]) as node:
         await finish(await launch(node, cls, "a"))
-        [queue] = await list_queues(node.system._population.around.records, {"q": Queue("q", concurrency=2)})
+        [queue] = await list_queues(node.system._shared.records, {"q": Queue("q", concurrency=2)})
     assert queue["limits"] == "concurrency=2"
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from orbit_lite import ConfigurationError, OrbitNode, Queue, actor, workflow
-from orbit_lite._actors.scheduled import declared
+from orbit_lite._actors.workflows import catalog as declared
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import KeyKind
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
@@ -39,7 +39,7 @@ def gaps(fired):
 def schedule_of(cls):
     registry = ActorRegistry()
     registry.register(cls)
-    return registry._schedules[0]
+    return registry._workflows.schedules[0]
 
 
 @pytest.mark.parametrize(

@@ -333,7 +333,7 @@ async def test_a_function_runs_again_if_an_actor_loses_its_place(cluster: Cluste
         await node.ref("Account", "alice").invoke("add", 5)
         attempts.append("one")
         if len(attempts) == 1:
-            world.home_of("Account", "alice")._cells[AddressableReference.of("Account", "alice")].life.drop()
+            world.home_of("Account", "alice")._cells[AddressableReference.of("Account", "alice")].lifecycle.drop()
             other = node.ref("Account", "alice").invoke("get")  # begins a new life
             assert await asyncio.create_task(other, context=contextvars.Context()) == 0
         await node.ref("Account", "bob").invoke("add", 5)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from orbit_lite import InvocationFailed, actor, read_only
 from orbit_lite._actors.state import StateCodec
-from orbit_lite._actors.turns.strays import Strays
+from orbit_lite._actors.turns.background import BackgroundTasks
 from orbit_lite._values.purity import is_pure
 from orbit_lite._values.snapshot import Snapshot, snapshot_of
 from orbit_lite.testing import MemoryNode, virtual_time
@@ -249,7 +249,7 @@ async def test_the_last_change_of_a_task_is_saved_and_then_readers_compare_nothi
         await chat.write()
         await asyncio.sleep(0.02)
         assert (await chat.get()).heap == [1, 2, 3]
-        monkeypatch.setattr(Strays, "save", None)
+        monkeypatch.setattr(BackgroundTasks, "save", None)
         assert (await chat.get()).heap == [1, 2, 3]
         monkeypatch.undo()
 

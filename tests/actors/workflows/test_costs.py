@@ -163,7 +163,7 @@ async def test_a_waiting_run_is_freed_without_the_garbage_collector(node):
     held = []
 
     async def flow(me):
-        held.extend(map(weakref.ref, (me, running_replay("wait"), me.context.recorder.runs)))
+        held.extend(map(weakref.ref, (me, running_replay("wait"), me.context.recorder.attachment)))
         await me.context.wait("never", timeout="3d")
 
     gc.disable()

@@ -259,7 +259,7 @@ async def on_asyncio(code, cancel_at):
 
 
 def deploy(node, world, code):
-    node.system.registry._programs["Job"] = f"{crc32(repr(code).encode()):08x}"
+    node.system.registry._workflows.programs["Job"] = f"{crc32(repr(code).encode()):08x}"
     node.scripts["main"] = lambda me: Interpreter(world, me.context).main(code)
     node.scripts["child"] = lambda me, label: Interpreter(world, me.context).main(CHILD, label)
 

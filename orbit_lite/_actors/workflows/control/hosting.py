@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, TypeVar, cast
@@ -13,15 +13,18 @@ from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
-from orbit_lite._actors.calls.mailbox import MailboxState
+from orbit_lite._actors.definition import Catalog
 from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.mailbox import MailboxState
+from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.batcher import Batcher
-from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.catalog import WorkflowCatalog
 from orbit_lite._actors.workflows.control.operations import Operations
 from orbit_lite._actors.workflows.control.stopping import Stop
+from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
@@ -58,19 +61,19 @@ _HELD = 0.5
 _SHORT_CALL = 8_192
 
 
-def note_programs(registry: ActorRegistry) -> None:
+def note_programs(catalog: Catalog, declared: WorkflowCatalog) -> None:
     """Take the program's digest for each type with workflows, now and when a type is registered.
 
     Any later, the digest would depend on what the steps have imported, or on files that are not running yet.
     """
 
     def note() -> None:
-        for name, hosted in registry._types.items():
+        for name, hosted in catalog.types.items():
             has_workflows = any(is_workflow(method.function) for method in hosted.methods.values())
-            if has_workflows and name not in registry._programs:
-                registry._programs[name] = program_digest(hosted.cls)
+            if has_workflows and name not in declared.programs:
+                declared.programs[name] = program_digest(hosted.cls)
 
-    registry._watchers[note] = None
+    catalog.watchers[note] = None
     note()
 
 
@@ -80,7 +83,17 @@ class Workflows:
     #: For the methods that `workflow_calls` adds, which clients load without the engine.
     operations = Operations
 
-    def __init__(self, system: Any, batcher: Batcher) -> None:
+    def __init__(
+        self,
+        system: ActorCaller,
+        cells: Mapping[AddressableReference, Cell],
+        declared: WorkflowCatalog,
+        deadlocks: RunDeadlockDetector,
+        batcher: Batcher,
+    ) -> None:
+        self.declared = declared
+        self.deadlocks = deadlocks
+        self._cells = cells
         self.observer = Telemetry(None)
         self.launchers = Launchers()
         self.batcher = batcher
@@ -100,15 +113,15 @@ class Workflows:
         self.waits: dict[object, asyncio.Future[_View | None]] = {}
         self._system = system
 
-    def runs_of(self, turns: Turns) -> Runs:
+    def runs_of(self, cell: Cell, turns: Turns) -> Runs:
         """Return the runs of an activation, to any thread."""
         with turns.activation.buffer.lock:
-            if turns.runs is None:
-                turns.runs = Runs(self, self._system, turns)
-        return cast(Runs, turns.runs)
+            if turns.attachment is None:
+                turns.attachment = Runs(self, self._system, cell, turns)
+        return cast(Runs, turns.attachment)
 
     def _active(self) -> Iterator[Runs]:
-        for cell in list(self._system._cells.values()):
+        for cell in list(self._cells.values()):
             if (runs := _runs_in(cell)) is not None:
                 yield runs
 
@@ -141,7 +154,7 @@ class Workflows:
 
     async def lend(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
         """Let the run that a call awaits here, if any, share the slots of another one. Raises OrbitError."""
-        if call.awaited and (cell := self._system._cells.get(call.reference)) and (runs := _runs_in(cell)):
+        if call.awaited and (cell := self._cells.get(call.reference)) and (runs := _runs_in(cell)):
             waiter = await saved_run(runs.turns.records, actor, run)
             await Queueing(runs).lend(waiter, actor_to_text(call.reference), call.awaited)
 
@@ -157,14 +170,14 @@ class Workflows:
         """Run a call of a workflow, or one of those that `workflow_calls` adds. It waits without a turn."""
         name, _, operation = call.method.partition("$")
         if call.transaction is not None and operation in ("", "wait"):
-            cell.life.close_unused()
+            cell.lifecycle.close_unused()
             reason = "is a workflow, for which a transaction cannot wait: `launch` it instead"
             raise refusal(name, cell.actor_type.name, reason, Status.FAILED_PRECONDITION)
         if not operation:
             return give(await self._call(cell, call), "the result")
-        cell.workflow_calls += 1
+        cell.system_calls += 1
         if operation == "wait" and self.is_draining:
-            cell.life.close_unused()
+            cell.lifecycle.close_unused()
             raise DrainingError("the node is shutting down: wait for the run on another one")
         if operation == "wait" and call.is_accepted:
             with suppress(OrbitError, IndexError):  # the call fails in its turn
@@ -205,7 +218,7 @@ class Workflows:
         def look(served: int) -> None:
             nonlocal timer, runs
             is_open = cell.mailbox.state in (MailboxState.BUSY, MailboxState.LOCKED)
-            runs = None if cell.durable is None or not is_open else self.runs_of(cell.durable.turns)
+            runs = None if cell.durable is None or not is_open else self.runs_of(cell, cell.durable.turns)
             is_held = runs is not None and not runs.is_closed and (runs.step_in_turn or cell.calls == served)
             if not (is_held and cell.may_run() and call.take_turn(passed)):
                 timer = cell.loop.call_later(_HELD, look, cell.calls)
@@ -250,7 +263,7 @@ class Workflows:
             call.refuse_circle()
             return await _while_running(call, run())
         finally:
-            cell.life.close_unused()
+            cell.lifecycle.close_unused()
 
 
 def _urgent_request(call: ActorCall) -> Stop | None:
@@ -281,4 +294,4 @@ async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
 
 
 def _runs_in(cell: Cell) -> Runs | None:
-    return None if cell.durable is None else cast("Runs | None", cell.durable.turns.runs)
+    return None if cell.durable is None else cast("Runs | None", cell.durable.turns.attachment)

@@ -11,10 +11,9 @@ from orbit_lite._actors.calls import serving
 from orbit_lite._actors.runs.links import Parent, Ticket
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.spaces import open_runs
 from orbit_lite._actors.runs.states import ENDED
-from orbit_lite._actors.transactions.stops import STOPPED
 from orbit_lite._actors.turns.scope import scope_of
-from orbit_lite._actors.turns.writers import open_runs
 from orbit_lite._actors.workflows.control.schedules import take_proposal
 from orbit_lite._actors.workflows.control.steering import Steering
 from orbit_lite._actors.workflows.control.stopping import Stop
@@ -23,6 +22,7 @@ from orbit_lite._actors.workflows.execution.children import look_at, stop_childr
 from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.handle import run_id, start_id
 from orbit_lite._actors.workflows.service import Runs, of_method
+from orbit_lite._actors.workflows.stops import STOPPED
 from orbit_lite._values.arguments import json_copy, render_arguments
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite.errors import (

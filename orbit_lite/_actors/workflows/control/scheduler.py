@@ -25,13 +25,13 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final, NamedTuple
 
+from orbit_lite._actors.definition import Catalog
 from orbit_lite._actors.queues.audit import audit
 from orbit_lite._actors.queues.batcher import Invoke
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
-from orbit_lite._actors.registry import ActorRegistry
-from orbit_lite._actors.scheduled.declared import TAG, Schedule
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.scheduled.schedule import moment_of
+from orbit_lite._actors.workflows.catalog import TAG, Schedule, WorkflowCatalog
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
@@ -93,17 +93,19 @@ class Scheduler:
     def __init__(
         self,
         node: str,
-        registry: ActorRegistry,
+        catalog: Catalog,
+        declared: WorkflowCatalog,
         invoke: Invoke,
         records: Records,
-        marks: Deliveries,
         *,
+        marks: Deliveries,
         check_clock: Callable[[], Awaitable[None]],
         members: Callable[[], Sequence[NodeView]],
         is_held: Callable[[], bool],
     ) -> None:
         self._node = node
-        self._registry = registry
+        self._catalog = catalog
+        self._declared = declared
         self._invoke = invoke
         self._records = records
         self._marks = marks
@@ -118,33 +120,33 @@ class Scheduler:
     def start(self) -> None:
         """Follow the schedules of the registered types, and of those to come."""
         self._spawn(self._cancel_removed(), "removed schedules")
-        self._registry._watchers[self._follow_new_types] = None
+        self._catalog.watchers[self._follow_new_types] = None
         self._follow_new_types()
 
     async def close(self) -> None:
         """Start no more runs."""
-        self._registry._watchers.pop(self._follow_new_types, None)
+        self._catalog.watchers.pop(self._follow_new_types, None)
         await self._tasks.cancel()
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         Context().run(self._tasks.spawn, work, name)  # a type may be registered within a call
 
     def _follow_new_types(self) -> None:
-        new_types = self._registry.types[self._followed :]
+        new_types = list(self._catalog.types)[self._followed :]
         self._followed += len(new_types)
-        for schedule in self._registry._schedules:
+        for schedule in self._declared.schedules:
             if schedule.actor.addressable_type in new_types:
                 self._spawn(self._follow(schedule), f"schedule of {schedule.method.label}")
         workflows = []
         for name in new_types:
-            methods = self._registry._types[name].methods.values()
+            methods = self._catalog.types[name].methods.values()
             workflows += [method for method in methods if is_workflow(method.function)]
         if workflows:
             self._spawn(audit(self._records, self._marks, workflows, self._has_queues), "audit of queued runs")
 
     def _has_queues(self) -> bool:
         """Return whether this node or another member declares a queue."""
-        if QUEUE_TYPE in self._registry:
+        if QUEUE_TYPE in self._catalog.types:
             return True
         return any(QUEUE_TYPE in member.node.capabilities.addressable_types for member in self._members())
 
@@ -236,7 +238,7 @@ class Scheduler:
         """
         mark = _Mark(*json.loads(call.arguments))
         actor_type = call.target.addressable_type
-        has_class = actor_type in self._registry
+        has_class = actor_type in self._catalog.types
         if self._has_schedule(actor_type, mark.method) or (not has_class and mark.node != self._node):
             return True
         if self._is_declared(mark.version):
@@ -250,5 +252,5 @@ class Scheduler:
         return True
 
     def _has_schedule(self, actor_type: str, method: str) -> bool:
-        methods = (schedule.method for schedule in self._registry._schedules)
+        methods = (schedule.method for schedule in self._declared.schedules)
         return any(declared.owner == actor_type and declared.name == method for declared in methods)

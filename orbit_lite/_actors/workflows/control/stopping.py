@@ -179,7 +179,9 @@ class Stops:
                 child = children.pop()
                 call = child_call(child, runs, run, operation, came=came)
                 with suppress(AddressableNotFound, InvocationFailed):  # it cannot run, and its scheduled call stays
-                    while (await runs.system.invoke(child.reference, WORKFLOW, call) or {}).get("is_spreading"):
+                    while cast(Any, await runs.system.invoke(child.reference, WORKFLOW, call) or {}).get(
+                        "is_spreading"
+                    ):
                         pass
 
         children = [row.child for row in rows if row.child and row.number in ended]

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextvars import Context
 from dataclasses import replace
 
-from orbit_lite._actors.transactions.stops import STOPPED
 from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.stops import STOPPED
 from orbit_lite.errors import CommitRefused
 from orbit_lite.model import ChangeSet
 from orbit_lite.model._limits import extent_of

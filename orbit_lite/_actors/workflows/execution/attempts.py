@@ -18,21 +18,22 @@ from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, cast
 
-from orbit_lite._actors.backlog.slots import Slots
 from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.call import ActorCall, current_call
-from orbit_lite._actors.idempotency import is_from_key, step_of
+from orbit_lite._actors.idempotency import is_from_key, origin_of
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.threads import Job, Lane, step_limit
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import Scope, current_scope
-from orbit_lite._actors.turns.writers import current_workflow
 from orbit_lite._actors.workflows.execution.ledger import key_for
 from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
 from orbit_lite._actors.workflows.execution.queueing import Queueing
 from orbit_lite._actors.workflows.execution.receipts import receipt_name
+from orbit_lite._actors.workflows.execution.slots import Slots
 from orbit_lite._actors.workflows.execution.starts import ChildNotStarted
+from orbit_lite._actors.workflows.guards import current_workflow
+from orbit_lite._actors.workflows.lending import StepWaits
 from orbit_lite._actors.workflows.replay.failures import texts_of
 from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
 from orbit_lite._actors.workflows.replay.requests import Place, Request, Step
@@ -53,7 +54,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, Attempt, ChangeSet
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.model.participation import STEP_CALL
+from orbit_lite.model.participation import PROTECTED
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.execution.execution import Execution
@@ -88,7 +89,7 @@ def step_key() -> str:
     id = "" if (call := current_call.get()) is None else call.identify()
     if call is not None and is_from_key(id):  # its idempotency key has taken the place of the step's
         return sha256(f"{call.reference} {id}".encode()).hexdigest()[:32]
-    if not (key := step_of(id)):
+    if not (key := origin_of(id)):
         raise Misuse("`step_key()` works only in a function that a workflow runs by `self.context.step`")
     return key
 
@@ -115,7 +116,7 @@ class _StepCall(ActorCall):
 class _ActorStepCall(_StepCall):
     __slots__ = ()
 
-    transaction_prefix = STEP_CALL
+    transaction_prefix = PROTECTED
 
 
 class _Unsaved(SerializationError):
@@ -173,7 +174,7 @@ class StepAttempt:
         activation.workflows.launchers.enter(owner.run.launcher)
         current_workflow.set(activation.turns)
         limit = self._limit = asyncio.Timeout(None)
-        self.waits = Waits(limit, step.timeout)
+        self.waits = StepWaits(limit, step.timeout)
         holder = slot_holder(self._request, owner.run)
         if holder.ticket or holder.parent:
             self.waits.lend = partial(Queueing(activation).keep_lending, holder)
@@ -305,7 +306,7 @@ class StepAttempt:
             return self._text_of(await work())
 
     async def _on_thread(self, call: ActorCall) -> object:
-        threads = self._activation.system._threads
+        threads = self._activation.cell.shared.threads
         task = cast("asyncio.Task[None]", asyncio.current_task())
 
         def may_begin() -> bool:
@@ -350,7 +351,7 @@ class StepAttempt:
                 activation.step_in_turn = ""
             return False
 
-        if workflows.steps >= activation.system._most_accepted:
+        if workflows.steps >= activation.cell.shared.max_accepted:
             self._is_put_off = True
             raise OverloadedError(f"{workflows.steps} other steps are under way on its node")
         workflows.steps += 1
@@ -410,7 +411,8 @@ class StepAttempt:
             # A transaction of the method commits this row, and with it that the method must not run again.
             self._write(error=_INTERRUPTED, is_applied=True)
             self._identify(call)
-            self._made = call.made = MadeCalls(self._activation.system, self._calls)
+            self._made = MadeCalls(self._activation.cell.shared.catalog, self._activation.turns.records, self._calls)
+            call.intercept = self._made.make
             result = self._step.call()
             self._write(self._text_of(await result if inspect.isawaitable(result) else result))
             self._owner.poke()  # ahead of the journal, so that what the code asks for next joins this commit
@@ -420,7 +422,7 @@ class StepAttempt:
         finally:
             if self._step.place is Place.TURN:  # the next one need not wait for this one's commit
                 self._slots.leave()
-            call.id, call.attempt, call.made = "", Attempt.FIRST, None  # the row is its answer
+            call.id, call.attempt, call.intercept = "", Attempt.FIRST, None  # the row is its answer
 
     async def _beside_turn(self, limit: asyncio.Timeout) -> None:
         activation, savers = self._activation, self._activation.savers

@@ -68,7 +68,7 @@ def new_replay(runs: Runs, run: RunRow, history: Sequence[StepRow], findings: Fi
         raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
     context = workflow_context(runs.turns)
     context.run(runs.workflows.launchers.enter, run.launcher)
-    may_queue = bool(runs.system.registry._queues) and runs.workflows.is_upgraded()
+    may_queue = bool(runs.workflows.declared.queues) and runs.workflows.is_upgraded()
     return Replay(
         method,
         runs.cell.instance,
@@ -219,7 +219,7 @@ class Execution:
     # ------------------------------------------------------------ its life
 
     async def _live(self) -> None:
-        activation, in_flight = self.activation, self.activation.cell.around.in_flight
+        activation, in_flight = self.activation, self.activation.cell.shared.in_flight
         presence = _Presence(activation.system, activation.cell.reference, f"run {self._id}")
         presence.stop, presence.stage = self.stop, RUNNING
         in_flight.add(presence, is_begun=True)

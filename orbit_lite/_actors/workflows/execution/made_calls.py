@@ -10,8 +10,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.definition import Catalog
 from orbit_lite._actors.idempotency import call_digest
-from orbit_lite._actors.proxy import Proxy
+from orbit_lite._actors.proxy import proxied_type
 from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._store.answers import failure_in
@@ -26,9 +27,9 @@ _ROOM = 400_000
 class MadeCalls:
     """Those of one attempt. earlier: as in `StepRow.calls`."""
 
-    def __init__(self, system: Any, earlier: list[MadeCall]) -> None:
-        self._registry = system.registry
-        self._records: Records = system.transactions.records
+    def __init__(self, catalog: Catalog, records: Records, earlier: list[MadeCall]) -> None:
+        self._catalog = catalog
+        self._records = records
         self._began = self._records.now()
         self._earlier, self._left = earlier, list(earlier)
         self._made: list[tuple[ActorCall, bool, list[str]]] = []
@@ -36,8 +37,7 @@ class MadeCalls:
     async def make(self, call: ActorCall, send: Callable[[], Awaitable[Json]]) -> Json:
         """Return the result that an earlier attempt has got, or else make the call. Raises Misuse."""
         name = call.reference.addressable_type
-        proxied = (proxy._actor_type for proxy in reversed(Proxy.__subclasses__()) if proxy._actor_type.name == name)
-        hosted: Any = self._registry.get(name) or next(proxied, None)  # other nodes may host the class
+        hosted: Any = self._catalog.types.get(name) or proxied_type(name)  # other nodes may host the class
         method = None if hosted is None else hosted.methods.get(call.method)
         if (method is not None and method.is_read_only) or call.method.endswith(("$status", "$wait")):
             return await send()

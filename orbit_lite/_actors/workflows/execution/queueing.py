@@ -125,7 +125,7 @@ class Queueing:
                     if isinstance(awaited, tuple):
                         await self.lend(waiter, actor_to_text(awaited[0]), awaited[1])
                     else:
-                        await self._runs.system.deadlocks.offer_slots(awaited, self._runs.cell.reference, waiter.id)
+                        await self._runs.workflows.deadlocks.offer_slots(awaited, self._runs.cell.reference, waiter.id)
 
         return Context().run(asyncio.run_coroutine_threadsafe, repeat(), self._runs.cell.loop)
 

@@ -7,8 +7,9 @@ from contextvars import Context
 from typing import Any, NoReturn, cast
 
 from orbit_lite._actors.turns.scope import Scope, current_scope
-from orbit_lite._actors.turns.writers import Turns, current_workflow
+from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.declaring import workflow_caller
+from orbit_lite._actors.workflows.guards import current_workflow
 from orbit_lite._actors.workflows.replay.queued_calls import Body
 from orbit_lite._actors.workflows.replay.replay import current_replay
 from orbit_lite._actors.workflows.replay.tasks.loop import outside_step

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from orbit_lite._actors.collections.list import DurableList
-from orbit_lite._actors.queries.indexes import Indexed, Unique
+from orbit_lite._actors.indexes.fields import Indexed, Unique
 from orbit_lite.actors import actor
 from orbit_lite.testing.simulation.actors.bank import BOOK, Account, Book, Operation
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any, TypeAlias
 
 from orbit_lite._actors.collections.dict import DurableDict
 from orbit_lite._actors.collections.list import DurableList
-from orbit_lite._actors.queries.indexes import Indexed, Unique
+from orbit_lite._actors.indexes.fields import Indexed, Unique
 from orbit_lite.testing.simulation.actors._programs.model import Model
 
 #: Gets a result as soon as it is there, and the same read of the model.

@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from functools import partial
 
-from orbit_lite._actors.queries.indexes import Field
+from orbit_lite._actors.indexes.fields import Field
 from orbit_lite._store.machine import RecordsMachine
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ScanActors, ScanIndex

@@ -31,11 +31,11 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_lite._actors.idempotency import step_of
+from orbit_lite._actors.idempotency import origin_of
+from orbit_lite._actors.system_methods import SystemMethods
 from orbit_lite.errors import InternalError, OverloadedError, quote
 from orbit_lite.model import TransactionContext
-from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.model.participation import STEP_CALL
+from orbit_lite.model.participation import PROTECTED
 from orbit_lite.model.records import is_scheduled
 
 if TYPE_CHECKING:
@@ -62,6 +62,7 @@ BUSY: Final = MailboxState.BUSY
 
 
 _NOBODY: frozenset[Any] = frozenset()
+_NO_SYSTEM_METHODS = SystemMethods()
 
 
 class Mailbox:
@@ -79,6 +80,7 @@ class Mailbox:
         "_capacity_bytes",
         "_joining",
         "_rivals",
+        "_system_methods",
         "_waiting",
         "current",
         "holder",
@@ -87,7 +89,9 @@ class Mailbox:
         "state",
     )
 
-    def __init__(self, capacity: int, capacity_bytes: int = sys.maxsize) -> None:
+    def __init__(
+        self, capacity: int, capacity_bytes: int = sys.maxsize, system_methods: SystemMethods = _NO_SYSTEM_METHODS
+    ) -> None:
         self.state = MailboxState.NEW
         self.current: ActorCall | None = None
         self.holder: TransactionContext | None = None
@@ -96,6 +100,7 @@ class Mailbox:
         self._beside: frozenset[ActorCall] = _NOBODY  # calls that read beside `current`
         self._capacity = capacity
         self._capacity_bytes = capacity_bytes
+        self._system_methods = system_methods
         self._bytes = 0
         self._waiting: OrderedDict[ActorCall, None] = OrderedDict()
         self._rivals: list[ActorCall] = []  # those of them that are in transactions, the oldest first
@@ -144,7 +149,7 @@ class Mailbox:
         has_turn = self.state is BUSY or self.state is MailboxState.LOCKED
         room = self._capacity if has_turn else self._capacity + 1  # one of them runs next
         is_too_large = waiting and self._bytes + call.size > self._capacity_bytes and not call.is_accepted
-        if (waiting >= room and _is_new(call)) or is_too_large:
+        if (waiting >= room and self._is_new_work(call)) or is_too_large:
             what = f"mailbox of {quote(str(call.reference))} is full"
             raise OverloadedError(f"{what}: {waiting} calls wait, with {self._bytes} bytes")
         self._waiting[call] = None
@@ -153,6 +158,13 @@ class Mailbox:
         if call.transaction is not None:
             insort(self._rivals, call, key=_age)
         return False
+
+    def _is_new_work(self, call: ActorCall) -> bool:
+        """Return whether a call neither comes from accepted work, nor drives, awaits or stops such work."""
+        if call.is_accepted or self._system_methods.serves_accepted_work(call.method):
+            return False
+        call_id = call.identify()
+        return not (origin_of(call_id) or is_scheduled(call_id))
 
     def withdraw(self, call: ActorCall) -> bool:
         """Remove a waiting call. Return False if it was not waiting."""
@@ -163,14 +175,14 @@ class Mailbox:
         return True
 
     @property
-    def has_steps(self) -> bool:
-        """Whether a call of a step or a transaction waits."""
-        return any(call.transaction or step_of(call.identify()) for call in self._waiting)
+    def waiting(self) -> Iterator[ActorCall]:
+        """The calls that wait, in order of arrival."""
+        return iter(self._waiting)
 
     @property
     def has_plain_calls(self) -> bool:
         """Whether any running or waiting call is outside a transaction, or of one that older ones cannot wound."""
-        if self.current is not None if self.holder is None else self.holder.id.startswith(STEP_CALL):
+        if self.current is not None if self.holder is None else self.holder.id.startswith(PROTECTED):
             return True
         return len(self._waiting) > len(self._rivals)
 
@@ -186,7 +198,7 @@ class Mailbox:
         A new attempt of the same transaction also counts, if this node missed the end of the previous one.
         """
         holder = self.holder
-        if holder is None or not self._waiting or self.runs_hook or holder.id.startswith(STEP_CALL):
+        if holder is None or not self._waiting or self.runs_hook or holder.id.startswith(PROTECTED):
             return False
         return any(call.transaction != holder for call in self._rivals_up_to(holder.age))
 
@@ -335,13 +347,6 @@ class Mailbox:
 
     def __repr__(self) -> str:
         return f"<Mailbox {self.state.value}, {self.depth} waiting>"
-
-
-def _is_new(call: ActorCall) -> bool:
-    """Return whether a call is new work: it neither comes from a run or a scheduled call, nor awaits or ends a run."""
-    if call.is_accepted or call.method == WORKFLOW or call.method.endswith(("$wait", "$cancel", "$terminate")):
-        return False
-    return not (step_of(id := call.identify()) or is_scheduled(id))
 
 
 def _age(call: ActorCall) -> tuple[int, str]:

@@ -23,7 +23,6 @@ from orbit_lite._actors.backlog.waits import (
     SPARE,
     Detector,
     Waits,
-    awaits_run,
     current_waits,
     has_spare_time,
 )
@@ -35,13 +34,15 @@ from orbit_lite._actors.calls.failures import failure_kind
 from orbit_lite._actors.calls.fairness import Fairness
 from orbit_lite._actors.calls.handoff import values_of
 from orbit_lite._actors.calls.home_loop import HomeLoop
-from orbit_lite._actors.calls.in_flight import CALL_SIZE, Forwarded
+from orbit_lite._actors.calls.in_flight import Forwarded
 from orbit_lite._actors.calls.locator import Locator
 from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._actors.calls.routing import Forward, Moved, refuse_key, refuse_repeat
 from orbit_lite._actors.ports import OtherNodes
+from orbit_lite._actors.queries.answering import Queries
 from orbit_lite._actors.queries.query import Asked
+from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.enlistment import transact_in
 from orbit_lite._actors.transactions.participant import take_part
@@ -76,7 +77,6 @@ from orbit_lite.model import (
     Sink,
 )
 from orbit_lite.model._retries import Caller, Retries
-from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
 from orbit_lite.telemetry import OTHER_METHOD, CallStats
 
@@ -103,21 +103,28 @@ class Dispatcher:
         self,
         population: Population,
         transactions: Transactions | None,
+        deadlocks: DeadlockDetector,
+        queries: Queries,
         invoker: OtherNodes,
+        *,
         backoff: Backoff | None,
         idempotent: Container[str],
     ) -> None:
-        around = population.around
-        self.node_id, self.registry, self.config = around.node_id, around.registry, around.config
+        shared = population.shared
+        self.node_id = shared.node_id
+        self.config = shared.config
         #: The calls that were served here, as `Type.method`.
         self.stats = CallStats()
-        self._cells, self._in_flight, self._ownership = population.cells, around.in_flight, around.ownership
-        self._queries = around.queries
-        #: The steps, and the scheduled calls, that may be under way at once. They leave room for the calls they make.
-        self._most_accepted = max(1, min(around.places.limit // 4, around.config.call_memory_bytes // (8 * CALL_SIZE)))
-        self._scheduled = 0
-        search = around.deadlocks
-        self._detector = Detector(search.spawn, search.waits_here, search.waits_elsewhere)
+        self._shared = shared
+        # For speed, since each call needs them.
+        self._types = shared.catalog.types
+        self._cells = shared.cells
+        self._in_flight = shared.in_flight
+        self._ownership = shared.ownership
+        self._system_methods = shared.hooks.system_methods
+        self._queries = queries
+        self._scheduled = 0  # scheduled calls that are under way
+        self._detector = Detector(deadlocks.spawn, deadlocks.waits_here, deadlocks.waits_elsewhere)
         self._transactions = transactions
         self._invoker = invoker
         self._backoff = backoff
@@ -130,7 +137,6 @@ class Dispatcher:
         self._gate: asyncio.Event | None = None
         self._fairness = Fairness()
         self._probation: Probation | None = None  # a node's `Hosting` sets it
-        self._is_cut_off: Callable[[], bool] = lambda: False  # and this, too
         self._at_once = AtOnce(self, self.stats)
 
     @cached_property
@@ -166,10 +172,10 @@ class Dispatcher:
             if keyed_id:
                 call.id, call.attempt = keyed_id, Attempt.KEYED
                 self._check_repeat(call)
-            if call.caller is None or call.caller.made is None:
+            if call.caller is None or call.caller.intercept is None:
                 result: Json = await self._dispatch(call, cell)
             else:
-                result = await call.caller.made.make(call, partial(self._dispatch, call, cell))
+                result = await call.caller.intercept(call, partial(self._dispatch, call, cell))
             if call.away is None:
                 self.stats.method(f"{reference.addressable_type}.{method}").latency.record(monotonic() - began)
             return result
@@ -222,8 +228,13 @@ class Dispatcher:
             await self._gate.wait()
         reference, method, call, began = request.reference, request.method, None, monotonic()
         waits = None
-        if is_delivery := current_waits.get() is not None and method != WORKFLOW and bool(delivery_of(request.call_id)):
-            if self._scheduled >= self._most_accepted:
+        is_delivery = (
+            current_waits.get() is not None
+            and method not in self._system_methods.driving
+            and bool(delivery_of(request.call_id))
+        )
+        if is_delivery:
+            if self._scheduled >= self._shared.max_accepted:
                 raise OverloadedError(f"{self._scheduled} scheduled calls are under way")
             self._scheduled += 1
         is_spared = timeout is not None and has_spare_time(request, timeout) and current_waits.get() is None
@@ -235,7 +246,7 @@ class Dispatcher:
             if self._is_draining and request.transaction is None and source is not self.node_id:
                 raise self._draining()
             cell = self._cells.get(reference)
-            if cell is None and pass_on is not None and request.call_id and self._is_cut_off():
+            if cell is None and pass_on is not None and request.call_id and self._ownership.is_cut_off():
                 # A caller that names its calls also retries them, and another node may serve it at once.
                 raise self._ownership.refusal(reference)
             call = self._call(cell, reference, method, request.arguments, timeout, id=request.call_id)
@@ -278,7 +289,7 @@ class Dispatcher:
             return None
         if current_call.get() is not None or (home := self._locator.other_home(reference)) is None:
             return None
-        if self._is_cut_off() or (call := self._in_flight.add_forwarded(call_id, home)) is None:
+        if self._ownership.is_cut_off() or (call := self._in_flight.add_forwarded(call_id, home)) is None:
             return None
         self._note_forward(reference, method, home)
         limit = self._time_limit(reference) if timeout is None else timeout
@@ -346,7 +357,9 @@ class Dispatcher:
         waits = current_waits.get()
         call.is_accepted = waits is not None and not waits.is_closed
         self._in_flight.add(call, call.is_accepted and not delivery_of(id))
-        if waits is not None and (timeout > 0.9 * self._time_limit(reference) or awaits_run(call)):
+        if waits is not None and (
+            timeout > 0.9 * self._time_limit(reference) or self._system_methods.only_waits(method)
+        ):
             waits.watch(call, timeout, self._detector)  # a shorter limit is its caller's choice, and stands
         return call
 
@@ -388,7 +401,9 @@ class Dispatcher:
                 if call.attempt and self._probation is not None and self._probation.is_due(call, cell):
                     return await self._run_on_probation(self._probation, call, cell, give, sink)
                 if call.transaction is not None:
-                    return await self.transactions.take_part(call, call.transaction, partial(take_part, cell))
+                    transactions = self.transactions
+                    run_in_cell = partial(take_part, cell, transactions.locks)
+                    return await transactions.take_part(call, call.transaction, run_in_cell)
                 return await serving.run(cell, call, give, sink)
             except Moved:
                 forwards = min(forwards, 1)  # it reached its actor, so this is no routing loop
@@ -416,11 +431,13 @@ class Dispatcher:
             if call.transaction is None:
                 work = serving.run(cell, call, give, sink)
             else:
-                work = self.transactions.take_part(call, call.transaction, partial(take_part, cell))
+                work = self.transactions.take_part(
+                    call, call.transaction, partial(take_part, cell, self.transactions.locks)
+                )
             return await probation.watch(call, cell, work)
         finally:
             probation.end(call)
-            cell.life.close_unused()
+            cell.lifecycle.close_unused()
 
     # ------------------------------------------------------------ other nodes
 
@@ -522,18 +539,18 @@ class Dispatcher:
             return
         name = f"{reference.addressable_type}.{method}"
         if name not in self.stats.methods:  # peers may call any name, and each counted name takes memory
-            actor_type = self.registry.get(reference.addressable_type)
+            actor_type = self._types.get(reference.addressable_type)
             if actor_type is None or method not in actor_type.methods:
                 name = OTHER_METHOD
         self.stats.method(name).failed(kind, monotonic() - began)
 
     def _time_limit(self, reference: AddressableReference) -> float:
-        actor_type = self.registry.get(reference.addressable_type)
+        actor_type = self._types.get(reference.addressable_type)
         return self.config.invocation_timeout if actor_type is None else actor_type.invocation_timeout(self.config)
 
     def _is_durable(self, reference: AddressableReference) -> bool | None:
         """Return whether the actor keeps state; None if its type is not known here."""
-        actor_type = self.registry.get(reference.addressable_type)
+        actor_type = self._types.get(reference.addressable_type)
         return None if actor_type is None else actor_type.state is not None
 
     def _check_repeat(self, call: ActorCall) -> None:
@@ -578,7 +595,9 @@ class Dispatcher:
         waits = current_waits.get()
         limits = waits.limits if waits is not None and timeout >= self.config.invocation_timeout else None
         if (turn := current_turn.get()) is not None and turn.call is call and turn.call.owner is self:
-            return await transact_in(turn, self.transactions, function, args, id=id, timeout=timeout, limits=limits)
+            return await transact_in(
+                turn, self.transactions, self._cells, function, args, id=id, timeout=timeout, limits=limits
+            )
         return await self.transactions.transact(function, args, transaction=id, timeout=timeout, limits=limits)
 
     async def outcome(self, id: str) -> Outcome:
@@ -587,15 +606,15 @@ class Dispatcher:
             return await home.run(partial(self.outcome, id), self.config.invocation_timeout)
         return await self.transactions.outcome(id)
 
-    async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
+    async def _query(self, query: Asked, *, timeout: float | None = None) -> Any:
         """See `Finder`."""
         limit = self.config.invocation_timeout if timeout is None else timeout
         if (home := self._home) is not None and home.is_elsewhere():
-            return await home.run(partial(self._query, question, timeout=timeout), limit)
+            return await home.run(partial(self._query, query, timeout=timeout), limit)
         refuse_query(self)
         if self._is_draining and current_call.get() is None:
             raise DrainingError(f"node {self.node_id} takes no new queries")
-        return await self._queries.answer(question, limit)
+        return await self._queries.answer(query, limit)
 
     async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:
         """Make a call of a transaction that this node coordinates; see `transactions.driver.Call`."""

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from orbit_lite._actors.call import current_call
+from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite.errors import Executed, OrbitError, RunNotFound, TimeoutError, quote
 from orbit_lite.model import ChangeSet
@@ -32,7 +33,7 @@ async def stop_run(ask: Callable[..., Awaitable[Any]], timeout: float | None) ->
         await _wait(partial(ask, True), view["id"], deadline)
 
 
-def waits_for(system: Any, committed: ChangeSet) -> list[Callable[[float], Awaitable[None]]]:
+def waits_for(system: ActorCaller, committed: ChangeSet) -> list[Callable[[float], Awaitable[None]]]:
     """Return `Run.afterwards` for a transaction."""
     waits: list[Callable[[float], Awaitable[None]]] = []
     for change in committed.changes:

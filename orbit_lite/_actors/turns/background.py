@@ -1,4 +1,4 @@
-"""Strays: tasks, callbacks and threads that outlive their turn, and still use the state.
+"""BackgroundTasks: tasks, callbacks and threads that outlive their turn, and still use the state.
 
 What a stray changes is committed in the next round of the event loop. That is impossible while a call has unsaved
 changes or a thread, or a transaction holds the actor, and wrong if the stray's own method has failed. Then it gets a
@@ -44,7 +44,7 @@ class Suspect(enum.IntEnum):
 
 
 @dataclass(eq=False, repr=False, slots=True)
-class Strays:
+class BackgroundTasks:
     """The strays of one activation. is_touched: one has asked for the state since the last `save`.
 
     ended: the ended turns that something still refers to. A WeakSet would cost each call three Python calls.

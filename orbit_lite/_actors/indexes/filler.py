@@ -17,8 +17,8 @@ from contextlib import suppress
 from itertools import pairwise
 from typing import cast
 
-from orbit_lite._actors.queries.fingerprint import fingerprint
-from orbit_lite._actors.queries.indexes import Field, Indexes, shortened
+from orbit_lite._actors.indexes.fields import Field, Indexes, shortened
+from orbit_lite._actors.indexes.fingerprint import fingerprint
 from orbit_lite._store.keys import NONE, after
 from orbit_lite._store.prepared import committed_state
 from orbit_lite.errors import CommitRefused, OrbitError, quote

@@ -1,16 +1,19 @@
-"""The schedules that a class declares by `@workflow(every=…)`. Times are Unix milliseconds."""
+"""What the classes of a node declare by `@workflow`: schedules and queues. Times are Unix milliseconds."""
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, tzinfo
 from hashlib import sha256
 from typing import Final
 from zoneinfo import ZoneInfo, available_timezones
 
+from orbit_lite._actors.definition import ActorDefinition
+from orbit_lite._actors.queues.declaring import Queue, queue_of
 from orbit_lite._actors.scheduled.schedule import arguments_for, moment_of, next_time, rule_of
+from orbit_lite._actors.workflows.declaring import SCHEDULE
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration
 from orbit_lite.errors import ConfigurationError, OrbitError
@@ -86,3 +89,28 @@ def schedule_tags(schedules: Iterable[Schedule]) -> dict[str, str]:
     """Return the tags of a node that has these schedules."""
     versions = [schedule.version for schedule in schedules]
     return {f"{TAG}{at}": " ".join(versions[at : at + _PER_TAG]) for at in range(0, len(versions), _PER_TAG)}
+
+
+@dataclass(eq=False, repr=False, slots=True)
+class WorkflowCatalog:
+    """The declarations of all types that one node hosts. Its `ActorRegistry` adds to them in place."""
+
+    schedules: list[Schedule] = field(default_factory=list)
+    #: By their names.
+    queues: dict[str, Queue] = field(default_factory=dict)
+    #: By type with workflows, the digest of the program that has registered it; see `note_programs`.
+    programs: dict[str, str] = field(default_factory=dict)
+
+    def declared_by(self, actor_type: ActorDefinition) -> tuple[list[Schedule], dict[str, Queue]]:
+        """Return the schedules of a new type, and all queues with its own. Raises ConfigurationError."""
+        schedules = []
+        for method in actor_type.methods.values():
+            declaration = getattr(method.function, SCHEDULE, None)
+            if declaration:
+                schedules.append(Schedule.of(method, actor_type.key, *declaration))
+        queues = dict(self.queues)
+        for queue in filter(None, map(queue_of, actor_type.methods.values())):
+            earlier = queues.setdefault(queue.name, queue)
+            if earlier != queue:
+                raise ConfigurationError(f"one queue is declared with different limits: {earlier} and {queue}")
+        return schedules, queues

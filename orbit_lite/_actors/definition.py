@@ -1,0 +1,160 @@
+"""What calls and proxies need to know about actor types: their methods, their keys and their limits.
+
+`registry` builds these descriptions, and knows every feature that a class may use. Nothing here knows one.
+"""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, TypedDict, cast, get_origin
+
+from orbit_lite._actors.actor_config import ActorConfig
+from orbit_lite._actors.collections.discovery import declare_collections
+from orbit_lite._actors.indexes.fields import Indexes
+from orbit_lite._actors.state import StateType, Upgrade
+from orbit_lite._values.changes.upgrades import owners_of
+from orbit_lite._values.fields import hint_of, is_record
+from orbit_lite._values.methods import Method, refusal
+from orbit_lite.config import Duration
+from orbit_lite.errors import ParseError, Status, quote
+from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
+from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
+
+#: The attribute in which `@actor` leaves the definition of a class.
+DEFINITION: Final = "__orbit_actor_type__"
+_INTEGERS = {KeyKind.INT32: Int32Key, KeyKind.INT64: Int64Key}
+
+
+class ActorOptions(TypedDict, total=False):
+    """Settings of one actor type, which override the node's; see ActorConfig."""
+
+    mailbox_size: int
+    idle_timeout: Duration | None
+    invocation_timeout: Duration
+
+
+@dataclass(frozen=True, slots=True)
+class ActorDefinition:
+    """One kind of actor, as far as its calls are concerned. Users see its subclass `ActorType`."""
+
+    name: str
+    cls: type
+    methods: Mapping[str, Method]
+    key: KeyKind | None = None
+    """The only kind of key that its actors have; None = any kind."""
+    options: ActorOptions = field(default_factory=ActorOptions)
+    activates: bool = False
+    """The class has an `on_activate`."""
+    is_reentrant: bool = False
+    """Calls that a method causes run while it waits for them."""
+    deactivates: bool = False
+    """The class has an `on_deactivate`."""
+    movable: bool | None = None
+    """As passed to `@actor`; see `is_movable`."""
+    errors: Sequence[type[Exception]] = ()
+    """Exceptions that keep their class on the way to the caller."""
+    upgrades: Sequence[Upgrade] = ()
+    """Functions that migrate older states."""
+    state: StateType | None = None
+    """How its state is kept; None: it has none, or is not registered."""
+    make: Callable[[], Any] = object
+    """Returns a new instance, once it is registered."""
+
+    def method(self, name: str) -> Method:
+        """Return a method by its name. Raises InvocationFailed (UNIMPLEMENTED, not executed) if there is none."""
+        method = self.methods.get(name)
+        if method is None:
+            names = sorted(known for known in self.methods if "$" not in known)
+            close = difflib.get_close_matches(name[:100], names, 1)
+            hint = f"did you mean {close[0]}? " if close else ""
+            there = ", ".join(names) or "none"
+            raise refusal(name, self.name, f"no such method; {hint}methods: {there}", Status.UNIMPLEMENTED)
+        return method
+
+    def canonical(self, reference: AddressableReference, method: str) -> AddressableReference:
+        """Return the reference with a key of this type's kind: callers send plain integers as 64-bit keys.
+
+        Raises InvocationFailed (INVALID_ARGUMENT, not executed) for a key of another kind.
+        """
+        kind = reference.key.kind
+        if self.key is None or kind is self.key:
+            return reference
+        if (integer := _INTEGERS.get(self.key)) is not None and isinstance(value := reference.key.value, int):
+            try:
+                return AddressableReference(reference.addressable_type, integer(value))
+            except ParseError as error:
+                raise refusal(method, self.name, error.message, Status.INVALID_ARGUMENT) from error
+        reason = (
+            f"keys of {self.name} are {self.key.name.lower()}, got {kind.name.lower()} {quote(str(reference.key))!r}"
+        )
+        raise refusal(method, self.name, reason, Status.INVALID_ARGUMENT)
+
+    @property
+    def is_movable(self) -> bool:
+        """Whether rebalancing may deactivate such actors."""
+        if self.movable is not None:
+            return self.movable
+        return self.state is not None and self.options.get("idle_timeout", 0.0) is not None
+
+    def mailbox_size(self, config: ActorConfig) -> int:
+        """Return the number of calls that may wait for one actor."""
+        return self.options.get("mailbox_size", config.mailbox_size)
+
+    def idle_timeout(self, config: ActorConfig) -> float | None:
+        """Return the seconds without calls after which an actor is deactivated; None = never."""
+        return cast("float | None", self.options.get("idle_timeout", config.idle_timeout))  # `actor` has read it
+
+    def invocation_timeout(self, config: ActorConfig) -> float:
+        """Return the seconds that a call may take."""
+        return cast(float, self.options.get("invocation_timeout", config.invocation_timeout))
+
+
+@dataclass(eq=False, repr=False, slots=True)
+class Catalog:
+    """The types that one node hosts, by their names. Its `ActorRegistry` may add more at any time."""
+
+    types: dict[str, ActorDefinition] = field(default_factory=dict)
+    #: None for a type without a state.
+    indexes: dict[str, Indexes | None] = field(default_factory=dict)
+    #: The methods whose calls go to `Surroundings.serve_system_method`.
+    system_methods: dict[str, frozenset[str]] = field(default_factory=dict)
+    #: Are called after each new type.
+    watchers: dict[Callable[[], None], None] = field(default_factory=dict)
+
+
+def definition_of(cls: object) -> ActorDefinition | None:
+    """Return what `@actor` made of the class; None for anything else, even a subclass of an actor."""
+    if not isinstance(cls, type):
+        return None
+    definition = vars(cls).get(DEFINITION)
+    return definition if isinstance(definition, ActorDefinition) else None
+
+
+def share_upgrades(definition: ActorDefinition, *, is_hosted: bool = False) -> None:
+    """Let a type's upgrades apply wherever their classes are saved. Of its two versions, the hosted one counts."""
+    with suppress(Exception):  # an annotation may name a class that follows; registering reports what is wrong
+        saved = [(definition.name, hint_of(definition.cls, "state"), definition.upgrades)]
+        saved += [
+            (f"{definition.name}:{collection.space}", collection.value_hint, collection.upgrades)
+            for collection in declare_collections(definition.cls)
+        ]
+        for owner, hint, upgrades in saved:
+            cls = get_origin(hint) or hint
+            if is_record(cls) and (is_hosted or owner not in owners_of(cls)):
+                owners_of(cls)[owner] = tuple(upgrades)
+
+
+def check_names(reference: AddressableReference, method: str) -> None:
+    """Raise InvocationFailed (INVALID_ARGUMENT, not executed) for names that are too long."""
+    key = reference.key.value
+    for what, text, limit in (
+        ("actor types", reference.addressable_type, LONGEST_NAME),
+        ("methods", method, LONGEST_NAME),
+        ("keys", key if isinstance(key, str) else "", LONGEST_KEY),
+    ):
+        if len(text) > limit:
+            reason = f"{what} have at most {limit} characters, got {len(text)}"
+            raise refusal(method, reference.addressable_type, reason, Status.INVALID_ARGUMENT)

@@ -1,0 +1,55 @@
+"""The interface through which transactions and searches for deadlocks reach other nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from orbit_lite._actors.transactions.coordinator import State
+from orbit_lite.model import Change, InvocationRequest, JsonText, NodeId, Outcome, Trail, TransactionContext
+
+__all__ = ["OtherCoordinators"]
+
+
+class OtherCoordinators(Protocol):
+    """Reaches the coordinators, participants and deadlock detectors of other nodes."""
+
+    async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
+        """Follow a call that was sent to a node. Return the cycle, if there is one. Raises OrbitError."""
+        ...
+
+    async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
+        """Follow what a transaction waits for, at its coordinator. Raises OrbitError."""
+        ...
+
+    async def take_part(
+        self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
+    ) -> JsonText:
+        """Call an actor of another node within the request's transaction. Return a Tentative. Raises OrbitError.
+
+        attempts: how often the request was forwarded.
+        """
+        ...
+
+    async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
+        """Make a call within the request's attempt, through its coordinator. Return the result. Raises OrbitError."""
+        ...
+
+    async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
+        """Begin or end a nested transaction at the attempt's coordinator; see `Joined.nest`. Raises OrbitError."""
+        ...
+
+    async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
+        """Return the attempt's state from its coordinator; None: it is not known there (any more).
+
+        wound: end the attempt first if its commit is not proposed. Raises OrbitError.
+        """
+        ...
+
+    async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
+        """Release the attempt's locks on a node. Return whether it held them throughout. Raises OrbitError."""
+        ...
+
+    async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
+        """Tell a node what the attempt has committed for its actors; see `Records.reports_commits`."""
+        ...

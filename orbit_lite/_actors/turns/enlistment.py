@@ -1,0 +1,90 @@
+"""Rolls back an actor's state with the transaction that its own turn has begun, while that turn goes on.
+
+The turn and the transaction share one state. So each change is attributed to the side that has used the state last. A
+rollback undoes the changes made inside, and fails the turn if it would also undo one made outside.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from orbit_lite._actors.turns.scope import Joined
+from orbit_lite._actors.turns.working_state import Savepoint
+from orbit_lite._actors.turns.writers import Turn
+
+
+class Enlistment:
+    """The state's part in one attempt. It ends when both the attempt's function and its lock have.
+
+    Args:
+        turn: has begun the transaction.
+        run: the attempt.
+        wound: ends the attempt, unless its commit is proposed.
+    """
+
+    def __init__(self, turn: Turn, run: Joined, wound: Callable[[], None]) -> None:
+        self.turn = turn
+        self.run = run
+        self._wound = wound
+        self._turns = turn.turns
+        self._state = turn.turns.state
+        self._turns.background.catch_up()
+        self._before = self._state.savepoint()
+        self._is_locked = True
+        self._is_running = True  # the attempt's function
+        self._is_proposed = False
+        self._is_committed = False
+        self._counts = False  # a commit makes the method's call take effect
+        self._is_inside = True  # the side that has used the state last
+        self._seen: Savepoint | None = self._before
+        self._changed_inside = False
+        self._used_outside = False
+
+    def note_access(self, *, is_inside: bool) -> None:
+        """Note that code inside or outside the transaction is about to use the state."""
+        if not self._is_running:  # `transact` has raised, and the log has not decided yet
+            self._used_outside = True
+        if is_inside is not self._is_inside:
+            self._attribute_changes()
+            self._is_inside = is_inside
+
+    def _attribute_changes(self) -> None:
+        seen = self._seen
+        self._seen = self._state.try_savepoint()
+        if self._seen is None or self._seen != seen:
+            self._changed_inside |= self._is_inside
+            self._used_outside |= not self._is_inside
+
+    def leave(self) -> None:
+        """Note that the attempt's function has ended."""
+        self._is_running = False
+        self._end()
+
+    def unlocked(self, *, is_committed: bool) -> None:
+        """Note the end of the attempt's lock on the actor."""
+        self._is_locked = False
+        self._is_committed = is_committed
+        self.turn.call.has_counted |= is_committed and self._counts
+        self._end()
+
+    def abort(self) -> None:
+        """End the attempt, because its turn has failed. If its commit is proposed, the method must not run again."""
+        self.turn.call.has_counted |= self._is_locked and self._is_proposed and self._counts
+        self._wound()
+        self.leave()
+
+    def _end(self) -> None:
+        turns = self._turns
+        if self._is_locked or self._is_running or turns.enlistment is not self:
+            return
+        if not self._is_committed and self.turn.instance is not None and turns.commits.is_alive:
+            self._attribute_changes()
+            if self._changed_inside:
+                self._state.return_to(self._before)
+                if self._used_outside:
+                    self.turn.failure = (
+                        "it used the state beside a transaction of its own that was rolled back: "
+                        "await the transaction first"
+                    )
+        turns.enlistment = None
+        turns.wake()

@@ -1,0 +1,79 @@
+"""Extends the search for deadlocks to calls that wait for runs.
+
+Such a call waits in no mailbox, so only the run can tell whether load delays it. And a run that holds a slot in a queue
+lends it to the runs for which its step waits, or they might wait for that very slot. The search finds those, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+
+from orbit_lite._actors.backlog.waits import PRESUMED_DEADLOCK
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.idempotency import origin_of
+from orbit_lite._actors.mailbox import Mailbox
+from orbit_lite._actors.transactions.deadlocks import ANY_WAIT, MAX_TRAIL, VISIT, DeadlockDetector, asks
+from orbit_lite.model import AddressableReference, Trail
+
+#: Stands before a run's id where a query to another node names that in place of a call.
+RUN = "run "
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class RunDeadlockDetector(DeadlockDetector):
+    """The searches of a node whose actors may have runs."""
+
+    #: See `Workflows.lend`.
+    lend: Callable[[ActorCall, AddressableReference, str], Awaitable[None]]
+    #: See `control.delays`.
+    is_delayed: Callable[[str, Trail, bool], Awaitable[bool]]
+
+    async def offer_slots(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
+        """Lend a run's slots in queues to all runs to which its step's call leads. Raises OrbitError."""
+        # The first wait names the run's actor. The goal is no actor, and has the run's id as its key.
+        await self._follow(call, replace(self._query(actor, VISIT), goal=AddressableReference.of("orbit.Run", run)))
+
+    async def _follow_here(self, call: ActorCall, trail: Trail) -> Trail | None:
+        if asks(trail, VISIT):
+            await self.lend(call, trail.waits[0].actor, str(trail.goal.key.value))
+        if asks(trail, ANY_WAIT) and call.awaited:
+            is_delayed = await self.is_delayed(call.awaited, replace(trail, goal=call.reference), call.is_waiting)
+            return trail if is_delayed else None
+        return await super()._follow_here(call, trail)
+
+    async def follow(self, call_id: str, trail: Trail) -> Trail | None:
+        """Follow a call that another node has sent here, or a run. Raises OrbitError."""
+        if asks(trail, ANY_WAIT) and call_id.startswith(RUN):
+            is_delayed = await self.is_delayed(call_id.removeprefix(RUN), trail, False)
+            return trail if is_delayed else None
+        return await super().follow(call_id, trail)
+
+    def waits_here(self, call: ActorCall) -> bool:
+        """See `DeadlockDetector`. `waits_elsewhere` judges a call that awaits a run."""
+        return not call.awaited and super().waits_here(call)
+
+    async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:
+        """Return whether a call waits on another node, or for a run that load delays. seconds: waited so far."""
+        if not (call.awaited or (call.away and call.id and not call.is_waiting)):
+            return False
+        query = self._query(call.reference, ANY_WAIT)
+        if not self._may_await_run(call, seconds):
+            query = replace(query, waits=query.waits * MAX_TRAIL)  # a full trail leads through no run
+        return await self.any_waits([call], query)
+
+    def _may_await_run(self, call: ActorCall, seconds: float) -> bool:
+        """Return whether a wait for a run may go on. It, or one before it in a queue, may need a caller's actor."""
+        caller = call.parent or call.caller
+        while caller is not None:
+            cell = self.cells.get(caller.reference)
+            is_held = cell is not None and caller in cell.mailbox.running
+            if cell is not None and is_held and (seconds > PRESUMED_DEADLOCK or _has_steps(cell.mailbox)):
+                return False
+            caller = caller.parent or caller.caller
+        return True
+
+
+def _has_steps(mailbox: Mailbox) -> bool:
+    """Return whether a call of a step or of a transaction waits."""
+    return any(call.transaction or origin_of(call.identify()) for call in mailbox.waiting)

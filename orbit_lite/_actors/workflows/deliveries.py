@@ -1,0 +1,31 @@
+"""Tells the scheduled calls of runs and queues from those that programs have scheduled."""
+
+from __future__ import annotations
+
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
+from orbit_lite._actors.scheduled import deliveries
+from orbit_lite._actors.scheduled.deliveries import SavedCall, Treatment
+from orbit_lite._actors.workflows.keyed_calls import has_key
+from orbit_lite.model.messages import WORKFLOW
+
+__all__ = ["Deliveries", "is_paused_run"]
+
+#: Begins the text of a queue's actor. A type's name has no colon.
+_QUEUE = f"{QUEUE_TYPE}:"
+
+
+def is_paused_run(call: SavedCall) -> bool:
+    """Return whether a call stands for a paused run. It is parked in place of its first attempt."""
+    return call.method == WORKFLOW and not call.due_ms
+
+
+class Deliveries(deliveries.Deliveries):
+    """Makes the scheduled calls of a cluster whose actors may have runs and queues."""
+
+    def _treatment_of(self, actor: str, call: SavedCall) -> Treatment:
+        return Treatment(
+            is_driver=call.method == WORKFLOW and not has_key(call.method, call.arguments),
+            # A queue's tick stays while no node has a queue, since one may come back with runs that need it.
+            may_be_dormant=actor.startswith(_QUEUE),
+            parked_as="the run is paused" if is_paused_run(call) else "",
+        )

@@ -1,0 +1,29 @@
+"""Keeps a workflow's code from its actor's state, and an actor from deleting its open runs."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+
+from orbit_lite._actors.runs.spaces import open_runs
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.turns.writers import Guards, Turns
+
+#: The actor whose workflow the running code belongs to: its own code, or that of a step.
+current_workflow: ContextVar[Turns | None] = ContextVar("orbit_lite.workflow", default=None)
+
+
+def _refuse_workflow(turns: Turns) -> None:
+    if current_workflow.get() is turns:
+        raise Misuse(
+            "a workflow can use its actor's state, collections, signals, events and scheduled calls only in a step "
+            "that is a method of the actor: write `await self.context.step(name, self.method, *arguments)`"
+        )
+
+
+def _refuse_open_runs(turns: Turns) -> None:
+    count = open_runs(turns)
+    if count:
+        raise Misuse(f"`del self.state` would delete the actor's open runs of workflows ({count}): end them first")
+
+
+GUARDS = Guards(outside_turn=_refuse_workflow, before_deletion=_refuse_open_runs)

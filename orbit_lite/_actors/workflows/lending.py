@@ -1,0 +1,57 @@
+"""Lets a step lend its run's slots in queues while it waits, so that the runs for which it waits can begin."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import Any, TypeAlias
+
+from orbit_lite._actors.backlog.waits import Waits, current_waits
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.system_methods import SystemMethods
+from orbit_lite.model import AddressableReference, JsonText
+from orbit_lite.model.messages import WORKFLOW
+
+#: How the lower floors treat the methods that `workflow_calls` adds.
+SYSTEM_METHODS = SystemMethods(driving=frozenset([WORKFLOW]), waiting=("$wait",), stopping=("$cancel", "$terminate"))
+
+#: A run, by its actor and id, or a call that may lead to runs on other nodes.
+Awaited: TypeAlias = tuple[AddressableReference, str] | ActorCall
+_Send: TypeAlias = Callable[..., Awaitable[JsonText]]
+
+
+class StepWaits(Waits):
+    """The calls of one attempt at a step."""
+
+    #: `Queueing.keep_lending` for the step's run; None: it has no slots.
+    lend: Callable[[Awaited], Future[None]] | None = None
+
+    def send(self, call: ActorCall, send: _Send, timeout: float) -> Coroutine[Any, Any, JsonText]:
+        """See `Waits`. A caller that awaits a run lends by itself, and a transaction cannot await one."""
+        if self.lend is None or call.transaction or SYSTEM_METHODS.only_waits(call.method):
+            return super().send(call, send, timeout)
+        return self._send_lending(call, send, timeout)
+
+    async def _send_lending(self, call: ActorCall, send: _Send, timeout: float) -> JsonText:
+        with lending(call):
+            return await super().send(call, send, timeout)
+
+    def close(self) -> None:
+        """See `Waits`."""
+        self.lend = None
+        super().close()
+
+
+@contextmanager
+def lending(awaited: Awaited) -> Iterator[None]:
+    """In a step, share its run's slots with what it awaits."""
+    waits = current_waits.get()
+    if not isinstance(waits, StepWaits) or waits.lend is None:
+        yield
+        return
+    offers = waits.lend(awaited)
+    try:
+        yield
+    finally:
+        offers.cancel()

@@ -1,0 +1,62 @@
+"""Finds the workflow that a program means when it names a method of a proxy, of its own actor, or of a class."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import TYPE_CHECKING, Any
+
+from orbit_lite._actors import workflows
+from orbit_lite._actors.definition import definition_of
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.proxy import MAKE_STUB, Proxy, address_of, by_position, proxy_to
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._values.methods import Method
+from orbit_lite.model import AddressableReference
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.handle import Target  # `workflows` loads it on first use
+
+#: The attribute of a workflow that has its class.
+OWNER = "__orbit_owner__"
+#: The attribute of a stub that has its `Method`.
+_METHOD = "__orbit_method__"
+
+
+def make_stub(method: Method) -> Callable[..., Any]:
+    """Return a proxy's stub for a workflow. It starts a run, and waits for its result."""
+
+    @wraps(method.function)
+    def call(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
+        target = target_of(getattr(self, method.name))
+        return target.call(by_position(method, args, named) if named else args)
+
+    setattr(call, _METHOD, method)
+    return call
+
+
+def target_of(function: Any) -> Target:
+    """Return the workflow that a method of a proxy, or of a hosted actor, stands for. Raises TypeError."""
+    is_workflow = getattr(function, MAKE_STUB, None) is make_stub
+    owner = getattr(function, "__self__", None)
+    if is_workflow and not isinstance(owner, Proxy):
+        context = getattr(owner, "context", None)
+        if context:
+            owner = proxy_to(type(owner), context.key, context._way(), None)
+    if not is_workflow or not isinstance(owner, Proxy):
+        if inspect.iscoroutine(function):
+            function.close()
+        raise Misuse("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
+    method = getattr(getattr(owner, function.__name__), _METHOD)
+    caller, reference, actor_type, timeout, idempotency_key = address_of(owner)
+    return workflows.handle.Target(caller, reference, method, actor_type.errors, timeout, idempotency_key)
+
+
+def class_target(function: Any, caller: ActorCaller) -> Target:
+    """Like `target_of`, for the method of a class. Its reference has no key."""
+    actor_type = definition_of(getattr(function, OWNER, object))
+    if actor_type is None:
+        raise Misuse("give a method with @workflow of an actor's class: runs(Order.fulfil)")
+    method = actor_type.methods[function.__name__].typed()
+    return workflows.handle.Target(caller, AddressableReference.of(actor_type.name, None), method, actor_type.errors)
