@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Self
+from typing import Self, cast
 
 from orbit_lite import _compat
 from orbit_lite._actors.actor_config import ActorConfig
-from orbit_lite._actors.call import Stage
+from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell, Hooks, Surroundings
 from orbit_lite._actors.calls.home_loop import HomeLoop
 from orbit_lite._actors.calls.in_flight import InFlight
@@ -460,6 +460,12 @@ class ActorSystem(Dispatcher):
         )
 
     circles = _compat.Moved("deadlocks")
+
+
+def threads_of(call: ActorCall) -> Threads | None:
+    """Return the threads of the system that serves a call; None if the running code is in another event loop."""
+    system = cast(ActorSystem, call.owner)
+    return system._shared.threads if system._loop is asyncio.get_running_loop() else None
 
 
 actor(QUEUE_TYPE, key=KeyKind.STRING)(QueueActor)

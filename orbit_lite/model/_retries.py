@@ -121,8 +121,12 @@ class Retries:
         return self.doubt if self.doubt is not None and error.executed is Executed.NO else error
 
 
-#: Begins the stored problem of a run's scheduled call, if no node has the class of its receiver.
-NO_HOST = "no node hosts "
+def is_given_up(error: OrbitError) -> bool:
+    """Return whether a node has refused a call for good, or one that the call has made, because it ends nodes.
+
+    Every release sends that only as a phrase in the message, so `GIVEN_UP` is part of the wire format.
+    """
+    return GIVEN_UP in error.message
 
 
 def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | None:
@@ -131,4 +135,6 @@ def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | No
     Its caller has committed and is gone, so every error is retried. attempts: how many have failed, in all rounds.
     """
     failures = attempts % SCHEDULED_ATTEMPTS
-    return _SCHEDULED.after(failures, draw) if failures and GIVEN_UP not in error.message else None
+    if not failures or is_given_up(error):
+        return None
+    return _SCHEDULED.after(failures, draw)

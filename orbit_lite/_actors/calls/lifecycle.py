@@ -336,6 +336,9 @@ class Lifecycle:
         finally:
             hook.end()
 
+    #: The code from which hooks are called, for those who read stacks.
+    HOOK_CODE = (_activate.__code__, _deactivate.__code__)
+
     def _deactivated(self) -> None:
         _log.debug("= %s deactivated", quote(str(self._cell.reference)))
         self._drop_instance()

@@ -69,10 +69,10 @@ class _WorkflowAudit:
         """Wake the runs of the oldest marks for as long as one of them is lost. Return how many were woken."""
         woken = 0
         while True:
-            oldest = await self._marks._find(self._due, MAX_BATCH)
+            oldest = await self._marks.find(self._due, MAX_BATCH)
             if not oldest or not await self._is_any_lost(oldest):
                 return woken
-            await asyncio.gather(*(self._marks._fire(number, self._due) for number in oldest))
+            await asyncio.gather(*(self._marks.fire(number, self._due) for number in oldest))
             woken += len(oldest)
             if len(oldest) < MAX_BATCH:
                 return woken

@@ -17,15 +17,16 @@ from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.backlog.waits import Waits, current_waits
+from orbit_lite._actors.scheduled.problems import read_problem, write_problem
 from orbit_lite._actors.scheduled.schedule import next_time
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, StoredCall
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text, call_from_proto
-from orbit_lite.errors import AddressableNotFound, Executed, InvocationFailed, OrbitError, OverloadedError
+from orbit_lite.errors import AddressableNotFound, Executed, OrbitError, OverloadedError
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest, LaterCall
-from orbit_lite.model._retries import NO_HOST, SCHEDULED_ATTEMPTS, scheduled_pause
+from orbit_lite.model._retries import SCHEDULED_ATTEMPTS, scheduled_pause
 from orbit_lite.model.records import delivery_id
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
@@ -34,34 +35,42 @@ __all__ = ["Deliveries", "SavedCall", "Treatment"]
 
 _log = logging.getLogger("orbit_lite.records")
 
-#: Maximum concurrent calls. Slow ones do not count, up to `_MOST` in all, and so many of them let one more begin: else
-#: slow receivers would keep everybody waiting.
-_AT_ONCE, _MOST, _SLOW_PER_EXTRA = 64, 20_000, 4
-#: A call is slow after so many seconds, plus so many times the lag of the event loop: a busy node needs no more calls.
-_SLOW, _LAGS = 0.05, 10
+#: Calls that are under way at once, not counting slow ones: else slow receivers would keep everybody waiting.
+_AT_ONCE: Final = 64
+#: Calls that are under way at once, with the slow ones.
+_MAX_UNDER_WAY: Final = 20_000
+#: So many slow calls let one more call begin.
+_SLOW_PER_EXTRA: Final = 4
+#: Seconds after which a call is slow.
+_SLOW: Final = 0.05
+#: So many times the lag of the event loop is added to that: a busy node needs no more calls.
+_LAGS: Final = 10
+#: Least seconds between two scans of a busy cluster, so that it does not scan once per entry.
+_GATHER: Final = 0.005
 #: So many calls under way add `_GATHER` to the time between two scans, since a scan passes over them.
 _PER_GATHER: Final = 500
+#: A cluster is busy with so many calls under way, or after so many scans in a row that began no call.
+_BUSY: Final = 4
 #: Overdue calls that are taken for those which a lost node had begun.
 _DOUBTS: Final = 1_000
-#: Milliseconds within which a call that has found no room is made again, at least and at most: half of its delay.
-_SOONEST_MS, _LATEST_MS = 1_000, 60_000
+#: A call that has found no room is made again after half of its delay, but after at least so many milliseconds.
+_MIN_REFUSED_MS: Final = 1_000
+#: And after at most so many.
+_MAX_REFUSED_MS: Final = 60_000
 #: Seconds between polls of the tables without a notification: the clock may have been changed.
-_LONGEST_PAUSE: Final = 60.0
+_MAX_PAUSE: Final = 60.0
 #: Seconds between a follower's checks of whether it has become leader.
 _TURN: Final = 1.0
-#: Least seconds between two scans of calls, so that a busy cluster does not scan once per entry. It counts as busy with
-#: so many calls under way, or after so many scans in a row that began no call. Otherwise news is scanned at once.
-_GATHER: Final = 0.005
-_BUSY: Final = 4
-#: Milliseconds by which a call may be due before this node has its entry, and the least between two leaders.
-_LAG_MS, _TAKEOVER_MS = 1_000, 150
-#: Most failing calls that a node counts, and the least seconds between two looks whether they still fail.
-_MOST_FAILING, _RECOUNT = 100, 10.0
-#: Maximum length of a stored problem.
-_PROBLEM: Final = 500
+#: Milliseconds by which a call may be due before this node has its entry.
+_LAG_MS: Final = 1_000
+#: Least milliseconds between two leaders.
+_TAKEOVER_MS: Final = 150
+#: Failing calls that a node counts at most.
+_MAX_FAILING: Final = 100
+#: Least seconds between two checks of whether they still fail.
+_RECOUNT: Final = 10.0
 #: The attempt whose pause, about a minute, repeats while a driver waits for its receiver's class.
-_PATIENT: Final = 7
-
+_NO_HOST_ATTEMPT: Final = 7
 
 #: A scheduled call as the store has it.
 SavedCall: TypeAlias = lite.RecordedCall
@@ -86,10 +95,15 @@ def _keeps_failing(call: SavedCall | lite.RecordedCallUpdate) -> bool:
 
 
 class Deliveries:
-    """leads: whether this node does the work now. longest_pause: maximum seconds between polls.
+    """Makes a cluster's scheduled calls.
 
-    check_clock: awaited when this node takes the work over, before it trusts the journal's time.
-    last_held: while a restore has paused the cluster, only the drivers after this number are made.
+    Args:
+        journal: saves how each attempt has ended.
+        store: has the calls.
+        leads: returns whether this node does the work now.
+        longest_pause: maximum seconds between polls.
+        check_clock: awaited when this node takes the work over, before it trusts the journal's time.
+        last_held: while a restore has paused the cluster, only the drivers after this number are made.
     """
 
     def __init__(
@@ -98,19 +112,20 @@ class Deliveries:
         store: Store,
         *,
         leads: Callable[[], bool],
-        longest_pause: float = _LONGEST_PAUSE,
+        longest_pause: float = _MAX_PAUSE,
         check_clock: Callable[[], Awaitable[None]] | None = None,
         last_held: Callable[[], int | None] = lambda: None,
     ) -> None:
         self._last_held = last_held
-        self._unheld: tuple[list[int], int] = [], 0  # the numbers of such calls, and the last one that was looked at
+        self._unheld: list[int] = []  # the numbers of the drivers after `last_held`
+        self._last_seen = 0  # the last number that was looked at for those
         self._journal = journal
         self._store = store
         self._leads = leads
         self._longest_pause = longest_pause
         self._now = journal.now
         self._check_clock = check_clock
-        self._news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None  # for the next look; None during one
         self._under_way: dict[int, asyncio.Task[None]] = {}
         self._quick: dict[int, float] = {}  # recently started calls, oldest first
@@ -126,7 +141,7 @@ class Deliveries:
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
-        self._store.on_recorded, self._store.is_soon = self._news.set, self._is_soon
+        self._store.on_recorded, self._store.is_soon = self._wakeup.set, self._is_soon
         self._tasks.spawn(self._work(calls), "scheduled calls")
 
     async def close(self) -> None:
@@ -144,9 +159,11 @@ class Deliveries:
 
     async def _work(self, calls: InvocationHandler) -> None:
         loop = asyncio.get_running_loop()
-        scanned, counted, vain = loop.time(), loop.time(), 0
+        scanned = loop.time()
+        counted = loop.time()
+        empty_scans = 0
         while True:
-            self._news.clear()
+            self._wakeup.clear()
             begun, is_held = self._begun, self._last_held() is not None
             try:
                 if self._failing and loop.time() >= counted + _RECOUNT:
@@ -162,15 +179,15 @@ class Deliveries:
             if is_held:  # nothing tells of the end of that
                 pause = min(pause, _TURN)
             # In virtual time, an endless chain of calls must not stop the clock.
-            vain = 0 if self._begun > begun and loop.time() > scanned else vain + 1
+            empty_scans = 0 if self._begun > begun and loop.time() > scanned else empty_scans + 1
             scanned = loop.time()
-            self._timer = loop.call_later(pause, self._news.set)
+            self._timer = loop.call_later(pause, self._wakeup.set)
             try:
-                await self._news.wait()
+                await self._wakeup.wait()
             finally:
                 self._timer.cancel()
                 self._timer = None
-            if max(vain, len(self._quick), len(self._under_way) // _AT_ONCE) >= _BUSY:
+            if max(empty_scans, len(self._quick), len(self._under_way) // _AT_ONCE) >= _BUSY:
                 gather = min(pause, _GATHER) + len(self._under_way) // _PER_GATHER * _GATHER
                 end = max(loop.time(), scanned + gather)
                 await asyncio.sleep(end - loop.time())
@@ -184,8 +201,9 @@ class Deliveries:
         while self._quick and moment - next(iter(self._quick.values())) >= _SLOW + _LAGS * self._lag:
             del self._quick[next(iter(self._quick))]
         extra = (len(self._under_way) - len(self._quick)) // _SLOW_PER_EXTRA
-        free = min(_AT_ONCE + extra - len(self._quick), _MOST - len(self._under_way))
-        if (held := self._last_held()) is None:
+        free = min(_AT_ONCE + extra - len(self._quick), _MAX_UNDER_WAY - len(self._under_way))
+        held = self._last_held()
+        if held is None:
             due = await self._store.take_due(now, max(0, free), self._under_way)
         else:
             due = (await self._store.read(partial(self._new_drivers, held)))[: max(0, free)]
@@ -200,7 +218,7 @@ class Deliveries:
             self._quick[call.number] = moment
             self._begun += 1
             self._doubts -= call.at_ms < missed
-            had_no_answer = bool(call.problem) and not call.problem.startswith(InvocationFailed.prefix)
+            had_no_answer = read_problem(call.problem).is_unanswered
             was_lost = had_no_answer or (call.at_ms < missed and self._doubts >= 0)
             task = self._under_way[call.number] = self._tasks.spawn(
                 self._deliver(calls, actor, call, was_lost=was_lost), f"scheduled call {call.number}"
@@ -209,24 +227,27 @@ class Deliveries:
         return min(self._longest_pause, _SLOW) if self._quick else self._longest_pause
 
     def _new_drivers(self, held: int, state: RecordsState) -> list[StoredCall]:
-        (known, seen), last = self._unheld, state.head.last_number
-        calls = filter(None, map(state.call, [*known, *range(max(held, seen) + 1, last + 1)]))
-        found = [stored for stored in calls if self._treatment_of(*stored).is_driver]
-        self._unheld = [call.number for _, call in found], last
-        ready = (stored for stored in found if stored[1].at_ms and stored[1].number not in self._under_way)
+        last = state.head.last_number
+        new_numbers = range(max(held, self._last_seen) + 1, last + 1)
+        calls = filter(None, map(state.call, [*self._unheld, *new_numbers]))
+        drivers = [stored for stored in calls if self._treatment_of(*stored).is_driver]
+        self._unheld = [call.number for _, call in drivers]
+        self._last_seen = last
+        ready = (stored for stored in drivers if stored[1].at_ms and stored[1].number not in self._under_way)
         return sorted(ready, key=lambda stored: stored[1].at_ms)
 
     def _ended(self, number: int, _: asyncio.Task[None]) -> None:
         del self._under_way[number]
         self._quick.pop(number, None)
-        self._news.set()
+        self._wakeup.set()
 
     async def _deliver(self, calls: InvocationHandler, actor: str, call: SavedCall, *, was_lost: bool) -> None:
         """Make a call once, and note in the log how that ended. was_lost: an attempt may have ended with a node."""
         update = lite.RecordedCallUpdate(number=call.number, due_ms=call.due_ms, next_ms=call.next_ms)
         treatment = self._treatment_of(actor, call)
         admission = self._for_drivers if treatment.is_driver else self._for_methods
-        current_waits.set(waits := Waits())
+        waits = Waits()
+        current_waits.set(waits)
         try:
             if treatment.parked_as and not call.attempts:
                 update.attempts = 1  # an operator's retry is then delivered
@@ -240,7 +261,9 @@ class Deliveries:
             if call.every and call.next_ms <= self._now():
                 # All replicas must agree on the next time, so it is in the log before the receiver's answer is.
                 update.next_ms = next_time(call.every, call.due_ms, self._now())
-                update.at_ms, update.attempts, update.problem = call.at_ms, call.attempts, call.problem
+                update.at_ms = call.at_ms
+                update.attempts = call.attempts
+                update.problem = call.problem
                 await self._journal.update(update)
             request = InvocationRequest(
                 actor_from_text(call.target),
@@ -255,9 +278,11 @@ class Deliveries:
             is_dormant = treatment.may_be_dormant and isinstance(error, AddressableNotFound)
             is_refused = isinstance(error, OverloadedError) and error.executed is Executed.NO
             if is_dormant or is_refused:  # that was no attempt
-                pause = min(max((self._now() - call.due_ms) // 2, _SOONEST_MS), _LATEST_MS)
+                pause = min(max((self._now() - call.due_ms) // 2, _MIN_REFUSED_MS), _MAX_REFUSED_MS)
                 pause -= int(random.random() * pause / 2)  # if all came back at once, the room would lie idle between
-                update.at_ms, update.attempts, update.problem = self._now() + pause, call.attempts, call.problem
+                update.at_ms = self._now() + pause
+                update.attempts = call.attempts
+                update.problem = call.problem
             else:
                 self._put_off(actor, call, update, error)
         finally:
@@ -275,19 +300,22 @@ class Deliveries:
 
     def _put_off(self, actor: str, call: SavedCall, update: lite.RecordedCallUpdate, error: OrbitError) -> None:
         update.attempts = call.attempts + 1
-        update.problem = str(error)[:_PROBLEM]
         update.at_ms = 0
-        is_patient = self._treatment_of(actor, call).is_driver and isinstance(error, AddressableNotFound)
-        if is_patient:
-            update.problem = NO_HOST + update.problem
-        most = _PATIENT if is_patient else SCHEDULED_ATTEMPTS - 1 if call.every else update.attempts
-        if (pause := scheduled_pause(error, min(update.attempts, most), random.random())) is not None:
+        has_no_host = isinstance(error, AddressableNotFound) and self._treatment_of(actor, call).is_driver
+        update.problem = write_problem(error, has_no_host=has_no_host)
+        counted_attempts = update.attempts
+        if has_no_host:
+            counted_attempts = min(counted_attempts, _NO_HOST_ATTEMPT)
+        elif call.every:
+            counted_attempts = min(counted_attempts, SCHEDULED_ATTEMPTS - 1)
+        pause = scheduled_pause(error, counted_attempts, random.random())
+        if pause is not None:
             retry = self._now() + int(pause * 1000)
             update.at_ms = min(retry, update.next_ms or retry)
-        is_news = call.every and _keeps_failing(update) and call.number not in self._failing
-        if is_news and len(self._failing) < _MOST_FAILING:
+        is_newly_failing = call.every and _keeps_failing(update) and call.number not in self._failing
+        if is_newly_failing and len(self._failing) < _MAX_FAILING:
             self._failing.add(call.number)
-        if is_news or pause is None:
+        if is_newly_failing or pause is None:
             _log.error(
                 "the call %r that %s scheduled has failed %d times: %s", call.name, actor, update.attempts, error
             )
@@ -299,16 +327,16 @@ class Deliveries:
             if stored is None or not _keeps_failing(stored[1]):
                 self._failing.discard(number)
 
-    async def _find(self, due: int, limit: int) -> dict[int, LaterCall]:
+    async def find(self, due: int, limit: int) -> dict[int, LaterCall]:
         """Return the oldest calls of a time, by their numbers. Raises OrbitError."""
         calls = await self._store.read(lambda state: state.calls_at(due, limit))
         return {call.number: call_from_proto(call) for _, call in calls}
 
-    async def _fire(self, number: int, due: int) -> None:
+    async def fire(self, number: int, due: int) -> None:
         """Let a call fall due now. Raises OrbitError."""
         await self._journal.update(lite.RecordedCallUpdate(number=number, due_ms=due, at_ms=self._now()))
 
-    async def _cancel(self, number: int) -> None:
+    async def cancel(self, number: int) -> None:
         """Remove a call. Raises OrbitError."""
         await self._journal.update(lite.RecordedCallUpdate(number=number, is_cancelled=True))
 

@@ -11,11 +11,11 @@ import asyncio
 import inspect
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, ParamSpec, TypeVar
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.idempotency import origin_of
-from orbit_lite._actors.system import ActorSystem
+from orbit_lite._actors.system import threads_of
 from orbit_lite._actors.threads import Lane, Threads
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite.errors import ConfigurationError
@@ -40,10 +40,12 @@ def blocking(function: Callable[_P, _Result]) -> Callable[_P, Coroutine[Any, Any
 
     @wraps(function)
     async def on_thread(*args: _P.args, **named: _P.kwargs) -> _Result:
-        work, call = partial(function, *args, **named), current_call.get()
-        if call is None or (system := cast(ActorSystem, call.owner))._loop is not asyncio.get_running_loop():
+        work = partial(function, *args, **named)
+        call = current_call.get()
+        threads = None if call is None else threads_of(call)
+        if call is None or threads is None:
             return await asyncio.to_thread(work)  # no node hosts the instance, or a blocking method waits for this one
-        result: _Result = await _run(system._shared.threads, call, work)
+        result: _Result = await _run(threads, call, work)
         return result
 
     return on_thread

@@ -55,13 +55,13 @@ class Scope:
 
     __slots__ = (
         "_ending",
-        "_loop",
-        "_outer",
         "calls",
         "has_nested",
         "id",
         "is_released",
+        "loop",
         "nested",
+        "outer",
         "parent",
         "run",
     )
@@ -73,10 +73,10 @@ class Scope:
         self.calls = self.nested = 0
         self.has_nested = self.is_released = False
         self._ending = ""
-        self._loop: asyncio.AbstractEventLoop = asyncio.get_running_loop() if parent is None else parent._loop
+        self.loop: asyncio.AbstractEventLoop = asyncio.get_running_loop() if parent is None else parent.loop
         outer = current_scope.get()
         #: The scope around this one, which may belong to another node or client.
-        self._outer: Scope | None = None if outer is None or outer.is_released else outer
+        self.outer: Scope | None = None if outer is None or outer.is_released else outer
 
     @property
     def has_ended(self) -> bool:
@@ -115,7 +115,7 @@ class Scope:
         self, reference: AddressableReference, method: str, args: Sequence[Json], timeout: float | None
     ) -> Json:
         """Call an actor within the transaction. Raises OrbitError."""
-        if not self.has_ended and asyncio.get_running_loop() is not self._loop:
+        if not self.has_ended and asyncio.get_running_loop() is not self.loop:
             return await self.in_loop(self.invoke(reference, method, args, timeout))
         if self.has_ended:
             self.check(f"{quote(method)} on {quote(str(reference))}")
@@ -127,9 +127,9 @@ class Scope:
 
     async def in_loop(self, work: Coroutine[Any, Any, _Result]) -> _Result:
         """Do work in the transaction's event loop, from any thread."""
-        if asyncio.get_running_loop() is self._loop:
+        if asyncio.get_running_loop() is self.loop:
             return await work
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self.loop))
 
 
 #: The innermost scope of the running code.
@@ -142,7 +142,7 @@ def scope_of(owner: object) -> Scope | None:
     while scope is not None and not scope.is_released:
         if scope.run.owner is owner:
             return scope
-        scope = scope._outer
+        scope = scope.outer
     return None
 
 

@@ -56,7 +56,7 @@ class World:
     async def at(self, now: int) -> list[str]:
         """Set the clock, and return the methods that were called by then."""
         self.now = now
-        self.deliveries._news.set()
+        self.deliveries._wakeup.set()
         return await self.soon()
 
     async def soon(self) -> list[str]:
@@ -273,7 +273,7 @@ async def test_receivers_that_hang_do_not_keep_the_others_waiting(
 ) -> None:
     monkeypatch.setattr(deliveries_module, "_SLOW", 0.0)
     monkeypatch.setattr(deliveries_module, "_LAGS", 0)
-    monkeypatch.setattr(deliveries_module, "_MOST", 100)
+    monkeypatch.setattr(deliveries_module, "_MAX_UNDER_WAY", 100)
 
     async def hang(request: InvocationRequest, **_: Any) -> str:
         world.made.append((request.method, request.call_id))

@@ -225,7 +225,7 @@ class Scheduler:
             uptime = (self._now() - began) / 1000
             await asyncio.sleep(min(max(uptime / 4, _POLL_INTERVAL), _MAX_SLEEP))
             with suppress(OrbitError):
-                marks = await self._marks._find(SCHEDULE_DUE, _MAX_MARKS)
+                marks = await self._marks.find(SCHEDULE_DUE, _MAX_MARKS)
                 decided = [await self._cancel_if_removed(number, call, began) for number, call in marks.items()]
                 if all(decided):
                     return
@@ -248,7 +248,7 @@ class Scheduler:
             is_missed = began < mark.due <= now
             if now < began + _REGISTRATION_PERIOD and not is_missed:
                 return False
-        await self._marks._cancel(number)
+        await self._marks.cancel(number)
         return True
 
     def _has_schedule(self, actor_type: str, method: str) -> bool:

@@ -14,11 +14,10 @@ from functools import partial
 from itertools import takewhile
 
 from orbit_lite._actors.runs.links import ChildRun
+from orbit_lite._actors.scheduled.problems import read_problem
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.replay.requests import Request
-from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import AddressableReference, RecordedCall
-from orbit_lite.model._retries import NO_HOST
 
 #: Seconds between two looks at a start, at least and at most. In between, it is a quarter of the wait so far.
 _SHORTEST_PAUSE = 0.001
@@ -79,7 +78,7 @@ class ChildStarts:
                     await self._watch(request, start, child, is_wanted)
                 if not is_wanted():
                     return
-                needs_deploy = start.problem.startswith((NO_HOST, InvocationFailed.prefix))
+                needs_deploy = read_problem(start.problem).needs_deploy
                 if start.problem and (child.reference == callee or not needs_deploy):
                     raise ChildNotStarted(f"{child} cannot start yet: {start.problem}")
 

@@ -1,0 +1,58 @@
+"""Reads why a scheduled call has failed. The store has only a sentence for that, the call's `problem`.
+
+Earlier releases have saved these sentences and still read them, so their beginnings are part of the stored format. No
+other module looks into them.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Final
+
+from orbit_lite.errors import InvocationFailed, OrbitError
+
+#: Characters of an error that are saved.
+_MAX_ERROR: Final = 500
+#: Stands before the error of a driver whose receiver's class no node has.
+_NO_HOST: Final = "no node hosts "
+
+
+class CallProblem(Enum):
+    """How the last attempt of a scheduled call has ended."""
+
+    #: No attempt has failed.
+    NONE = auto()
+    #: The text begins as the `description` of an InvocationFailed does. `write_problem` saves an error without that
+    #: beginning, as the releases do, so a method that has raised is read as OTHER.
+    FAILED = auto()
+    #: It is a driver, and no node has its receiver's class.
+    NO_HOST = auto()
+    #: Any other text.
+    OTHER = auto()
+
+    @property
+    def needs_deploy(self) -> bool:
+        """Whether only other code mends it, so that it is futile to wait."""
+        return self in (CallProblem.FAILED, CallProblem.NO_HOST)
+
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether an attempt has failed, and may have done so without its receiver's answer."""
+        return self in (CallProblem.NO_HOST, CallProblem.OTHER)
+
+
+def read_problem(problem: str) -> CallProblem:
+    """Return what the saved `problem` of a scheduled call means."""
+    if not problem:
+        return CallProblem.NONE
+    if problem.startswith(InvocationFailed.prefix):
+        return CallProblem.FAILED
+    if problem.startswith(_NO_HOST):
+        return CallProblem.NO_HOST
+    return CallProblem.OTHER
+
+
+def write_problem(error: OrbitError, *, has_no_host: bool) -> str:
+    """Return the `problem` to save for a failed attempt."""
+    problem = str(error)[:_MAX_ERROR]
+    return _NO_HOST + problem if has_no_host else problem
