@@ -107,9 +107,8 @@ class QueueActor:
             await self._load()
         line = self._line
         line.now = self._turns.records.now()
-        line.declare(
-            self._batcher.declared_limits(str(self._turns.activation.actor.key.value)) or limits or line.summary.limits
-        )
+        name = str(self._turns.activation.actor.key.value)
+        line.declare(self._batcher.declared_limits(name) or limits or line.summary.limits)
 
         if operation == QueueOperation.PAUSE:
             line.summary.is_paused = True
@@ -136,6 +135,8 @@ class QueueActor:
         self._line_version = self.state.turns
         self._last_grant_times += [line.now] * len(granted)
         return list(Reply(self._is_wait_long(), [ticket.id for ticket in granted]))
+
+    locals()[WORKFLOW] = _serve  # that name is no identifier
 
     async def _load(self) -> None:
         self._line = Line(Table(Spaces(self._turns)))
@@ -270,6 +271,3 @@ class QueueActor:
     async def _saved_run(self, ticket: Ticket, run_id: str) -> RunRow | None:
         """Return a run of a ticket's actor."""
         return await saved_run(self._turns.records, actor_from_text(ticket.actor), run_id)
-
-
-setattr(QueueActor, WORKFLOW, QueueActor._serve)

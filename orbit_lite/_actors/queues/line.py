@@ -141,7 +141,7 @@ class Line:
         return await self._table.get(waiting_in(lane_of(ticket.key)), rank(ticket))
 
     def _add_waiting(self, ticket: Ticket) -> None:
-        self._table.put(AGES, ticket.id, ticket.since)
+        self._table.put(AGES, ticket.id, ticket.since, is_new=True)
         self._table.put(waiting_in(lane_of(ticket.key)), rank(ticket), ticket)
         if ticket.lender:
             self._table.put(waiting_for(ticket.lender), rank(ticket), ticket)

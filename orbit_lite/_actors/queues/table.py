@@ -1,6 +1,9 @@
 """Reads and writes the rows of a queue's actor, so that most turns need not read the store.
 
 A queue mostly asks for the first row of a group. So the first rows of the groups that it has used last stay in memory.
+
+A ticket that gets its slot at once passes through several groups in one turn. Every member of the cluster would apply
+the deletion of each such row, so the table leaves out deletions of rows that the store is known not to have.
 """
 
 from __future__ import annotations
@@ -43,6 +46,10 @@ class _Page(Generic[_Value]):
     rows: dict[str, _Value]
     end: str
 
+    def lacks(self, key: str) -> bool:
+        """Return whether the group surely has no such row."""
+        return key < self.end and key not in self.rows
+
 
 class Table:
     """The rows of one queue, over several turns. Each turn must end with `flush`, or else the table is void."""
@@ -53,6 +60,8 @@ class Table:
         self._pages: dict[str, _Page[Any]] = {}
         #: The changes since the last flush, by the whole key. None stands for a deleted row.
         self._unflushed: dict[str, Any] = {}
+        #: The keys of those changes that add a row.
+        self._added: set[str] = set()
 
     async def get(self, group: Group[_Value], key: str = "") -> _Value | None:
         """Return the value of a row, if there is one."""
@@ -99,10 +108,18 @@ class Table:
             return _Page(rows, _AFTER_ALL)
         return _Page(rows, max(rows) + "\0")
 
-    def put(self, group: Group[_Value], key: str, value: _Value) -> None:
-        """Write a row."""
-        self._unflushed[group.name + key] = value
+    def put(self, group: Group[_Value], key: str, value: _Value, *, is_new: bool = False) -> None:
+        """Write a row.
+
+        Args:
+            is_new: the caller knows that there is no such row.
+        """
+        whole_key = group.name + key
         page = self._pages.get(group.name)
+        is_new = is_new or (page is not None and page.lacks(key))
+        if is_new and whole_key not in self._unflushed:  # else the store may still have it
+            self._added.add(whole_key)
+        self._unflushed[whole_key] = value
         if page is None or key >= page.end:
             return
         page.rows[key] = value
@@ -112,8 +129,13 @@ class Table:
 
     def delete(self, group: Group[_Value], key: str) -> None:
         """Delete a row, if there is one."""
-        self._unflushed[group.name + key] = None
+        whole_key = group.name + key
         page = self._pages.get(group.name)
+        if whole_key in self._added:
+            self._added.remove(whole_key)
+            del self._unflushed[whole_key]
+        elif page is None or not page.lacks(key):
+            self._unflushed[whole_key] = None
         if page is not None:
             page.rows.pop(key, None)
 
@@ -123,5 +145,6 @@ class Table:
         for whole_key, value in self._unflushed.items():
             rows[whole_key.encode()] = None if value is None else _ENCODER.encode(value).encode()
         self._unflushed.clear()
+        self._added.clear()
         if rows:
             self._spaces.write(QUEUE, rows)

@@ -1,6 +1,7 @@
 """Queues, as the steps of their runs see them."""
 
 import asyncio
+from collections import Counter
 from contextlib import suppress
 
 import pytest
@@ -11,8 +12,10 @@ from orbit_lite import Queue, actor, workflow
 from orbit_lite._actors.queues import audit
 from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite._actors.runs.spaces import QUEUE
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.workflows.execution.queueing import Queueing
+from orbit_lite._store.journal import Journal
 from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode, clock
 
@@ -305,6 +308,24 @@ async def test_a_place_that_would_be_misread_is_refused():
         with pytest.raises(ParseError, match="whole number"):
             await node.launch(job.work, "a", priority=0.5)
         assert await job.wait(priority=1) is None
+
+
+async def test_a_run_that_need_not_wait_costs_its_queue_only_the_rows_of_its_slot(monkeypatch):
+    def commit(journal, changes, commit=Journal.commit):
+        for change in changes.changes:
+            if QUEUE in change.spaces:
+                rows.update("written" if value else "deleted" for value in change.spaces[QUEUE].rows.values())
+        return commit(journal, changes)
+
+    rows = Counter()
+    monkeypatch.setattr(Journal, "commit", commit)
+    cls = jobs(Queue("q", concurrency=1), Seen())
+    async with MemoryNode(actors=[cls]) as node:
+        for _ in range(2):  # the first run has the queue read its rows
+            rows.clear()
+            await node.actor(cls, 0).work("a", 0)
+            await asyncio.sleep(0.1)
+    assert rows == {"written": 3, "deleted": 1}  # the holder, and the summary in both turns
 
 
 @pytest.mark.parametrize(("delay", "most"), [(0, 1), (11, 3)])
