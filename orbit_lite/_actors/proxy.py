@@ -9,8 +9,9 @@ from __future__ import annotations
 import inspect
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing
+from copy import copy
 from functools import wraps
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 from orbit_lite._actors.definition import ActorDefinition, definition_of, share_upgrades
 from orbit_lite._actors.idempotency import keyed_id
@@ -74,6 +75,29 @@ class Address(NamedTuple):
 def address_of(proxy: Proxy) -> Address:
     """Return what a proxy stands for."""
     return Address(proxy._caller, proxy._reference, proxy._actor_type, proxy._timeout, proxy._idempotency_key)
+
+
+def reference_of(proxy: Proxy) -> AddressableReference:
+    """Return the actor of a proxy."""
+    return proxy._reference
+
+
+class _HasCaller(Protocol):
+    """A proxy, an ActorRef or an ActorContext."""
+
+    _caller: ActorCaller
+
+
+def have_same_caller(first: _HasCaller, second: _HasCaller) -> bool:
+    """Return whether two proxies, references or contexts make their calls through the same node or client."""
+    return first._caller is second._caller
+
+
+def with_wrapped_caller(original: _HasCaller, wrap: Callable[[ActorCaller], Any]) -> _HasCaller:
+    """Return a copy of a proxy, a reference or a context, whose calls go through a wrapper of its caller."""
+    duplicate = copy(original)
+    duplicate._caller = wrap(original._caller)
+    return duplicate
 
 
 def proxied_type(name: str) -> ActorDefinition | None:

@@ -1,7 +1,7 @@
 """The users' side of a workflow's code: `ActorContext.step`, `sleep`, `wait` and their kin.
 
 These functions check what the code has given them, look at its proxies and its actor, and turn that into requests of
-the running replay. The replay itself knows neither proxies nor contexts.
+the running replay.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import math
 import uuid
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType, MethodType
@@ -22,6 +21,7 @@ from typing import Any, Final, NoReturn, cast
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.collections.pending import Pending
 from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.proxy import have_same_caller, with_wrapped_caller
 from orbit_lite._actors.runs.rows import Signal
 from orbit_lite._actors.runs.states import StepKind
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
@@ -36,7 +36,7 @@ from orbit_lite._actors.workflows.replay.identity.data import data_digests, func
 from orbit_lite._actors.workflows.replay.identity.earlier import values_digest
 from orbit_lite._actors.workflows.replay.identity.objects import SCALARS
 from orbit_lite._actors.workflows.replay.making import RequestMaker
-from orbit_lite._actors.workflows.replay.replay import Replay, StartOver, current_replay
+from orbit_lite._actors.workflows.replay.replay import StartOver, current_replay, running_replay
 from orbit_lite._actors.workflows.replay.requests import Child, Place, Request, Step
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
 from orbit_lite._actors.workflows.targets import target_of
@@ -90,14 +90,6 @@ def _begin(maker: RequestMaker, request: Request) -> Coroutine[Any, Any, Any]:
 
 async def _outcome(maker: RequestMaker, request: Request) -> Any:
     return await maker.submit(request)
-
-
-def running_replay(method: str) -> Replay:
-    """Return the replay to which the running code belongs. Raises Misuse."""
-    replay = current_replay()
-    if replay is None:
-        raise Misuse(f"`self.context.{method}` works only in a method with @workflow, and not inside one of its steps")
-    return replay
 
 
 def _check_name(name: object, what: str) -> str:
@@ -245,15 +237,15 @@ def _check_retry_if(name: str, retry_if: object) -> None:
         raise Misuse(f"step {name!r}: `retry_if` is a plain function, such as lambda error: isinstance(error, OSError)")
 
 
-def _place_of(function: object, context: Any, instance: object) -> Place:
-    owner: Any = getattr(function, "__self__", None)
+def _place_of(function: Any, context: Any, instance: object) -> Place:
+    owner = getattr(function, "__self__", None)
     if owner is None:
         return Place.OUTSIDE
     if owner is context:
-        return Place.TRANSACTION if cast(Any, function).__name__ == "transact" else Place.TURN
+        return Place.TRANSACTION if function.__name__ == "transact" else Place.TURN
     if owner is instance:
         return Place.TURN
-    is_call = actor_of(owner) is not None and owner._caller is context._caller
+    is_call = actor_of(owner) is not None and have_same_caller(owner, context)
     return Place.CALL if is_call else Place.OUTSIDE
 
 
@@ -273,9 +265,8 @@ def _bind(
     """Return `Step.call` and `Step.callee`."""
     callee = None
     if place is Place.CALL:
-        owner = copy(function.__self__)
+        owner = with_wrapped_caller(function.__self__, _StepCaller)
         callee = actor_of(owner)
-        owner._caller = _StepCaller(owner._caller)
         function = getattr(owner, function.__name__)
     if not keywords and SCALARS.issuperset(map(type, args)):
         return partial(function, *args), callee

@@ -13,7 +13,7 @@ import pytest
 
 from orbit_lite import TimeoutError as OrbitTimeout
 from orbit_lite._actors.calls import serving
-from orbit_lite._actors.workflows.primitives import running_replay
+from orbit_lite._actors.workflows.replay.replay import running_replay
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.sqlite.tables import SqliteTables
 from orbit_lite.fast import FAST

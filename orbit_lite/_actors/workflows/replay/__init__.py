@@ -19,6 +19,7 @@ Each of the rest can be read alone:
 
     patches, uuids, defaults, queued_calls    what else must be the same in each replay
     failures, exception_classes               the exceptions of steps
+    sizes         the limit on a saved value
     contexts      the context variables of the code and of its steps
     identity/     the digests that tell steps apart
     tasks/        the event loop on which the code runs, and its tasks

@@ -14,16 +14,21 @@ from orbit_lite.errors import OrbitError
 _signature = lru_cache(1024)(inspect.signature)
 
 
-def defaults_of(method: Method, given: int) -> dict[str, Any]:
+def defaults_of(method: Method, argument_count: int) -> dict[str, Any]:
     """Return, as JSON, the defaults that apply to a call with so many arguments. Those that are no values stay out."""
     saved = {}
-    for place, (name, one) in enumerate(_signature(method.function).parameters.items()):
-        if one.default is not one.empty and (place > given or one.kind is one.KEYWORD_ONLY):
-            with suppress(OrbitError):
-                form = method.annotation_form(name, False)
-                value = json_copy(one.default if form is None else form.dump(one.default, name), name)
-                if type(again := _load(method, name, value)) is type(one.default) and again == one.default:
-                    saved[name] = value
+    for place, (name, parameter) in enumerate(_signature(method.function).parameters.items()):
+        default = parameter.default
+        if default is parameter.empty:
+            continue
+        if place <= argument_count and parameter.kind is not parameter.KEYWORD_ONLY:  # `self` has place 0
+            continue
+        with suppress(OrbitError):
+            form = method.annotation_form(name, False)
+            value = json_copy(default if form is None else form.dump(default, name), name)
+            loaded = _load(method, name, value)
+            if type(loaded) is type(default) and loaded == default:
+                saved[name] = value
     return saved
 
 
@@ -39,5 +44,6 @@ def call_with(method: Method, arguments: tuple[Any, ...], defaults: dict[str, An
 
 
 def _load(method: Method, name: str, value: Any) -> Any:
-    form, value = method.annotation_form(name, False), json_copy(value, name)
+    form = method.annotation_form(name, False)
+    value = json_copy(value, name)
     return value if form is None else form.load(value, name)

@@ -42,6 +42,8 @@ class RequestMaker:
         self.visits: list[Visit] = []
         #: The code is being dropped, so each request raises `Suspended`.
         self.is_closed = False
+        #: The last request. The replay forgets it with each outcome, since an exception may drop it without a mistake.
+        self.newest: Request | None = None
         self._loop = loop
         self._progress = progress
         self._notes_visits = notes_visits
@@ -51,8 +53,6 @@ class RequestMaker:
         #: The requests that the code has awaited since its last outcome.
         self._submitted: list[Request] = []
         self._unawaited: dict[Request, None] = {}
-        #: The last request since the last outcome.
-        self._newest: Request | None = None
         #: A request that the code has dropped right after making it.
         self._forgotten: Request | None = None
 
@@ -77,7 +77,7 @@ class RequestMaker:
         request = Request(kind, name, count, future, self._progress.now, branch, branch, branch.requests)
         if loop.counts_depth:
             request.depth = loop.depth
-        self._newest = request
+        self.newest = request
         self._unawaited[request] = None
         self.note_visit(branch, request)
         return request
@@ -131,18 +131,14 @@ class RequestMaker:
 
     def note_lost(self, request: Request) -> None:
         """Note that the code can no longer await a request. An older one may have been dropped by an exception."""
-        if request is self._newest and request in self._unawaited:
+        if request is self.newest and request in self._unawaited:
             self._forgotten = request
-
-    def note_outcome(self) -> None:
-        """Note that the code gets an outcome. That may be an exception, which drops the requests made so far."""
-        self._newest = None
 
     def unawaited_misuse(self) -> Misuse | None:
         """Return the error for the first request that the code has not awaited, if there is one."""
-        for request in self._unawaited:
-            return _never_awaited(request)
-        return None
+        if not self._unawaited:
+            return None
+        return _never_awaited(next(iter(self._unawaited)))
 
 
 def _never_awaited(request: Request) -> Misuse:

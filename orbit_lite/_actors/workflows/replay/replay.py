@@ -70,6 +70,14 @@ def current_replay() -> Replay | None:
     return _running.replay
 
 
+def running_replay(method: str) -> Replay:
+    """Return the `current_replay` for a method of `ActorContext` that needs one. Raises Misuse."""
+    replay = _running.replay
+    if replay is None:
+        raise Misuse(f"`self.context.{method}` works only in a method with @workflow, and not inside one of its steps")
+    return replay
+
+
 class Replay:
     """One pass of a workflow's code through a run. It begins at once. Raises OrbitError if the arguments do not fit.
 
@@ -224,7 +232,7 @@ class Replay:
 
     def _run_code(self) -> None:
         """Run the code until all its tasks wait, and take up the requests that it has made."""
-        self.maker.note_outcome()
+        self.maker.newest = None
         _running.replay = self
         try:
             is_at_rest = self.loop.run_ready()

@@ -13,7 +13,7 @@ from hashlib import sha256
 from typing import Any
 from uuid import UUID
 
-from orbit_lite._actors.proxy import Proxy
+from orbit_lite._actors.proxy import Proxy, reference_of
 from orbit_lite._actors.workflows.replay.identity.objects import SCALARS
 from orbit_lite.model import AddressableReference
 
@@ -66,7 +66,7 @@ def actor_of(value: Any) -> AddressableReference | None:
     cls = type(value)
     reference: AddressableReference | None = None
     if issubclass(cls, Proxy):
-        reference = value._reference
+        reference = reference_of(value)
     elif cls.__module__ == "orbit_lite._actors.reference":  # that module imports this package
         reference = getattr(value, "reference", None)
     return reference

@@ -17,6 +17,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite._actors.workflows.replay.identity.arguments import may_have_objects, plain_text
 from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
 from orbit_lite._actors.workflows.replay.identity.data import data_digests, function_digest
 from orbit_lite.testing import virtual_time
@@ -230,3 +231,9 @@ def test_the_digest_stays_the_same_on_every_python_and_in_every_release():
     actor = Box(1)
     method = work.__get__(actor)
     assert function_digest(method, actor) == data_digests(method, (), {id(actor)})[0]
+
+
+def test_a_text_with_the_word_ellipsis_counts_as_an_object_as_in_saved_rows():
+    assert not may_have_objects(plain_text(["text", [1]], {"key": None}))
+    assert may_have_objects(plain_text([Box(1)], {}))
+    assert may_have_objects(plain_text(["an Ellipsis"], {}))
