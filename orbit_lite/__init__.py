@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite._actors.indexes.fields import Unique as Unique
     from orbit_lite._actors.queues.declaring import Queue as Queue
     from orbit_lite._actors.workflows.declaring import workflow as workflow
-    from orbit_lite._actors.workflows.execution.attempts import step_key as step_key
+    from orbit_lite._actors.workflows.execution.step_calls import step_key as step_key
     from orbit_lite._actors.workflows.handle import WorkflowRun as WorkflowRun
     from orbit_lite._client.blocking import BlockingClient as BlockingClient
     from orbit_lite._client.client import OrbitClient as OrbitClient
@@ -128,7 +128,7 @@ _lazy.offer(
         "orbit_lite._actors.collections.list": "DurableList",
         "orbit_lite._actors.indexes.fields": "Indexed Unique",
         "orbit_lite._actors.queues.declaring": "Queue",
-        "orbit_lite._actors.workflows.execution.attempts": "step_key",
+        "orbit_lite._actors.workflows.execution.step_calls": "step_key",
         "orbit_lite._actors.workflows.declaring": "workflow",
         "orbit_lite._actors.workflows.handle": "WorkflowRun",
         "orbit_lite._client.blocking": "BlockingClient",

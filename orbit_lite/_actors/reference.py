@@ -261,8 +261,8 @@ class ActorAccess:
         arguments = arguments_for(target.method, args)
         own_runs = target.own_runs()
         if own_runs is not None:
-            run = await own_runs.start(
-                target.method.name, name, arguments, key=target.keyed_id(name, arguments), place=target.place
+            run = await own_runs.operations.starter.start(
+                target.method.name, name, arguments, key=target.keyed_id(name, arguments), placement=target.place
             )
             return workflows.handle.WorkflowRun(target, run.id)
         return workflows.handle.WorkflowRun(target, (await target.start(name, arguments))["id"])
@@ -454,7 +454,7 @@ class ActorContext(ActorAccess):
                 raise Misuse("an idempotency key names one call, so it cannot be repeated with `every`")
             if _actor_type(to._actor_type.cls)._state_type({}) is None if hosted is None else hosted.state is None:
                 raise refuse_key(target, method)
-            if cast(Any, self._caller)._workflows.has_receipts():
+            if cast(Any, self._caller)._workflows.engine.has_receipts():
                 once = keyed_id(to._idempotency_key, method, arguments)
                 method, arguments = WORKFLOW, workflows.keyed_calls.with_key(once, method, arguments)
             else:  # release 0.2.0 would never make that call
@@ -574,7 +574,7 @@ class ActorContext(ActorAccess):
         It is saved with the running method's changes, or not at all. Each run keeps it until it calls `wait`.
         type: the value's, if that cannot be seen in it, as for a generic class.
         """
-        self._runs().send(
+        self._runs().services.inbox.send(
             workflows.primitives.signal(name, value, "" if run is None else workflows.handle.run_id(run), type)
         )
 

@@ -42,12 +42,13 @@ from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.ports import OtherCoordinators
+from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._actors.workflows.control.delays import is_delayed
 from orbit_lite._actors.workflows.control.hosting import Workflows, note_programs
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.guards import GUARDS
-from orbit_lite._actors.workflows.lending import SYSTEM_METHODS
 from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow
+from orbit_lite._actors.workflows.step_waits import SYSTEM_METHODS
 from orbit_lite._actors.workflows.stops import waits_for
 from orbit_lite._compat import old_calls
 from orbit_lite.background import Tasks, create_task
@@ -155,7 +156,7 @@ class ActorSystem(Dispatcher):
         )
         self.deadlocks: DeadlockDetector = deadlocks
         batcher = Batcher(self.invoke, registry._workflows.queues.get)
-        self._workflows: Workflows = Workflows(self, cells, registry._workflows, deadlocks, batcher)
+        self._workflows: Workflows = Workflows(Engine(self, registry._workflows, deadlocks, batcher), cells)
         _host_queues(registry)
         note_programs(catalog, registry._workflows)
         hooks = Hooks(
@@ -380,7 +381,7 @@ class ActorSystem(Dispatcher):
         """Wait at most `timeout` seconds for the calls here. Streams need not ever end, so they get only a moment."""
         self._workflows.drain()
         self._shared.threads.dismiss_steps()
-        await self._workflows.batcher.close()
+        await self._workflows.engine.batcher.close()
         await self._in_flight.quiet(min(timeout, STREAM_GRACE))
         if timeout <= STREAM_GRACE:
             return

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from orbit_lite._actors.runs.links import Parent
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.workflows.launchers import Launchers
 from orbit_lite.model import Identity, Records
@@ -21,12 +21,12 @@ class KnownLaunchers(Launchers):
     cluster: str
     records: Records
 
-    async def of_new_run(self, parent: Sequence[str] | None) -> str:
+    async def of_new_run(self, parent: Parent | None) -> str:
         if not parent:
             return caller.uri if isinstance(caller := current_identity(), Identity) else ""
         # The call that starts a child cannot carry this: release 0.2.0 refuses another argument.
         await self.records.read([], is_fresh=True)
-        run = await saved_run(self.records, actor_from_text(parent[0]), parent[1])
+        run = await saved_run(self.records, actor_from_text(parent.actor), parent.run)
         return "" if run is None else run.launcher
 
     def enter(self, launcher: str) -> None:

@@ -111,7 +111,7 @@ class Wiring(Generic[_Hosting]):
     def _deliver(self, node: LocalNode) -> Part:
         storage, raft = self.storage, self.raft
         held = raft._last_held_call if raft is not None and storage.store is raft.records else lambda: None
-        node.actors._workflows.batcher.is_held = lambda: held() is not None
+        node.actors._workflows.engine.batcher.is_held = lambda: held() is not None
         deliveries = self._deliveries = Deliveries(
             self.records,
             storage.store,

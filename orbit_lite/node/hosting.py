@@ -111,14 +111,14 @@ class Hosting:
         peers.on_gone = actors._retry_now
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
-        runs = actors._workflows.observer = Telemetry(config.trace_ratio)
+        runs = actors._workflows.engine.telemetry = Telemetry(config.trace_ratio)
 
         def all_have(tag: str) -> bool:
             return all(tag in view.node.capabilities.tags for view in members() if view.reachable)
 
         steps = allowed_version("steps", STEPS_VERSION, config.compatible_with)
-        actors._workflows.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)
-        actors._workflows.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)
+        actors._workflows.engine.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)
+        actors._workflows.engine.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)
         #: The parts that run actors, in the order in which they start.
         self.parts = [
             Part("probation", start=self.probation.load),
@@ -156,7 +156,9 @@ class GrpcHosting(Hosting):
         self._config = config
         self.actors._ownership.is_cut_off = is_cut_off
         if protection.guard is not None:
-            self.actors._workflows.launchers = KnownLaunchers(config.cluster_id, self.actors.transactions.records)
+            self.actors._workflows.engine.launchers = KnownLaunchers(
+                config.cluster_id, self.actors.transactions.records
+            )
         self._pool = pool
         self._protection = protection
         self._server: Server | None = None

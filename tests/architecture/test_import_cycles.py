@@ -32,14 +32,6 @@ BACK_REFERENCES = {
     ("_actors.calls.lifecycle", "_actors.calls.cell"),
     ("_actors.transactions.driver", "_actors.transactions.enlistment"),
     ("_actors.turns.writers", "_actors.turns.enlistment"),
-    ("_actors.workflows.execution.queueing", "_actors.workflows.service"),
-    ("_actors.workflows.execution.attempts", "_actors.workflows.execution.execution"),
-    ("_actors.workflows.execution.children", "_actors.workflows.service"),
-    ("_actors.workflows.control.steering", "_actors.workflows.service"),
-    ("_actors.workflows.control.stopping", "_actors.workflows.service"),
-    ("_actors.workflows.execution.ledger", "_actors.workflows.service"),
-    ("_actors.workflows.execution.execution", "_actors.workflows.service"),
-    ("_actors.workflows.service", "_actors.workflows.control.hosting"),
     ("_values.classes", "_values.build"),
     ("_values.models", "_values.build"),
     ("node.shards.system", "node.shards.supervisor"),
@@ -166,7 +158,6 @@ def test_no_folders_of_actors_import_each_other(nodes_of) -> None:
     assert not culprits, "\n".join(["Folders form a circle. Remove those of these imports that lead up:", *culprits])
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="_actors still has large circles")
 def test_circles_of_files_in_actors_are_small(nodes_of) -> None:
     circles = [" ".join(circle) for circle in large_circles(graph_of(files_in(ROOT), nodes_of))]
     assert not circles, "\n".join([f"More than {MAX_CIRCLE} files import each other:", *circles])

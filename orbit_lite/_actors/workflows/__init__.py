@@ -1,14 +1,21 @@
 """Workflows: methods whose progress is saved step by step, so that they survive crashes and can wait for days.
 
-    handle      a caller's side of a run
-    declaring   `@workflow`, and the calls that it adds to an actor
-    service     the runs of one actor: starts executions, and gives them turns and scheduled calls
-    execution   one run while it is in memory: decides what happens next, runs its steps, and saves them
-    control     serves those calls; children, listings, retries, and what else reaches a run from outside
-    primitives  the users' side of a workflow's code: `step`, `sleep`, `wait` and their kin
-    replay      runs that code against the saved steps. It does no I/O.
+The engine has three parts on a common base. Each folder imports only from those below it:
 
-`orbit_lite._actors.runs.rows` has the rows.
+    control/        starts, stops, resumes and retries runs, for callers, operators, parents and queues
+    execution/      runs the steps that a run's code asks for, and saves their outcomes
+    replay/         runs that code against the saved steps. It does no I/O.
+    activation/     what the runs of one actor share: its turns, its scheduled calls, its inbox, its tickets
+
+The files here are what callers and the lower floors see:
+
+    declaring, catalog      `@workflow`; the queues and schedules that a node's classes declare
+    handle, targets, stops  a caller's side of a run
+    messages, keyed_calls   the forms of the calls about runs
+    guards, deadlocks, deliveries, step_waits       what workflows add to turns, transactions and scheduled calls
+    launchers, telemetry    who has launched a run; its metrics and spans
+
+`orbit_lite._actors.runs` has the saved rows, and their states.
 """
 
 from orbit_lite import _lazy

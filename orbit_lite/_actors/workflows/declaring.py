@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import inspect
 import math
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import partial, wraps
 from types import FunctionType
@@ -127,14 +127,25 @@ def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method
     yield Method(owner, WORKFLOW, _serve, "operation, *arguments", 1, math.inf)
     for name, method in methods.items():
         if is_workflow(method.function):
-            yield Method(owner, f"{name}$start", partial(_serve_caller, "start", name), "id, arguments, waits", 2, 3)
+            yield Method(owner, f"{name}$start", partial(_serve_start, name), "id, arguments, waits", 2, 3)
             for operation in ("status", "wait", "cancel", "resume", "retry", "terminate"):
                 serve, is_read_only = partial(_serve_caller, operation, name), operation in ("status", "wait")
                 yield Method(owner, f"{name}${operation}", serve, "id, flag", 1, 2, is_read_only=is_read_only)
 
 
-def _serve(instance: Any, operation: Any, *arguments: Any) -> Any:
-    return instance.context._runs().operations.serve(operation, *arguments)
+def _serve(instance: Any, *arguments: Any) -> Any:
+    if callable(arguments[0]):  # no JSON value is
+        return _do_own_work(arguments[0])
+    return instance.context._runs().operations.serve(*arguments)
+
+
+async def _do_own_work(begin: Callable[[], Awaitable[object]]) -> object:
+    """Serve a call that `RunHost.turn` has made inside this process."""
+    return await begin()
+
+
+def _serve_start(method: str, instance: Any, *arguments: Any) -> Any:
+    return instance.context._runs().operations.serve_start(method, *arguments)
 
 
 def _serve_caller(operation: str, method: str, instance: Any, *arguments: Any) -> Any:

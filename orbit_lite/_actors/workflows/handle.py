@@ -19,7 +19,7 @@ from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import current_turn
-from orbit_lite._actors.workflows.lending import lending
+from orbit_lite._actors.workflows.step_waits import lending
 from orbit_lite._actors.workflows.stops import stop_run
 from orbit_lite._values.arguments import json_copy, parse_result, split_stamps
 from orbit_lite._values.changes.stamps import BLANK

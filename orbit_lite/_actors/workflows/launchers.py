@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from orbit_lite._actors.runs.links import Parent
 
 
 class Launchers:
     """For a node that does not know its callers. A node with TLS has a subclass, since actors see no transport."""
 
-    async def of_new_run(self, parent: Sequence[str] | None) -> str:
-        """Return `RunRow.launcher` for a run that the running code starts. parent: as in RunRow."""
+    async def of_new_run(self, parent: Parent | None) -> str:
+        """Return `RunRow.launcher` for a run that the running code starts."""
         return ""
 
     def enter(self, launcher: str) -> None:

@@ -115,7 +115,7 @@ class Shard:
         hosting.routes.sockets = plan.sockets
         actors = self._actors = cast(ShardActors, hosting.actors)
         actors.transactions.locks.on_first_lock = self._records.watch
-        actors._workflows.batcher.ask_if_held = lambda: link.ask("_holds_queues")
+        actors._workflows.engine.batcher.ask_if_held = lambda: link.ask("_holds_queues")
         watchdog = Watchdog(  # shard 0 logs its reports: the link to it needs this loop
             actors,
             config,

@@ -96,7 +96,7 @@ class Supervisor:
         """Let the actor system of shard 0 speak for all shards, which use this directory and these records."""
         self._directory, self._records, self._ports = directory, records, hosting.ports
         cast(NodeActors, hosting.actors).others = self
-        self._batcher = hosting.actors._workflows.batcher
+        self._batcher = hosting.actors._workflows.engine.batcher
         hosting.routes.sockets = self._sockets
         hosting.routes.on_members = self._tell_members
         hosting.peers.on_forget = lambda node_id: self._tell("forget", node_id)

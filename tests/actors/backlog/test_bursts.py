@@ -8,7 +8,7 @@ import pytest
 
 from orbit_lite import InvocationFailed, OverloadedError, WorkflowCancelled, actor, workflow
 from orbit_lite._actors.backlog import admission
-from orbit_lite._actors.workflows.service import Runs
+from orbit_lite._actors.workflows.control.operations import Operations
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 KINDS = ["call", "transaction", "method", "function"]
@@ -184,8 +184,8 @@ async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeyp
 @virtual_time
 async def test_a_launcher_that_gives_way_still_gets_its_answer_in_time(orbit, monkeypatch, timeout):
     monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._LONG_BACKLOG", 0)
-    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._SHORTEST_GAP", timeout / 2)
-    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._LONGEST_GAP", timeout)
+    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._MIN_GAP", timeout / 2)
+    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._MAX_GAP", timeout)
     async with asyncio.timeout(timeout / 2):
         runs = await asyncio.gather(
             *(orbit.launch(orbit.actor(Order, n, timeout=timeout).buy, "call", 0) for n in range(5))
@@ -196,7 +196,9 @@ async def test_a_launcher_that_gives_way_still_gets_its_answer_in_time(orbit, mo
 @pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
 @virtual_time
 async def test_runs_in_a_backlog_are_looked_at_ever_more_rarely(orbit, monkeypatch):
-    looks, when_due = Counter(), Runs.when_due
-    monkeypatch.setattr(Runs, "when_due", lambda runs, id, **more: looks.update([id]) or when_due(runs, id, **more))
+    looks, when_due = Counter(), Operations.when_due
+    monkeypatch.setattr(
+        Operations, "when_due", lambda runs, id, **more: looks.update([id]) or when_due(runs, id, **more)
+    )
     await buy(orbit, 300, "call", 0.05)
     assert 0 < looks.total() < 1.5 * 300

@@ -14,7 +14,7 @@ from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.runs.spaces import QUEUE
 from orbit_lite._actors.scheduled.deliveries import Deliveries
-from orbit_lite._actors.workflows.execution.queueing import Queueing
+from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
 from orbit_lite._store.journal import Journal
 from orbit_lite.errors import ConfigurationError, InvocationFailed, ParseError, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode, clock
@@ -266,11 +266,11 @@ async def test_new_work_does_not_set_off_the_runs_that_a_restore_holds():
         runs = await launch(node, cls, "ab")
         await runs[0].result()
         await node.restart()
-        node.system._workflows.batcher.is_held = lambda: True
+        node.system._workflows.engine.batcher.is_held = lambda: True
         runs += await launch(node, cls, "c")
         await asyncio.sleep(100)
         assert seen.order == "a"
-        node.system._workflows.batcher.is_held = lambda: False
+        node.system._workflows.engine.batcher.is_held = lambda: False
         await finish(runs)
 
 
@@ -335,8 +335,8 @@ async def test_a_backlog_does_not_poll_even_if_its_queue_is_slow(monkeypatch, de
         return await grant(self, count)
 
     monkeypatch.setattr(Line, "grant", slowly)
-    look, looks = Queueing.look, []
-    monkeypatch.setattr(Queueing, "look", lambda self, run: looks.append(run.id) or look(self, run))
+    look, looks = Dequeuing.check, []
+    monkeypatch.setattr(Dequeuing, "check", lambda self, run: looks.append(run.id) or look(self, run))
     cls = jobs(Queue("q", rate="1/1h"), Seen())
     async with MemoryNode(actors=[cls]) as node:
         await launch(node, cls, "a" * 60)

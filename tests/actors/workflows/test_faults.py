@@ -71,7 +71,7 @@ async def test_a_node_that_forwards_the_wait_for_a_run_drains_without_it(shop, t
         await front.wait_for_members(2, PATIENCE)
         await home.launch(home.actor(shop.Order, "a").fulfil, str(tmp_path / "charges"), id="run")
         result = asyncio.create_task(client.get_run(client.actor(shop.Order, "a").fulfil, "run").result())
-        while not home.actors._workflows.waits:
+        while not home.actors._workflows.engine.late_answers:
             assert not result.done(), result
             await asyncio.sleep(0.005)
         assert (await front.drain(10)).cancelled_calls == 0

@@ -129,7 +129,7 @@ async def test_step_key_reaches_other_nodes_and_receipts_wait_for_all_members(no
         first.register(node.Job, scripts={"ask": ask, "flow": flow})
         await first.wait_for_members(2, 60)
         assert await first.actor(node.Job, "1").flow("flow") == [1] * 4
-        assert first.actors._workflows.has_receipts() == (release is None)
+        assert first.actors._workflows.engine.has_receipts() == (release is None)
 
 
 @virtual_time

@@ -271,19 +271,20 @@ async def start(node, code, **options):
     return started, world
 
 
-def lose(execution):
-    """End an execution at once, and begin the next from the rows."""
-    execution.stop()
-    execution.activation.begin(execution.run.id)
+def lose(host, run_id):
+    """End a run's execution at once, if it has one, and begin the next from the rows."""
+    executions = host.turns.attachment.executions
+    if executions.discard(run_id):
+        executions.begin(run_id)
 
 
 def replaying(is_wanted):
     """Lose each execution as soon as it has saved an outcome."""
-    deliver, save, confirm = Ledger.deliver, Ledger.save_requests, Ledger.confirm
+    deliver, save, confirm = Ledger.deliver, Ledger.write_rows, Ledger.confirm
 
     def lose_or_deliver(ledger):
-        if any(ledger.slots.values()) and not (ledger.results or ledger.unsaved or ledger.activation._is_saving):
-            lose(ledger.activation.executions[ledger.run.id])
+        if any(ledger.line.values()) and not (ledger.results or ledger.unsaved or ledger.host.is_writing_without_turn):
+            lose(ledger.host, ledger.run.id)
             raise ClusterError("lost")
         deliver(ledger)
 
@@ -291,14 +292,13 @@ def replaying(is_wanted):
         has_result = any(one.outcome for one in ledger.unsaved)
         save(ledger)
         if has_result and not (ledger.unsaved or ledger.results or ledger.replay.has_stopped):
-            lose(ledger.activation.executions[ledger.run.id])
+            lose(ledger.host, ledger.run.id)
 
     def confirm_and_lose(ledger, request):
         confirm(ledger, request)
-        if ledger.run.id in ledger.activation.executions:
-            lose(ledger.activation.executions[ledger.run.id])
+        lose(ledger.host, ledger.run.id)
 
-    patches = patch.multiple(Ledger, deliver=lose_or_deliver, save_requests=save_and_lose, confirm=confirm_and_lose)
+    patches = patch.multiple(Ledger, deliver=lose_or_deliver, write_rows=save_and_lose, confirm=confirm_and_lose)
     return patches if is_wanted else nullcontext()
 
 
@@ -352,14 +352,13 @@ def test_an_edit_does_no_harm_or_pauses_the_run_until_it_is_rolled_back(code, pl
     async def scene():
         started, world = await start(node, code, names_opaque_steps=True)
         await asyncio.sleep(max(plain.ended.values(), default=5) * tenths / 10 + 0.0005)
-        running = [runs.executions.get(started.id) for runs in node.system._workflows._active()]
-        for execution in filter(None, running):
-            execution.stop()  # the time may move during the check
+        # The time may move during the check.
+        stopped = [runs for runs in node.system._workflows._active() if runs.executions.discard(started.id)]
         deploy(node, world, new)
         world.deployed, effects = world.time(), set(world.begun)
         is_reported = bool(await findings_for(node))
-        for execution in filter(None, running):
-            lose(execution)
+        for runs in stopped:
+            runs.executions.begin(started.id)
         await started.resume()
         await asyncio.sleep(0.001)
         assert (await started.status() == "paused") == is_reported

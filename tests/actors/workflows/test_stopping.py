@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import OrbitClient, OrbitNode
-from orbit_lite._actors.workflows.control.stopping import Stops
+from orbit_lite._actors.workflows.control.stopping import Spreading
 from orbit_lite.model import Change, ChangeSet, LaterCall
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import Job
@@ -72,7 +72,7 @@ async def test_a_step_can_cancel_its_own_parent(node, place):
 
 @pytest.fixture
 def never_spreads(monkeypatch):
-    monkeypatch.setattr(Stops, "_reach_all", lambda *_: asyncio.sleep(0, False))
+    monkeypatch.setattr(Spreading, "_reach_all", lambda *_: asyncio.sleep(0, False))
 
 
 @virtual_time

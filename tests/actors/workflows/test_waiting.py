@@ -10,7 +10,8 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import InvocationFailed, SerializationError, WorkflowCancelled
-from orbit_lite._actors.workflows import service
+from orbit_lite._actors.workflows.activation import inbox
+from orbit_lite._actors.workflows.execution import executions
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -88,8 +89,8 @@ async def test_a_signal_is_saved_with_its_method_or_not_at_all(node):
 
 @virtual_time
 async def test_one_signal_reaches_more_runs_than_fit_into_a_turn(node, monkeypatch):
-    monkeypatch.setattr(service, "_AT_ONCE", 5)
-    monkeypatch.setattr(service, "_MOST_WOKEN", 3)
+    monkeypatch.setattr(inbox, "_MAX_COPIES", 5)
+    monkeypatch.setattr(executions, "_MAX_WOKEN", 3)
 
     async def flow(me):
         return await me.context.wait("go")

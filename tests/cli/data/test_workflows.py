@@ -13,7 +13,7 @@ import pytest
 
 from orbit_lite import ActorContext, BlockingClient, OrbitNode, RunNotFound, WorkflowCancelled, actor, workflow
 from orbit_lite._actors.runs import reading
-from orbit_lite._actors.workflows.execution import waiting
+from orbit_lite._actors.workflows.execution import child_watch
 from orbit_lite._admin.data import runs as _runs
 from orbit_lite.model import Role
 from orbit_lite.rpc import PermissionDenied
@@ -251,7 +251,7 @@ async def test_an_operator_starts_retries_and_terminates_runs_in_bulk(orbit, mak
 
 @pytest.mark.slow
 async def test_parents_and_children_go_on_after_restores(orbit, tmp_path, monkeypatch):
-    monkeypatch.setattr(waiting, "_FIRST_LOOK", 500)
+    monkeypatch.setattr(child_watch, "_MIN_INTERVAL", 500)
     async with OrbitNode(port=0, data_dir=tmp_path / "old", actors=[Parcel]) as node:
         ask, child = asker(orbit, node), node.actor(Parcel, "child")
         run = await node.launch(node.actor(Parcel, "parent").forward, "child", 500, id="r")

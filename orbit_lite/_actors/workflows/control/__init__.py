@@ -1,1 +1,12 @@
-"""What steers a run from outside its code: its relatives, signals and times, checks of deploys, listings, retries."""
+"""Starts runs and steers them from outside their code: for callers, operators, parents, queues and schedules.
+
+hosting         the workflows of a node: what their calls do before and after their turns
+actor_runs      assembles the parts for one active actor
+operations      serves each request of `workflows.messages`, by one of the following
+starting        creates runs
+dequeuing       begins a run that has got its slot
+steering        cancels, terminates and resumes; `retrying` retries, with the rows that `reopening` chooses
+stopping        lets a stop reach all descendants
+scheduler       times the schedules on each node; `schedules` is the side of their actors
+delays          says whether load delays a run
+"""

@@ -1,4 +1,4 @@
-"""Serves the calls about runs: those of callers, and those of WORKFLOW, which nodes make."""
+"""Serves the requests about an actor's runs: those of callers, and those that nodes make by WORKFLOW."""
 
 from __future__ import annotations
 
@@ -8,20 +8,27 @@ from typing import Any, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
-from orbit_lite._actors.runs.links import Parent, Ticket
+from orbit_lite._actors.collections.discovery import NoState
+from orbit_lite._actors.runs.problems import Problem, problem_of_waiting
 from orbit_lite._actors.runs.reading import saved_run
-from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.rows import RunRow, RunView
 from orbit_lite._actors.runs.spaces import open_runs
-from orbit_lite._actors.runs.states import ENDED
+from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.turns.scope import scope_of
+from orbit_lite._actors.workflows import messages
+from orbit_lite._actors.workflows.activation.children import check_children, stop_children
+from orbit_lite._actors.workflows.activation.services import Services
+from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
+from orbit_lite._actors.workflows.control.retrying import EXPIRY_MARGIN
 from orbit_lite._actors.workflows.control.schedules import take_proposal
+from orbit_lite._actors.workflows.control.starting import Starter, check_method
 from orbit_lite._actors.workflows.control.steering import Steering
-from orbit_lite._actors.workflows.control.stopping import Stop
+from orbit_lite._actors.workflows.control.stopping import Spreading
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.execution.children import look_at, stop_children
-from orbit_lite._actors.workflows.execution.queueing import Queueing
-from orbit_lite._actors.workflows.handle import run_id, start_id
-from orbit_lite._actors.workflows.service import Runs, of_method
+from orbit_lite._actors.workflows.execution.execution import Origin
+from orbit_lite._actors.workflows.execution.executions import Executions
+from orbit_lite._actors.workflows.handle import start_id
+from orbit_lite._actors.workflows.messages import Action, RunRequest, Stop
 from orbit_lite._actors.workflows.stops import STOPPED
 from orbit_lite._values.arguments import json_copy, render_arguments
 from orbit_lite._values.changes.stamps import UNSTAMPED
@@ -36,175 +43,250 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import Attempt, Json
+from orbit_lite.model.records import FAILED_RUN
 
-_View = Any
+#: The answer to a parent that stops its child. The parent only looks whether that is still spreading.
+_NO_VIEW = cast(RunView, {})
 
 
 class Operations:
-    """Each method may raise OrbitError."""
+    """The requests of one activation. Each method may raise OrbitError, and all but `serve_beside` run in a turn."""
 
-    def __init__(self, runs: Runs) -> None:
-        self._runs = runs
+    def __init__(self, services: Services, executions: Executions) -> None:
+        host = services.host
+        self._services = services
+        self._host = host
+        self._executions = executions
+        self.starter = Starter(host, services.queueing, executions)
+        self._dequeuing = Dequeuing(host, services.queueing, executions)
+        self.steering = Steering(services, executions, self.starter, self._dequeuing)
+        self._spreading = Spreading(host, services.stops, executions)
 
-    async def serve_beside(self, call: ActorCall, method: str | None, asked: Stop) -> _View:
-        """Serve a stop or "status" from the saved row. All other methods run in a turn."""
-        runs, given = self._runs, cast(Any, asked.id)
-        await runs.saved()
-        id, *callers = given if isinstance(given, list) and len(given) == 2 else [given]
-        found = await saved_run(runs.turns.records, runs.cell.reference, id := run_id(id))
-        for caller in callers:
-            _check_launcher(found, caller)
-        if asked.operation == "status":
-            return await self._status(self._expect(found, id, method))
-        view: Any = {} if asked.child else self._expect(found, id, method).view()
-        await runs.stops.save(stop := asked._replace(id=id, came=asked.came or runs.arrival(call)))
-        return runs.stops.spread(call, stop, view)
+    # ------------------------------------------------------------ for callers
 
-    async def serve_caller(
-        self, operation: str, method: str, id: Any, arguments: Any = None, waits: Any = False
-    ) -> _View:
-        """Serve one of the calls that a workflow adds to its actor."""
-        runs = self._runs
+    async def serve_start(self, method: str, *arguments: Any) -> RunView:
+        """Serve `method$start`."""
         call = cast(ActorCall, current_call.get())
-        with _for_caller(method, runs.cell.actor_type.name):
-            if isinstance(id, list) and len(id) == 2:  # see `check_invocation`
-                id, caller = id
-                _check_launcher(None if id is None else await runs.rows.run(run_id(id)), caller)
-            if operation == "start":
-                place, waits = (waits, False) if isinstance(waits, dict) else (None, waits)  # see `Target.start`
-                run = await runs.start(method, None if id is None else run_id(id), arguments, key=call.id, place=place)
-                # A repeated call may be on probation, which must end soon.
-                waits = waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED)
-            else:
-                run, waits = await self._find(run_id(id), method), operation == "wait"
-            if operation in ("cancel", "resume", "retry", "terminate"):
-                await Steering(runs).steer(
-                    "force" if operation == "retry" and arguments is True else operation,
-                    run,
-                    came=runs.arrival(call),
-                    is_repeat=arguments is True,
-                )
-            if operation in ("cancel", "terminate"):
-                if call.transaction is not None or scope_of(runs.system) is not None:
-                    runs.record(f"{STOPPED}{operation} {run.id}")
-                elif call.method == f"{method}${operation}":
-                    return runs.stops.spread(call, Stop(run.id, operation, came=runs.arrival(call)), run.view())
-                else:  # in a method of the run's own actor
-                    return run.view() | {"is_spreading": True}
-        if waits and run.status not in ENDED and not runs.workflows.is_draining:
-            runs.add_waiter(call, run)
-        return await self._status(run) if operation == "status" else run.view()
+        with self._for_caller(method):
+            start = messages.parse_start(*arguments)
+            if start.launcher is not None and start.run_id is not None:
+                _check_launcher(await self._host.rows.run(start.run_id), start.launcher)
+            run = await self.starter.start(
+                method, start.run_id, start.arguments, key=call.id, placement=start.placement
+            )
+        # A repeated call may be watched for ending its node, and must end soon.
+        if start.waits and call.transaction is None and call.attempt in (Attempt.FIRST, Attempt.KEYED):
+            self._wait_for_end(call, run)
+        return run.view()
 
-    async def _status(self, run: RunRow) -> _View:
-        runs = self._runs
-        if run.status == "queued":
-            return run.view() | {"problem": await Queueing(runs).problem(run)}
-        if run.status == "running" and (execution := runs.executions.get(run.id)) is not None:
-            run.problem = next(filter(None, (one.problem for one in [*execution.under_way])), run.problem)
-        elif run.waits_for_children and not run.problem.startswith("the step"):
-            findings = await look_at(runs, run.children)
-            run.problem = next((one.problem for one in findings if one.problem), "")
-        if run.id in runs.stops.pending and run.status not in ENDED:
+    async def serve_caller(self, operation: str, method: str, *arguments: Any) -> RunView:
+        """Serve `method$operation`, for any other operation."""
+        host = self._host
+        call = cast(ActorCall, current_call.get())
+        with self._for_caller(method):
+            request = messages.parse_run_request(operation, *arguments)
+            action = request.action
+            run = self._expect(await host.rows.run(request.run_id), request, method)
+            if action not in (Action.STATUS, Action.WAIT):
+                await self.steering.steer(run, action, came=host.arrival(call), is_repeat=request.is_repeat)
+            if action.is_stop:
+                return self._answer_stop(call, run, action, is_own_call=call.method == f"{method}${operation}")
+        if action is Action.STATUS:
+            return await self._status(run)
+        if action is Action.WAIT:
+            self._wait_for_end(call, run)
+        return run.view()
+
+    async def serve_beside(self, call: ActorCall, method: str | None, request: RunRequest | Stop) -> RunView:
+        """Serve a stop or "status" without a turn, from the saved row. method: None for a call of WORKFLOW."""
+        host = self._host
+        await host.saved()
+        if isinstance(request, Stop):
+            stop = request
+            view = _NO_VIEW
+        else:
+            run = self._expect(await saved_run(host.records, host.reference, request.run_id), request, method)
+            if request.action is Action.STATUS:
+                return await self._status(run)
+            stop = Stop(run.id, request.action, request.is_repeat)
+            view = run.view()
+        stop = stop._replace(came=stop.came or host.arrival(call))
+        await self._services.stops.save(stop)
+        return self._spreading.spread(call, stop, view)
+
+    def _answer_stop(self, call: ActorCall, run: RunRow, action: Action, *, is_own_call: bool) -> RunView:
+        """Return the answer to a stop. The run's descendants hear of the stop only once it is saved."""
+        host = self._host
+        if call.transaction is not None or scope_of(host.engine.system) is not None:
+            host.record(f"{STOPPED}{action} {run.id}")
+            return run.view()
+        if is_own_call:
+            return self._spreading.spread(call, Stop(run.id, action, came=host.arrival(call)), run.view())
+        return {**run.view(), "is_spreading": True}  # a method of the run's own actor asks again after its commit
+
+    def _wait_for_end(self, call: ActorCall, run: RunRow) -> None:
+        if run.status not in ENDED and not self._host.engine.is_draining:
+            self._services.waiters.add(call, run.id)
+
+    async def _status(self, run: RunRow) -> RunView:
+        """Return the view of a run, with a problem that is up to date."""
+        services = self._services
+        if run.status is RunState.QUEUED:
+            return {**run.view(), "problem": await services.queueing.problem(run)}
+        execution = self._executions.by_run.get(run.id)
+        if run.status is RunState.RUNNING and execution is not None:
+            problems = (attempt.problem for attempt in list(execution.under_way))
+            run.problem = next(filter(None, problems), run.problem)
+        elif run.waits_for_children and problem_of_waiting(run) is not Problem.RETRYING_STEP:
+            reports = await check_children(self._host, services.queueing, run.children)
+            run.problem = next((report.problem for report in reports if report.problem), "")
+        if run.id in services.stops.pending and run.status not in ENDED:
             run.problem = f"it stops once its actor is free; {run.problem}".removesuffix("; ")
         return run.view()
 
-    async def serve(self, operation: Any, *arguments: Any) -> Any:
-        """Serve a call of WORKFLOW. An execution gives a function instead of an operation's name."""
-        runs = self._runs
-        if callable(operation):
-            return await operation()
+    def _expect(self, run: RunRow | None, request: RunRequest, method: str | None) -> RunRow:
+        """Return the run that a request is about. Raises OrbitError if the caller has no such run."""
+        if request.launcher is not None:
+            _check_launcher(run, request.launcher)
+        if run is None or run.is_claim:
+            raise RunNotFound(f"{self._host} has no run {quote(request.run_id)!r}, or it has expired")
+        if method is not None:
+            check_method(run, method)
+        return run
+
+    @contextmanager
+    def _for_caller(self, method: str) -> Iterator[None]:
+        """Give the caller an error about its request with its own status, instead of as a failure of the method."""
+        try:
+            yield
+        except OrbitError as error:
+            told = error
+            if isinstance(error, InvocationFailed):
+                told = type(error).of(method, self._host.cell.actor_type.name, error.reason)
+                told.code = error.code
+                told.executed = Executed.NO
+            cast(ActorCall, current_call.get()).refused = told
+            raise told from None
+
+    # ------------------------------------------------------------ for nodes
+
+    async def serve(self, *arguments: Any) -> object:
+        """Serve a call of WORKFLOW, and return its JSON answer."""
+        host = self._host
+        services = self._services
         call = cast(ActorCall, current_call.get())
-        match operation, *arguments:
-            case "cancel" | "resume" | "retry" | "force" | "terminate", str(id), *again:
-                with _for_caller(operation, runs.cell.actor_type.name):
-                    run, came = await self._find(id, None), runs.arrival(call)
-                    await Steering(runs).steer(operation, run, came=came, is_repeat=bool(again))
-                return runs.stops.spread(call, Stop(id, operation, came=came), run.view())
-            case "wake" | "recover" | "expire", str(id):
-                await runs.when_due(id, was_lost=operation == "recover")
-            case "grant", list(ticket):
-                if news := await Queueing(runs).take_slot(Ticket(*ticket)):
-                    return news
-            case "claims", str(id):
-                await Queueing(runs).drop_claims_if_halted(id)
-            case ("inbox",):
-                await runs.distribute()
-            case "signal", str(id), str(name), view:
-                await Steering(runs).hear_of_child(id, name, view)
-            case "child", str(method), str(id), _, list(parent), True | "terminate" as how, *times:
-                stop = Stop(id, "cancel" if how is True else how, came=min([runs.arrival(call), *times]))
-                await Steering(runs).stop_child(id, stop.operation, method, Parent(*parent), came=stop.came)
-                return runs.stops.spread(call, stop, {})
-            case "child", str(method), str(id), str(text), list(parent), False | "retry" | "force" as how, *more:
-                await Steering(runs).start_child(method, id, text, Parent(*parent), *more, retry=how or "")
-            case "children", str(id), str(how), int(first):
-                if (found := await runs.rows.run(id)) is not None:
-                    await stop_children(runs, found, how, first)
-            case "schedule", *proposal:
-                with _for_caller(operation, runs.cell.actor_type.name):
-                    return await take_proposal(runs, proposal)
-            case "once", str(key), str(method), list(values):
-                return await self._call_once(key, method, values)
-            case "stop", str(id), *_:
-                if (left := await runs.stops.load(id)) is not None:
-                    runs.record(runs.stops.call_for(left))
-            case "receipt", str(id), _ if not await runs.rows.is_open(id):
+        message = messages.parse(arguments)
+        match message:
+            case messages.WriteStep(token) if token in host.step_writers:
+                host.step_writers[token]()
+            case messages.Grant(ticket):
+                event = await self._dequeuing.take_slot(ticket)
+                if event is not None:
+                    return event.value
+            case messages.Due(run_id, is_recovery):
+                await self.when_due(run_id, is_recovery=is_recovery)
+            case RunRequest():
+                return await self._serve_operator(call, message)
+            case Stop():
+                arrival = host.arrival(call)
+                stop = message._replace(came=min(arrival, message.came or arrival))
+                await self.steering.stop(stop)
+                return self._spreading.spread(call, stop, _NO_VIEW)
+            case messages.StartChild():
+                await self.steering.start_child(message)
+            case messages.FromChild():
+                await self.steering.hear_from_child(message)
+            case messages.StopMoreChildren(run_id, action, first):
+                run = await host.rows.run(run_id)
+                if run is not None:
+                    await stop_children(host, run, action, first)
+            case messages.EmptyInbox():
+                await services.inbox.distribute()
+            case messages.DropClaims(run_id):
+                await services.queueing.drop_claims_if_halted(run_id)
+            case messages.SavedStop(run_id):
+                saved = await services.stops.load(run_id)
+                if saved is not None:  # this delivery deletes the call, and the stop has no effect yet
+                    host.record(services.stops.call_for(saved))
+            case messages.Receipt(run_id) if not await host.rows.is_open(run_id):
                 pass
-            case "save", str(token) if token in runs.savers:
-                await runs.savers[token]()
+            case messages.CallOnce():
+                return await self._call_once(call, message)
+            case messages.ScheduleProposal():
+                with self._for_caller("schedule"):
+                    return [*await take_proposal(host, self.starter, message)]
             case _:
-                raise InvocationFailed.because(f"this activation cannot do {quote(repr(operation))}")
-        if not runs.turns.activation.version and not open_runs(runs.turns):
-            del runs.cell.instance.state  # else the call's answer would bring a deleted actor back
+                raise messages.cannot_do(arguments[0])
+        if not host.turns.activation.version and not open_runs(host.turns):
+            del host.cell.instance.state  # else the call's answer would bring a deleted actor back
         return None
 
-    async def _call_once(self, key: str, name: str, values: list[Json]) -> Json:
-        """Serve the call of a step, or a scheduled one, that has an idempotency key. key: its `keyed_id`."""
-        runs = self._runs
-        cell, outer = runs.cell, cast(ActorCall, current_call.get())
-        with _for_caller(name, cell.actor_type.name):
-            method = cell.actor_type.method(name)
+    async def _serve_operator(self, call: ActorCall, request: RunRequest) -> RunView:
+        host = self._host
+        with self._for_caller(str(request.action)):
+            run = self._expect(await host.rows.run(request.run_id), request, None)
+            came = host.arrival(call)
+            await self.steering.steer(run, request.action, came=came, is_repeat=request.is_repeat)
+        if not request.action.is_stop:
+            return run.view()
+        return self._spreading.spread(call, Stop(run.id, request.action, came=came), run.view())
+
+    async def when_due(self, run_id: str, *, is_recovery: bool) -> None:
+        """Serve a run's scheduled call. What it is for follows from the run's row, since the call may be outdated."""
+        if run_id in self._executions.by_run:
+            self._executions.wake(run_id)
+            return
+        run = await self._host.rows.run(run_id)
+        if run is None:  # its actor was deleted
+            self._host.record(FAILED_RUN + run_id)
+        elif run.status is RunState.QUEUED:
+            await self._dequeuing.check(run)
+        elif run.status is RunState.PAUSED or run.is_claim:
+            pass
+        elif run.status in ENDED:
+            await self._expire(run)
+        else:
+            is_lost = is_recovery and run.status is RunState.RUNNING
+            self._executions.wake(run_id, origin=Origin.LOST if is_lost else Origin.WOKEN)
+
+    async def _expire(self, run: RunRow) -> None:
+        """Delete some rows of an ended run whose time is up, and the actor with the last rows that it has."""
+        host = self._host
+        if run.due > host.now() + EXPIRY_MARGIN or not await host.rows.purge(run):
+            host.schedule_expiry(run.id, run.due)
+            return
+        if run.status is RunState.FAILED:
+            host.record(FAILED_RUN + run.id)
+        if isinstance(host.turns.state.value, NoState) and await host.rows.is_all_gone():
+            del host.cell.instance.state
+
+    async def _call_once(self, outer: ActorCall, once: messages.CallOnce) -> Json:
+        """Run a method under an idempotency key, inside the turn of the call that has brought it."""
+        cell = self._host.cell
+        with self._for_caller(once.method):
+            method = cell.actor_type.method(once.method)
             if is_workflow(method.function):
                 if outer.transaction is not None:
                     raise InvocationFailed.because("is a workflow: give the step the method of its class's proxy")
-                await runs.start(name, None, text := render_arguments(values), key=start_id(key, name, None, text))
+                text = render_arguments(once.arguments)
+                await self.starter.start(once.method, None, text, key=start_id(once.key, once.method, None, text))
                 return None
-            work = method.function(cell.instance, *method.take(values, None if outer.transaction else UNSTAMPED))
-        call = ActorCall(runs.system, cell.reference, name)
-        call.id, call.attempt = key, Attempt.KEYED
+            stamps = UNSTAMPED if outer.transaction is None else None
+            work = method.function(cell.instance, *method.take(once.arguments, stamps))
+        call = ActorCall(self._host.engine.system, cell.reference, once.method)
+        call.id = once.key
+        call.attempt = Attempt.KEYED
         try:
             return method.write_result(await cast(Any, cell.durable).within_turn(call, method, work), json_copy)
         except Exception as error:
             if isinstance(error, TransactionAborted):
                 raise
-            outer.refused = told = serving.told(cell, call, error) or error
+            told = serving.told(cell, call, error) or error
+            outer.refused = told
             raise told from error.__cause__
 
-    async def _find(self, id: str, method: str | None) -> RunRow:
-        return self._expect(await self._runs.rows.run(id), id, method)
 
-    def _expect(self, run: RunRow | None, id: str, method: str | None) -> RunRow:
-        if run is None or run.is_claim:
-            problem = f"{quote(str(self._runs.cell.reference))} has no run {quote(id)!r}, or it has expired"
-            raise RunNotFound(problem)
-        return of_method(run, method)
-
-
-def _check_launcher(run: RunRow | None, caller: Any) -> None:
+def _check_launcher(run: RunRow | None, caller: str) -> None:
     if run is not None and not run.is_launched_by(caller):
-        problem = f"{quote(str(caller))} has not launched run {quote(run.id)!r}, and has `own_runs`"
+        problem = f"{quote(caller)} has not launched run {quote(run.id)!r}, and has `own_runs`"
         raise AuthenticationError(problem, code=Status.PERMISSION_DENIED)
-
-
-@contextmanager
-def _for_caller(method: str, owner: str) -> Iterator[None]:
-    """Give the caller an error about its request with its own status, instead of as a failure of the method."""
-    try:
-        yield
-    except OrbitError as error:
-        told = error
-        if isinstance(error, InvocationFailed):
-            told = type(error).of(method, owner, error.reason)
-            told.code, told.executed = error.code, Executed.NO
-        cast(ActorCall, current_call.get()).refused = told
-        raise told from None

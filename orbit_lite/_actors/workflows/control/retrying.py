@@ -1,146 +1,99 @@
-"""Opens a failed run again: where its failure began, which of its rows stay, and which steps run once more."""
+"""Lets a failed run go on under its id. A copy of its code first shows whether that can help."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import replace
+from functools import partial
+from typing import Final
 
-from orbit_lite._actors.runs.reading import saved_run, saved_steps
-from orbit_lite._actors.runs.rows import Retry, RunRow, StepRow
-from orbit_lite._actors.runs.states import StepState
-from orbit_lite._actors.workflows.replay.replay import Replay
-from orbit_lite._actors.workflows.replay.requests import LIMIT
-from orbit_lite._actors.workflows.replay.sizes import result_text
-from orbit_lite.errors import InvocationFailed, OrbitError, Status, quote
-from orbit_lite.model import Records
+from orbit_lite._actors.runs.rows import CANCEL, Retry, RunRow, StepRow
+from orbit_lite._actors.runs.states import RunEvent, RunState, StepState
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.control.reopening import RowChange, locate_failure, refuse_if_failed, rows_for_retry
+from orbit_lite._actors.workflows.execution.execution import new_replay
+from orbit_lite._actors.workflows.execution.executions import Executions
+from orbit_lite._actors.workflows.replay.history import Findings
+from orbit_lite._actors.workflows.replay.proof import replayed
+from orbit_lite._actors.workflows.replay.trials import catch_up
+from orbit_lite.errors import OrbitError, RunNotFound, quote
+from orbit_lite.model.records import FAILED_RUN
 
-#: A row, and the row that takes its place, if any.
-RowChange = tuple[StepRow, StepRow | None]
-
-
-def locate_failure(run: RunRow, history: Sequence[StepRow], replay: Replay) -> None:
-    """Correct `failed_at` by what today's code does with the rows. Raises InvocationFailed if no retry can help."""
-    main, left = replay.main, replay.history.required.values()
-    error = main.exception() if main.done() and not (main.cancelled() or left or replay.next_arguments) else None
-    for request, row in replay.history.old_matches:
-        request.identify(row)
-    if not run.failed_at and error is not None:  # release 0.2.0 has not saved it
-        replay.mark_failure(run, error)
-    elif not run.failed_at and all(row.status == "completed" for row in left):  # the corrected code cleans nothing up
-        run.failed_at = 1 + min((row.number for row in left), default=replay.progress.position)
-    before = [row for row in history if _asked(row) < run.failed_at - 1 and row.kind != "patch" and not row.is_spare]
-    latest = {(row.name, row.digest): row for row in before}
-    failed = [row for row in before if row.status == "failed" and latest[row.name, row.digest].status == "failed"]
-    if error is None or not failed or _to_reopen(run, before, run.failed_at - 1):
-        return
-    # The code has caught a failure, and gives up later.
-    last = failed[-1]
-    is_loop = any(row.name == last.name for row in failed[:-1])
-    if not is_loop and any(row.kind != "sleep" and _asked(row) > last.number for row in before):
-        problem = (
-            f"run {quote(run.id)!r} would raise {type(error).__name__} again at once: it has gone on after its step "
-            f"{quote(last.name)!r} failed, so that stays failed. Correct the code, or start a new run"
-        )
-        raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
-    run.failed_at = last.number + 2
+#: Milliseconds before a run expires, from which its rows may be deleted.
+EXPIRY_MARGIN: Final = 1_000
 
 
-def refuse_if_failed(run: RunRow, replay: Replay) -> None:
-    """Raise InvocationFailed if the replay of a retried run has failed already."""
-    if replay.mismatch or not replay.has_stopped or replay.main.cancelled() or replay.next_arguments is not None:
-        return
-    error = replay.misuse or replay.main.exception()
-    if error is None:
-        try:
-            result_text(replay)
+class Retrying:
+    """Retries the runs of one activation."""
+
+    def __init__(self, host: RunHost, queueing: Queueing, executions: Executions) -> None:
+        self._host = host
+        self._queueing = queueing
+        self._executions = executions
+
+    async def retry(self, run: RunRow, retry: Retry) -> None:
+        """Open a failed run again, or a child that its parent's failure has cancelled. In a turn. Raises OrbitError."""
+        host = self._host
+        if run.due <= host.now() + EXPIRY_MARGIN:
+            raise RunNotFound(f"run {quote(run.id)!r} has expired")
+        rows = await host.rows.steps(run)
+        if run.status is RunState.FAILED:
+            await self._locate_failure(run, rows)
+        changes = await rows_for_retry(host.records, run, rows, retry)
+        if run.status is RunState.FAILED:
+            await self._refuse_if_in_vain(run, rows, changes)
+
+        for old, new in changes:
+            if new is None:
+                host.rows.drop_step(run, old)
+            else:
+                host.rows.save_step(run, new, None)
+        if run.status is RunState.CANCELLED:
+            await self._drop_cancellations(run)
+        self._executions.discard(run.id)  # that of a terminated run may not have noticed yet
+        run.advance(RunEvent.RETRY)
+        run.retried = host.now()
+        run.problem = ""
+        run.raised = ""
+        run.ended = 0
+        run.due = 0
+        run.losses = 0
+        run.failed_at = 0
+        is_queued = await self._queueing.enter(run)
+        host.rows.add(run)
+        host.record(FAILED_RUN + run.id)
+        if not is_queued:
+            self._executions.wake(run.id)
+
+    async def _locate_failure(self, run: RunRow, rows: Sequence[StepRow]) -> None:
+        if run.failed_at and not any(row.status is StepState.FAILED for row in rows):
             return
-        except OrbitError as unsaved:
-            error = unsaved
-    problem = (
-        f"run {quote(run.id)!r} would raise {type(error).__name__} again at once: a retry repeats only steps that have "
-        "raised, and keeps the results of all others. Correct the code, or start a new run"
-    )
-    raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
+        try:
+            replay = new_replay(self._host, run, rows, Findings())
+        except OrbitError:  # the run will pause, and say why
+            return
+        with closing(replay):
+            await catch_up(replay)
+            locate_failure(run, rows, replay)
 
+    async def _refuse_if_in_vain(self, run: RunRow, rows: Sequence[StepRow], changes: Sequence[RowChange]) -> None:
+        """Raise InvocationFailed if the code would fail again with the changed rows, without running any step."""
+        replacements = {old.number: new for old, new in changes}
+        changed_rows = [replacements.get(row.number, row) for row in rows]
+        retried = replace(run, retried=self._host.now())
+        retried.advance(RunEvent.RETRY)
+        try:
+            replay = await replayed(partial(new_replay, self._host, retried, list(filter(None, changed_rows))))
+        except OrbitError:  # the run will pause, and say why
+            return
+        with closing(replay):
+            refuse_if_failed(run, replay)
 
-def _to_reopen(run: RunRow, history: Sequence[StepRow], point: int) -> set[int]:
-    """Return the numbers of the rows that have caused the failure at a point, or that it has cut short."""
-    last = max((_asked(row) for row in history if _asked(row) < point and row.kind != "cancel"), default=0)
-    return {
-        row.number
-        for row in history
-        if (row.status == "failed" and row.number >= last)
-        or (not row.is_outcome and row.number >= point)
-        or (run.has_timed_out and row.target == LIMIT and row.number == point - 1)
-    }
-
-
-async def rows_for_retry(records: Records, run: RunRow, history: Sequence[StepRow], *, force: bool) -> list[RowChange]:
-    """Return each row that changes, with what takes its place. Raises InvocationFailed, also for a descendant."""
-    point, doubt = _point_of_failure(run, history)
-    reopened = _to_reopen(run, history, point)
-    # The outcome of an added step moves no position, so only the numbers show what came before its failure.
-    failed_additions = [row.number for row in history if row.is_added and row.status == "failed" and row.after == point]
-    reopened.update(failed_additions)
-    cleanup_after = min(failed_additions, default=-1)
-    changes: list[RowChange] = []
-    cleanup, now, how = [], records.now(), "force" if force else "retry"
-    position, has_unwound = 0, point and (run.failed_at or any(row.kind == "cancel" for row in history))
-    for row in history:
-        position = row.number + 1 if row.is_outcome else position
-        if row.kind in ("cancel", "patch"):
-            changes += [(row, None)] if row.kind == "cancel" and run.status == "cancelled" else []
-        elif _asked(row) >= point and row.number > cleanup_after:
-            was_interrupted = has_unwound and not row.is_spare and (row.status == "started" or row.after < position)
-            if row.is_work and (row.is_outcome or row.attempts or was_interrupted):
-                cleanup.append(repr(row.name))
-            kept = row if row.status == "completed" else reopen(row, now, how)
-            changes.append((row, replace(kept, is_added=True, is_spare=True) if row.is_work or row.result else None))
-        elif row.number in reopened:
-            doubt = f"would repeat an effect of the step {quote(row.name)!r}" if row.is_applied else doubt
-            changes.append((row, reopen(row, now, how)))
-    if cleanup:
-        doubt = f"has made steps since its failure, which may have undone others: {quote(', '.join(cleanup), 300)}"
-    if doubt and not force:
-        problem = f"run {quote(run.id)!r} {doubt}. To retry it anyway, give force=True or --force"
-        raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
-    for child in (row.child for row, _ in changes if row.child and not force):
-        if (its := await saved_run(records, child.reference, child.id, child.key)) is None:
-            problem = f"{child} is gone. To start it anew, give force=True or --force"
-            raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
-        if its.status in ("failed", "cancelled"):
-            await rows_for_retry(
-                records, its, [row async for row in saved_steps(records, child.reference, its)], force=False
-            )
-    return changes
-
-
-def _asked(row: StepRow) -> int:
-    """Return the position at which the code has asked for a row, or for one of release 0.2.0 the latest possible."""
-    return row.after if row.branch else row.number if row.is_outcome else 0
-
-
-def reopen(row: StepRow, now: int, how: str) -> StepRow:
-    """Return the row of a request that begins anew, with all its retries or the whole of its time limit."""
-    new = replace(row, status=StepState.STARTED, error="", problem="", is_applied=False, attempts=0)
-    if row.is_work:
-        return replace(
-            new, due=0, spent=row.spent + row.attempts + 1, retry=Retry(how) if row.kind == "child" else None
-        )
-    if (row.target == LIMIT or row.kind == "wait" or not row.branch) and (row.hint or row.due):
-        new.due = now + int(row.hint or row.due - row.began)
-    return new
-
-
-def _point_of_failure(run: RunRow, history: Sequence[StepRow]) -> tuple[int, str]:
-    """Return the position from which a run has only cleaned up, and what is in doubt if it has not saved that."""
-    cancel = next((row.number + 1 for row in history if row.kind == "cancel"), 0)
-    if cancel and run.status == "cancelled":  # by the failure of its parent
-        return cancel, ""
-    if run.failed_at > cancel + bool(cancel):  # else its cleanup has failed, and is what goes on
-        return run.failed_at - 1, ""
-    work = [row for row in history if row.is_work and row.is_outcome]
-    failed = [row for row in work if row.status == "failed"]
-    doubt = "" if failed == work[-1:] else "has not saved whether it has cleaned up"
-    is_cause = failed and (not doubt or failed[-1].problem.partition(":")[0] in run.problem)
-    return max((row.number + 1 for row in (failed if is_cause else history) if row.is_outcome), default=0), doubt
+    async def _drop_cancellations(self, run: RunRow) -> None:
+        while True:
+            cancellation = await self._host.rows.first_signal(run, CANCEL)
+            if cancellation is None:
+                return
+            self._host.rows.take_signal(cancellation.key)

@@ -33,6 +33,7 @@ from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.scheduled.schedule import moment_of
 from orbit_lite._actors.workflows.catalog import TAG, Schedule, WorkflowCatalog
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.messages import ScheduleState
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError
@@ -56,13 +57,6 @@ _FAILURES_BEFORE_WARNING: Final = 6
 _FAILURES_BETWEEN_WARNINGS: Final = 60
 #: Marks that one look reads.
 _MAX_MARKS: Final = 10_000
-
-
-class Progress(NamedTuple):
-    """How far a schedule has come: the `Schedule.version` in force, and its next time. It travels as an array."""
-
-    version: str
-    due: int
 
 
 class _Mark(NamedTuple):
@@ -163,7 +157,7 @@ class Scheduler:
     async def _follow(self, schedule: Schedule) -> None:
         await self._check_clock()
         began = self._now()
-        saved: Progress | None = None
+        saved: ScheduleState | None = None
         failures = 0
         while True:
             try:
@@ -178,7 +172,7 @@ class Scheduler:
                     _log.warning("the schedule of %s is held up, and tries again: %s", schedule.method.label, error)
                 await asyncio.sleep(_BACKOFF.after(min(failures, _FAILURES_BETWEEN_WARNINGS), random.random()))
 
-    async def _advance(self, schedule: Schedule, saved: Progress) -> Progress:
+    async def _advance(self, schedule: Schedule, saved: ScheduleState) -> ScheduleState:
         """Wait until this node should change the row, and propose that. Return what is in force then."""
         is_in_force = saved.version == schedule.version
         due = saved.due
@@ -200,8 +194,8 @@ class Scheduler:
                 return await self._propose(schedule, saved, schedule.next(now, now))
 
     async def _propose(
-        self, schedule: Schedule, seen: Progress | None, next_due: int, *, run_at: int | None = None
-    ) -> Progress:
+        self, schedule: Schedule, seen: ScheduleState | None, next_due: int, *, run_at: int | None = None
+    ) -> ScheduleState:
         """Ask the schedule's actor to put this version in force, and return what is in force then. Raises OrbitError.
 
         Args:
@@ -209,12 +203,12 @@ class Scheduler:
             run_at: the time whose run starts in the same commit, if any.
         """
         expected = None if seen is None else list(seen)
-        proposed = list(Progress(schedule.version, next_due))
+        proposed = list(ScheduleState(schedule.version, next_due))
         arguments: list[Any] = ["schedule", self._node, schedule.method.name, expected, proposed]
         if run_at is not None:
             run_id, run_arguments = schedule.run_at(run_at)
             arguments += [run_at, run_id, run_arguments]
-        return Progress(*await self._invoke(schedule.actor, WORKFLOW, arguments))
+        return ScheduleState(*await self._invoke(schedule.actor, WORKFLOW, arguments))
 
     # ------------------------------------------------------------ schedules that have left the code
 

@@ -1,204 +1,199 @@
-"""What callers, operators and parents ask of a run: to cancel, resume, retry or terminate it."""
+"""Does what callers, operators and parents ask of a run: cancels, terminates, resumes or retries it."""
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
-from dataclasses import replace
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Final, cast
 
 from orbit_lite._actors.runs.links import Parent
-from orbit_lite._actors.runs.rows import CANCEL, RunRow, StepRow
-from orbit_lite._actors.runs.states import ENDED, RunState
-from orbit_lite._actors.workflows.control.retrying import (
-    RowChange,
-    locate_failure,
-    refuse_if_failed,
-    reopen,
-    rows_for_retry,
-)
-from orbit_lite._actors.workflows.execution.children import (
-    LOOK,
-    RESUME,
+from orbit_lite._actors.runs.problems import Problem, problem_of_paused
+from orbit_lite._actors.runs.rows import CANCEL, Retry, RunRow, RunView
+from orbit_lite._actors.runs.states import ENDED, UNDER_WAY, RunEvent, RunState
+from orbit_lite._actors.workflows.activation.children import (
+    CHECK_CHILDREN,
+    RESTART_CHILDREN,
     end_signal,
     stop_children,
     tell_parents,
 )
-from orbit_lite._actors.workflows.execution.execution import new_replay
-from orbit_lite._actors.workflows.execution.queueing import Queueing
-from orbit_lite._actors.workflows.replay.history import Findings
-from orbit_lite._actors.workflows.replay.proof import replayed
-from orbit_lite._actors.workflows.replay.trials import catch_up
-from orbit_lite._values.changes.stamps import BLANK, UNDECIDED
-from orbit_lite.errors import (
-    InvocationFailed,
-    OrbitError,
-    RunNotFound,
-    Status,
-    quote,
-)
+from orbit_lite._actors.workflows.activation.services import Services
+from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
+from orbit_lite._actors.workflows.control.reopening import refusal, reopen
+from orbit_lite._actors.workflows.control.retrying import Retrying
+from orbit_lite._actors.workflows.control.starting import Starter
+from orbit_lite._actors.workflows.execution.executions import Executions
+from orbit_lite._actors.workflows.messages import Action, FromChild, StartChild, Stop, StoppedChild
+from orbit_lite._values.changes.stamps import BLANK
+from orbit_lite.errors import InvocationFailed, Status, quote
 from orbit_lite.model.records import FAILED_RUN
 
-if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.service import Runs
-
-#: Followers to which one turn can send a result. Further ones find it when they look.
-_MOST_FOLLOWERS = 3
-#: Milliseconds before a run expires, from which it may be deleted.
-_LAST_MOMENT = 1_000
+#: Followers to which one turn can send a result. Further followers find the result when they check on their children.
+_MAX_FOLLOWERS: Final = 3
 
 
 class Steering:
-    """Each method runs in a turn, and may raise OrbitError."""
+    """Steers the runs of one activation. Each method runs in a turn, and may raise OrbitError."""
 
-    def __init__(self, runs: Runs) -> None:
-        self._runs = runs
+    def __init__(self, services: Services, executions: Executions, starter: Starter, dequeuing: Dequeuing) -> None:
+        self._services = services
+        self._host = services.host
+        self._executions = executions
+        self._starter = starter
+        self._dequeuing = dequeuing
+        self._retrying = Retrying(services.host, services.queueing, executions)
 
-    async def steer(self, operation: str, run: RunRow, *, came: int, is_repeat: bool = False) -> None:
-        """is_repeat: it is the same request. Only a second one ends a paused run without its `finally` blocks."""
-        if operation in ("retry", "force"):
-            if run.status != RunState.FAILED:
-                problem = f"run {quote(run.id)!r} is {run.status}, and only a failed one can be retried"
-                raise InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
-            await self._retry(run, force=operation == "force")
-        elif operation == "terminate":
+    async def steer(self, run: RunRow, action: Action, *, came: int, is_repeat: bool) -> None:
+        """Change a run.
+
+        Args:
+            came: see `Stop`.
+            is_repeat: it is the same request again. Only a new request ends a paused run without its `finally` blocks.
+        """
+        if action in (Action.RETRY, Action.FORCE_RETRY):
+            if run.status is not RunState.FAILED:
+                raise refusal(f"run {quote(run.id)!r} is {run.status}, and only a failed one can be retried")
+            await self._retrying.retry(run, Retry.FORCED if action is Action.FORCE_RETRY else Retry.CHECKED)
+        elif action is Action.TERMINATE:
             await self._terminate(run)
         elif run.status in ENDED:
             pass
-        elif run.status == RunState.QUEUED and operation == "resume":
-            await Queueing(self._runs).look(run)
-        elif run.status == RunState.QUEUED and run.ticket and run.ticket.is_new:
-            self._runs.note_cancellation(run, "cancelled before it began")
-            self._runs.halt(run)
-            self._runs.announce(run, is_durable=False)
-        elif operation == "resume":
-            signal = RESUME if run.status == RunState.WAITING else LOOK
-            if run.id not in self._runs.executions:
-                tell_parents(self._runs, run, run.parents if run.problem else [])
-                was_paused = run.status == RunState.PAUSED
-                if was_paused:
-                    await self._lift_pause(run)
-                run.status, run.problem, run.losses = RunState.RUNNING, "", 0
-                if was_paused:
-                    await Queueing(self._runs).enter(run)
-                self._runs.rows.save(run)
-            if run.status != RunState.QUEUED:
-                self._runs.wake(run.id, signal=signal)
-        elif not (is_repeat and run.status == RunState.PAUSED and await self._runs.rows.first_signal(run, CANCEL)):
-            if run.ticket and run.status in ("queued", "paused"):
-                Queueing(self._runs).leave(run)
-            await self._runs.rows.cancel(run, came)
-            self._runs.wake(run.id, signal=CANCEL)
+        elif action is Action.RESUME:
+            await self._resume(run)
+        else:
+            await self._cancel(run, came=came, is_repeat=is_repeat)
+
+    async def stop(self, stop: Stop) -> None:
+        """Cancel or terminate a run, if it exists or is a child."""
+        run = await self._host.rows.run(stop.run_id)
+        if run is None and stop.child is not None:
+            run = await self._add_cancelled_child(stop.run_id, stop.child)
+        if run is not None:
+            # A parent sends its stop twice: as a direct call, and as a scheduled call.
+            await self.steer(run, stop.action, came=stop.came, is_repeat=stop.is_repeat or stop.child is not None)
+
+    # ------------------------------------------------------------ stopping
+
+    async def _cancel(self, run: RunRow, *, came: int, is_repeat: bool) -> None:
+        rows = self._host.rows
+        ticket = run.ticket
+        if run.status is RunState.QUEUED and ticket is not None and ticket.is_new:
+            self._end_without_code(run, "cancelled before it began")
+            return
+        if is_repeat and run.status is RunState.PAUSED and await rows.first_signal(run, CANCEL):
+            return
+        if ticket is not None and run.status in (RunState.QUEUED, RunState.PAUSED):
+            self._services.queueing.leave(run, ticket)
+        await rows.cancel(run, came)
+        self._executions.wake(run.id, signal=CANCEL)
+
+    async def _terminate(self, run: RunRow) -> None:
+        how = "terminated" + await stop_children(self._host, run, Action.TERMINATE)
+        if run.status is RunState.FAILED:
+            self._host.record(FAILED_RUN + run.id)
+            self._host.rows.add(run)  # it is open for a moment, so that it can end again
+            how += f" after it had failed: {run.problem}"
+        elif run.status in ENDED:
+            return
+        self._executions.stop_if_terminated(run.id)
+        self._end_without_code(run, how)
+
+    def _end_without_code(self, run: RunRow, how: str) -> None:
+        halting = self._services.halting
+        halting.mark_cancelled(run, how)
+        halting.write(run)
+        halting.announce(run, is_durable=False)
+
+    async def _add_cancelled_child(self, run_id: str, child: StoppedChild) -> RunRow:
+        """Save a child as cancelled, because its start may still be on its way."""
+        host = self._host
+        now = host.now()
+        run = RunRow(run_id, child.method, run_id[-16:], "", created=now, began=now, parent=child.parent)
+        run.launcher = await host.engine.launchers.of_new_run(child.parent)
+        host.rows.add(run)
+        self._services.halting.mark_cancelled(run, "cancelled before it began")
+        self._services.halting.write(run)
+        return run
+
+    # ------------------------------------------------------------ resuming
+
+    async def _resume(self, run: RunRow) -> None:
+        if run.status is RunState.QUEUED:
+            await self._dequeuing.check(run)
+            return
+        signal = RESTART_CHILDREN if run.status is RunState.WAITING else CHECK_CHILDREN
+        if run.id not in self._executions.by_run:
+            if run.problem:
+                tell_parents(self._host, run, run.parents)
+            was_paused = run.status is RunState.PAUSED
+            if was_paused:
+                await self._lift_pause(run)
+            run.advance(RunEvent.WAKE)
+            run.problem = ""
+            run.losses = 0
+            is_queued = was_paused and await self._services.queueing.enter(run)
+            self._host.rows.save(run)
+            if is_queued:
+                return
+        self._executions.wake(run.id, signal=signal)
 
     async def _lift_pause(self, run: RunRow) -> None:
         """Do what the run's problem has said that `resume` does."""
-        if UNDECIDED in run.problem:
+        host = self._host
+        if problem_of_paused(run) is Problem.UNKNOWN_UPGRADE:
             run.assumed = BLANK
         run.accepted = run.disputed or run.accepted
         run.disputed = ""
         for number in run.blocked_by:
-            row = await self._runs.rows.step(run, number)
+            row = await host.rows.step(run, number)
             if row is not None:
-                self._runs.rows.save_step(run, reopen(row, self._runs.now(), "retry"), None)
+                host.rows.save_step(run, reopen(row, host.now(), Retry.CHECKED), None)
         run.blocked_by = []
 
-    async def _check_retry(self, run: RunRow, history: list[StepRow], changes: list[RowChange]) -> None:
-        """Raise InvocationFailed if the code would fail again with the changed rows, without running any step."""
-        replacements = {old.number: new for old, new in changes}
-        rows = [replacements.get(row.number, row) for row in history]
-        retried = replace(run, status=RunState.RUNNING, retried=self._runs.now())
+    # ------------------------------------------------------------ parents and children
+
+    async def start_child(self, start: StartChild) -> None:
+        """Start or retry a child, and see that its parent hears of its end."""
+        await self._services.stops.load(start.run_id)
         try:
-            replay = await replayed(partial(new_replay, self._runs, retried, list(filter(None, rows))))
-        except OrbitError:  # the run will pause, and say why
-            return
-        with closing(replay):
-            refuse_if_failed(run, replay)
-
-    async def _retry(self, run: RunRow, *, force: bool) -> None:
-        if run.due <= self._runs.now() + _LAST_MOMENT:  # some of its steps may be gone
-            raise RunNotFound(f"run {quote(run.id)!r} has expired")
-        history, replay = await self._runs.rows.steps(run), None
-        if run.status == RunState.FAILED and (not run.failed_at or any(row.status == "failed" for row in history)):
-            with suppress(OrbitError):  # the run will pause, and say why
-                replay = new_replay(self._runs, run, history, Findings())
-        if replay is not None:
-            with closing(replay):
-                await catch_up(replay)
-                locate_failure(run, history, replay)
-        changes = await rows_for_retry(self._runs.turns.records, run, history, force=force)
-        if run.status == RunState.FAILED:
-            await self._check_retry(run, history, changes)
-        for old, new in changes:
-            if new is None:
-                self._runs.rows.drop_step(run, old)
-            else:
-                self._runs.rows.save_step(run, new, None)
-        while run.status == RunState.CANCELLED and (cancel := await self._runs.rows.first_signal(run, CANCEL)):
-            self._runs.rows.take_signal(cancel[0])
-        if (terminated := self._runs.executions.pop(run.id, None)) is not None:
-            terminated.stop()
-        run.status, run.problem, run.raised, run.retried = RunState.RUNNING, "", "", self._runs.now()
-        run.ended = run.due = run.losses = run.failed_at = 0
-        is_queued = await Queueing(self._runs).enter(run)
-        self._runs.rows.add(run)
-        self._runs.record(FAILED_RUN + run.id)
-        if not is_queued:
-            self._runs.wake(run.id)
-
-    async def _terminate(self, run: RunRow) -> None:
-        how = "terminated" + await stop_children(self._runs, run, "terminate")
-        if run.status == RunState.FAILED:
-            self._runs.record(FAILED_RUN + run.id)
-            self._runs.rows.add(run)
-            how += f" after it had failed: {run.problem}"
-        elif run.status in ENDED:
-            return
-        if (execution := self._runs.executions.get(run.id)) is not None:
-            self._runs.terminated.append(run.id)
-            execution.poke(CANCEL)  # so it begins nothing before its next turn
-        self._runs.note_cancellation(run, how)
-        self._runs.halt(run)
-        self._runs.announce(run, is_durable=False)
-
-    async def start_child(self, method: str, id: str, text: str, parent: Parent, *more: Any, retry: str) -> None:
-        """Start or retry a child, and see that its parent hears of its end. more: see `ChildRun.call`."""
-        key, place, *_ = *more, "", ""
-        await self._runs.stops.load(id)
-        try:
-            run = await self._runs.start(method, id, text, parent, key=key, place=place)
-            if retry and run.status in ("failed", "cancelled"):
-                run.arguments = run.arguments or text
-                await self._retry(run, force=retry == "force")
-            elif retry and run.status != RunState.COMPLETED and await self._runs.rows.is_cancelled(run):
-                raise InvocationFailed.because("it is still cleaning up after its cancellation")
+            run = await self._started_child(start)
         except InvocationFailed as error:
-            if error.code is not Status.FAILED_PRECONDITION:  # a deploy may mend it
+            if error.code is not Status.FAILED_PRECONDITION:  # a deploy may mend it, so the call is made again
                 raise
-            run = RunRow(id, method, "", "", RunState.FAILED, problem=error.message)
+            run = RunRow(start.run_id, start.method, "", "", RunState.FAILED, problem=error.message)
         if run.status in ENDED:
-            tell_parents(self._runs, run, [parent])
-        elif parent not in (run.parent, *run.followers):
-            for row in (run, getattr(self._runs.executions.get(run.id), "run", run)):
-                if run.id == id:
-                    row.parent = parent
-                elif parent not in row.followers:
-                    row.followers = [*row.followers, parent][:_MOST_FOLLOWERS]
-            self._runs.rows.save(run)
+            tell_parents(self._host, run, [start.parent])
+        elif start.parent not in run.parents:
+            _add_parent(run, start.run_id, start.parent)
+            execution = self._executions.by_run.get(run.id)
+            if execution is not None and execution.run is not None:  # it saves its own copy of the row
+                _add_parent(execution.run, start.run_id, start.parent)
+            self._host.rows.save(run)
 
-    async def stop_child(self, id: str, operation: str, method: str, parent: Parent, *, came: int) -> None:
-        """Cancel or terminate a child."""
-        if (run := await self._runs.rows.run(id)) is None:  # its start may still be on its way
-            now = self._runs.now()
-            run = RunRow(id, method, id[-16:], "", created=now, began=now, parent=parent)
-            run.launcher = await self._runs.workflows.launchers.of_new_run(parent)
-            self._runs.rows.add(run)
-            self._runs.note_cancellation(run, "cancelled before it began")
-            self._runs.halt(run)
-        await self.steer(operation, run, came=came, is_repeat=True)
+    async def _started_child(self, start: StartChild) -> RunRow:
+        run = await self._starter.start(
+            start.method, start.run_id, start.arguments, parent=start.parent, key=start.key, placement=start.placement
+        )
+        if start.retry is None or run.status is RunState.COMPLETED:
+            return run
+        if run.status in ENDED:
+            run.arguments = run.arguments or start.arguments
+            await self._retrying.retry(run, start.retry)
+        elif await self._host.rows.is_cancelled(run):
+            raise InvocationFailed.because("it is still cleaning up after its cancellation")
+        return run
 
-    async def hear_of_child(self, id: str, name: str, view: Any) -> None:
+    async def hear_from_child(self, message: FromChild) -> None:
         """Give a parent what `tell_parents` has sent."""
-        if name != LOOK:
-            self._runs.send(end_signal(name, id, view))
-        elif (run := await self._runs.rows.run(id)) is not None and run.status in ("running", "waiting"):
-            self._runs.wake(id, signal=LOOK)
+        if message.signal != CHECK_CHILDREN:
+            self._services.inbox.send(end_signal(message.signal, message.run_id, cast(RunView, message.view)))
+            return
+        run = await self._host.rows.run(message.run_id)
+        if run is not None and run.status in UNDER_WAY:
+            self._executions.wake(run.id, signal=CHECK_CHILDREN)
+
+
+def _add_parent(run: RunRow, child_id: str, parent: Parent) -> None:
+    """Let a parent hear of a run's end. The run has another id if an idempotency key has led to it."""
+    if run.id == child_id:
+        run.parent = parent
+    elif parent not in run.followers:
+        run.followers = [*run.followers, parent][:_MAX_FOLLOWERS]

@@ -4,41 +4,59 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from heapq import heappop, heappush
+from typing import Final
 
 from orbit_lite._actors.runs.rows import CHILD
+from orbit_lite._actors.runs.states import StepKind
 from orbit_lite._actors.workflows.replay.requests import Request
+
+#: What `Agenda.next_time` returns if nothing will be due, and if a step is due at once.
+NEVER: Final = 0
+AT_ONCE: Final = 1
+
+_STEP: Final = StepKind.STEP  # for speed
+
+#: When a request is due, its number among all that were added, and the request.
+_Entry = tuple[int, int, Request]
 
 
 class Agenda:
-    """steps, timers: heaps by time, the former of those that need an attempt. waits, children: by their signal."""
+    """The requests of one replay. Its dicts are OrderedDicts, because a plain dict is slow to find its first key."""
 
     def __init__(self) -> None:
-        self.steps: list[tuple[int, int, Request]] = []
-        self.timers: list[tuple[int, int, Request]] = []
-        self.waits: dict[str, dict[Request, None]] = OrderedDict()  # a plain dict is slow to find its first key
+        #: A heap of the steps that need an attempt.
+        self.steps: list[_Entry] = []
+        #: A heap of the sleeps, and of the waits with a time limit.
+        self.timers: list[_Entry] = []
+        #: These three go by the name of the signal that ends the request.
+        self.waits: dict[str, dict[Request, None]] = OrderedDict()
         self.children: dict[str, Request] = OrderedDict()
-        self.slots: dict[str, Request] = {}  # by their signal, too
+        self.slots: dict[str, Request] = {}
         self._added = 0
 
     def add(self, request: Request) -> None:
         """Add a request, or a step for its next attempt."""
         self._added += 1
-        if request.kind == "step" or request.due:
-            heappush(self.steps if request.kind == "step" else self.timers, (request.due, self._added, request))
-        if request.kind == "wait":
+        if request.kind is _STEP:
+            heappush(self.steps, (request.due, self._added, request))
+            return
+        if request.due:
+            heappush(self.timers, (request.due, self._added, request))
+        if request.kind is StepKind.WAIT:
             self.waits.setdefault(request.signal, OrderedDict())[request] = None
-        elif request.kind == "child":
+        elif request.kind is StepKind.CHILD:
             self.children[request.signal] = request
-        elif request.kind == "slot":
+        elif request.kind is StepKind.SLOT:
             self.slots[request.signal] = request
 
     def remove(self, request: Request) -> None:
         """Note that a request takes no signal any more."""
         self.children.pop(request.signal, None)
         self.slots.pop(request.signal, None)
-        if request in (others := self.waits.get(request.signal, {})):
-            del others[request]
-            if not others:
+        waits = self.waits.get(request.signal, {})
+        if request in waits:
+            del waits[request]
+            if not waits:
                 del self.waits[request.signal]
 
     def taker_of(self, signal: str) -> Request | None:
@@ -48,15 +66,27 @@ class Agenda:
         return next(iter(self.waits.get(signal, ())), None)
 
     def next_time(self) -> int:
-        """Drop ended requests from the front of both heaps, and return the earliest time in them; 0: none."""
-        due = 0
+        """Drop ended requests from the front of both heaps, and return the earliest time in them."""
+        earliest = NEVER
         for heap in (self.steps, self.timers):
             while heap and heap[0][2].on_end is None:
                 heappop(heap)
-            if heap and not 0 < due < heap[0][0]:
-                due = heap[0][0] or 1
-        return due
+            if heap and not NEVER < earliest < heap[0][0]:
+                earliest = heap[0][0] or AT_ONCE
+        return earliest
 
     def expired(self, now: int) -> Request | None:
         """Return the sleep or wait whose time was up first."""
-        return self.timers[0][2] if self.timers and self.timers[0][0] <= now else None
+        if self.timers and self.timers[0][0] <= now:
+            return self.timers[0][2]
+        return None
+
+    def pop_step(self, now: int) -> Request | None:
+        """Take the first step that is due."""
+        if self.steps and self.steps[0][0] <= now:
+            return heappop(self.steps)[2]
+        return None
+
+    def take_out(self, step: Request) -> None:
+        """Take a step, wherever it stands."""
+        self.steps[:] = sorted(entry for entry in self.steps if entry[2] is not step)

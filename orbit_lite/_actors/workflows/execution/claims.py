@@ -1,4 +1,4 @@
-"""Gets and frees the slots for the calls of `calls`.
+"""Gets and frees a slot for each `await self.other_workflow()` whose workflow has a queue; see `replay.queued_calls`.
 
 A claim is a `RunRow` without code, which stands for one call in its queue. So the queue, its audit and its repairs
 treat it as any run. It is "queued" until it has a slot, then "waiting", and is deleted when the call ends or its run
@@ -11,25 +11,26 @@ and its steps wait for that.
 from __future__ import annotations
 
 from itertools import islice
-from typing import TYPE_CHECKING
 
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.queues.batcher import MAX_BATCH
 from orbit_lite._actors.runs.links import CLAIM, ChildRun, Parent
 from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._actors.workflows.execution.queueing import Queueing
+from orbit_lite._actors.runs.states import RunState, StepKind
+from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.execution.agenda import Agenda
+from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.replay.queued_calls import call_around
+from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite.model._actor_text import actor_to_text
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.execution.agenda import Agenda
-    from orbit_lite._actors.workflows.execution.ledger import Ledger
-    from orbit_lite._actors.workflows.replay.requests import Request
 
 
 class Claims:
     """Keeps the claims of a run equal to the open calls of one replay."""
 
-    def __init__(self, ledger: Ledger, agenda: Agenda) -> None:
+    def __init__(self, queueing: Queueing, ledger: Ledger, agenda: Agenda) -> None:
+        self._queueing = queueing
+        self._host = ledger.host
         self._ledger = ledger
         self._agenda = agenda
         self._changed = ledger.replay.calls.changed
@@ -52,59 +53,56 @@ class Claims:
         call = call_around(request)
         if call is None or self._ledger.replay.is_cancelled:  # cleanup must not wait for a slot
             return False
-        if call.queued_call.claim is not None and call.queued_call.claim.status == "waiting":
+        if call.queued_call.claim is not None and call.queued_call.claim.status is RunState.WAITING:
             return False
         self._held_back.setdefault(call, []).append(request)
         return True
 
     def first_queued(self, count: int) -> list[ChildRun]:
         """Return the oldest claims without a slot. For `status` and for lending, they count as children."""
+        actor = actor_to_text(self._host.reference)
         claims = (call.queued_call.claim for call in islice(self._queued.values(), count))
-        return [ChildRun(claim.parent[0], claim.method, claim.id, "", "") for claim in claims if claim and claim.parent]
+        return [ChildRun(actor, claim.method, claim.id, signal="", key="") for claim in claims if claim is not None]
 
     async def update(self) -> None:
         """Save a batch of the changes. The outcomes of all steps must be written. Raises OrbitError."""
-        runs = self._ledger.activation
-        await runs.saved()  # the lender of a new claim is read from the store
-        await runs.turn(self._update)
+        await self._host.saved()  # the lender of a new claim is read from the store
+        await self._host.turn(self._update)
 
-    async def _update(self, _: object) -> None:
-        queueing = Queueing(self._ledger.activation)
+    async def _update(self, _: ActorCall) -> None:
         if self._may_have_leftovers:
             open_calls = [call for call in self._changed if call.queued_call.is_open]
             self._changed.clear()
             self._changed.update(dict.fromkeys(open_calls))
             kept = {self._ledger.claim_id(call) for call in open_calls}
-            self._may_have_leftovers = await queueing.drop_claims(self._ledger.run, kept)
+            self._may_have_leftovers = await self._queueing.drop_claims(self._ledger.run, kept)
             return
         for call in list(islice(self._changed, MAX_BATCH)):
             del self._changed[call]
             if not call.queued_call.is_open:
                 if call.row is not None or call.has_outcome:  # otherwise it was cancelled before it had an id
-                    await queueing.drop_claim(self._ledger.claim_id(call))
+                    await self._queueing.drop_claim(self._ledger.claim_id(call))
                 self._let_go(call)
             elif not self.hold_back(call):
                 await self._claim(call)
 
     async def _claim(self, call: Request) -> None:
-        runs = self._ledger.activation
-        queueing = Queueing(runs)
-        claim = await runs.rows.run(self._ledger.claim_id(call))
-        if claim is None or claim.status not in ("queued", "waiting"):  # release 0.3.0 pauses a claim
+        claim = await self._host.rows.run(self._ledger.claim_id(call))
+        if claim is None or claim.status not in (RunState.QUEUED, RunState.WAITING):  # release 0.3.0 pauses a claim
             claim = self._new_claim(call)
-            if await queueing.enter(claim):
-                runs.rows.save(claim)
+            if await self._queueing.enter(claim):
+                self._host.rows.save(claim)
             else:  # a deploy has removed the queue
-                queueing.grant_claim(claim)
-        elif claim.status == "waiting" and call.queued_call.claim is None:  # an earlier execution has made it
-            is_lost = claim.ticket and await queueing.requeue_if_lost(claim)
+                self._queueing.grant_claim(claim)
+        elif claim.status is RunState.WAITING and call.queued_call.claim is None:  # an earlier execution has made it
+            is_lost = await self._queueing.requeue_if_lost(claim)
             if not is_lost and not call.has_outcome:
-                queueing.grant_claim(claim)
+                self._queueing.grant_claim(claim)
         call.queued_call.claim = claim
         if not self._ledger.run.has_claims:
             self._ledger.run.has_claims = True
-            runs.rows.save(self._ledger.run)
-        if claim.status == "queued":
+            self._host.rows.save(self._ledger.run)
+        if claim.status is RunState.QUEUED:
             self._queued[self._ledger.signal_of(call)] = call
         else:
             self._let_go(call)
@@ -112,8 +110,8 @@ class Claims:
     def _new_claim(self, call: Request) -> RunRow:
         ledger = self._ledger
         claim_id = ledger.claim_id(call)
-        claim = RunRow(claim_id, call.name + CLAIM, claim_id[-16:], "", created=ledger.activation.now())
-        claim.parent = Parent(actor_to_text(ledger.activation.cell.reference), ledger.run.id, ledger.signal_of(call))
+        claim = RunRow(claim_id, call.name + CLAIM, claim_id[-16:], "", created=self._host.now())
+        claim.parent = Parent(actor_to_text(self._host.reference), ledger.run.id, ledger.signal_of(call))
         outer = call_around(call)
         if outer is not None:
             claim.within = ledger.claim_id(outer)
@@ -124,7 +122,7 @@ class Claims:
         if call.queued_call.claim is not None:
             self._queued.pop(self._ledger.signal_of(call), None)
         for request in self._held_back.pop(call, ()):
-            if request.kind == "slot":
+            if request.kind is StepKind.SLOT:
                 self._changed[request] = None
             else:
                 self._agenda.add(request)

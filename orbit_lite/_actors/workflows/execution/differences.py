@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from orbit_lite._actors.runs.rows import CANCEL, RunRow, StepRow
-from orbit_lite._actors.runs.spaces import RunRows
+from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite.errors import quote
@@ -15,15 +17,16 @@ from orbit_lite.errors import quote
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Names of one run's steps that get a warning. A loop may give each of its steps another name.
-_MAX_WARNINGS = 10
+_MAX_WARNINGS: Final = 10
 #: Rows that surely fit into one turn.
-_ROWS_PER_TURN = 8
+_ROWS_PER_TURN: Final = 8
 
 
-async def accept_if_cancelled(rows: RunRows, run: RunRow, history: list[StepRow], program: str) -> None:
+async def accept_if_cancelled(host: RunHost, run: RunRow, rows: Sequence[StepRow]) -> None:
     """Let a cancellation accept other data, as `resume` does: a pause would only cost the run its cleanup."""
-    is_deployed = any(row.program not in ("", program) for row in history)
-    if is_deployed and await rows.first_signal(run, CANCEL):
+    program = host.program
+    is_deployed = any(row.program not in ("", program) for row in rows)
+    if is_deployed and await host.rows.first_signal(run, CANCEL):
         run.accepted = program
 
 
@@ -40,7 +43,7 @@ async def keep_outcomes(ledger: Ledger) -> None:
             _warn(ledger, request)
     for start in range(0, len(accepted), _ROWS_PER_TURN):
         rows = accepted[start : start + _ROWS_PER_TURN]
-        await ledger.activation.save(partial(ledger.activation.rows.save_steps, ledger.run, rows))
+        await ledger.host.save(partial(ledger.host.rows.save_steps, ledger.run, rows))
 
 
 def _warn(ledger: Ledger, request: Request) -> None:
@@ -53,6 +56,6 @@ def _warn(ledger: Ledger, request: Request) -> None:
         "have a new id or time in each replay, take that from `self.context.uuid()` or `self.context.now()`. If a "
         "batch size or the items of a loop have changed, the run may skip or repeat work",
         quote(run.id),
-        ledger.actor,
+        str(ledger.host),
         request,
     )

@@ -1,18 +1,24 @@
-"""Saves how a run's code has stopped: it does not fit, starts over, or has ended."""
+"""Saves how a run's code has stopped: it does not fit the rows, it starts over, or it has ended."""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
+from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.failures import method_failed
-from orbit_lite._actors.runs.rows import CANCEL
-from orbit_lite._actors.runs.states import ENDED, RunState
-from orbit_lite._actors.workflows.execution.children import stop_children
+from orbit_lite._actors.runs.rows import CANCEL, RunRow
+from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState, StepKind
+from orbit_lite._actors.workflows.activation.children import stop_children
+from orbit_lite._actors.workflows.activation.halting import Halting
+from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.execution.ledger import Ledger
+from orbit_lite._actors.workflows.messages import Action
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
 from orbit_lite._actors.workflows.replay.mismatches import Mismatch, MismatchKind
+from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._actors.workflows.replay.requests import named
 from orbit_lite._actors.workflows.replay.sizes import result_text
 from orbit_lite._values.arguments import parse_arguments
@@ -20,104 +26,145 @@ from orbit_lite.errors import InvocationFailed, OrbitError, quote
 
 _log = logging.getLogger("orbit_lite.actors")
 
-
-def report_errors(ledger: Ledger, *, has_ended: bool) -> None:
-    """Log the exceptions of the workflow's tasks. Until the run ends, the code may still await them."""
-    level, when = (logging.ERROR, "never") if has_ended else (logging.WARNING, "not yet")
-    for error in ledger.replay.loop.unseen_errors(only_new=not has_ended):
-        ledger.replay.results.reveal_causes()
-        facts = quote(ledger.run.id), ledger.actor, type(error).__name__, when
-        _log.log(level, "a task of run %s of %s has raised %s, and was %s awaited", *facts, exc_info=error)
+#: Characters in the problem of a paused run, and in that of a failed run.
+_MAX_PAUSE_PROBLEM: Final = 1_000
+_MAX_FAILURE_PROBLEM: Final = 2_000
 
 
-def note_misfit(ledger: Ledger, mismatch: Mismatch) -> str:
-    """Put into the run's row what `resume` will do about code that does not fit. Return why the run pauses."""
-    run = ledger.run
-    replay = ledger.replay
-    run.was_warned |= mismatch.kind is MismatchKind.OTHER_PYTHON
-    run.disputed = replay.history.program if mismatch.kind is MismatchKind.OTHER_DATA else ""
-    run.blocked_by = [row.number for row in replay.additions.failed]
-    if mismatch.kind is MismatchKind.OTHER_DATA:
-        return mismatch.text
-    if replay.additions.failed:
-        row = replay.additions.failed[0]
-        step = named(row.kind, row.name, row.count)
-        return f"the added {step} has failed, and `resume` tries it again: {row.problem}"
-    return f"the code no longer fits: {mismatch.text}. Deploy code that fits, and resume the run"
+class Ending:
+    """Ends one execution's work on a run.
 
+    Args:
+        leave: takes the execution off its actor's list. It is called in the turn that halts the run.
+    """
 
-async def pause(ledger: Ledger, problem: str, leave: Callable[[], None], *, was_paused: bool) -> None:
-    """Pause the run, or end it if it was cancelled while paused. leave: called in the same turn."""
-    run, activation = ledger.run, ledger.activation
+    def __init__(self, host: RunHost, halting: Halting, run: RunRow, leave: Callable[[], None]) -> None:
+        self._host = host
+        self._halting = halting
+        self._run = run
+        self._leave = leave
+        self._was_paused = run.status is RunState.PAUSED
 
-    async def save(_: object) -> None:
-        run.status, run.problem = RunState.PAUSED, quote(problem, 1000)
-        is_asked = await activation.rows.first_signal(run, CANCEL) is not None
-        if is_asked and (was_paused or all(row.kind != "cancel" for row in await activation.rows.steps(run))):
-            remark = await stop_children(activation, run, "cancel")
-            if was_paused:
-                how = "cancelled while it was paused, so its `finally` blocks have not run"
-                activation.note_cancellation(run, how + remark)
-        activation.halt(run)
-        leave()
+    def log_task_errors(self, replay: Replay, *, has_ended: bool) -> None:
+        """Log the exceptions of the workflow's tasks. Until the run ends, the code may still await those tasks."""
+        for error in replay.loop.unseen_errors(only_new=not has_ended):
+            replay.results.reveal_causes()
+            _log.log(
+                logging.ERROR if has_ended else logging.WARNING,
+                "a task of run %s of %s has raised %s, and was %s awaited",
+                quote(self._run.id),
+                str(self._host),
+                type(error).__name__,
+                "never" if has_ended else "not yet",
+                exc_info=error,
+            )
 
-    await activation.turn(save, is_durable=True)
-    if run.status == "paused":
-        _log.error("run %s of %s is paused: %s", quote(run.id), ledger.actor, run.problem)
-    activation.announce(run)
+    # ------------------------------------------------------------ a pause
 
+    async def pause_for_mismatch(self, replay: Replay, mismatch: Mismatch) -> None:
+        """Pause a run whose code does not fit, and put into its row what `resume` will do about that."""
+        run = self._run
+        is_disputed = mismatch.kind is MismatchKind.OTHER_DATA
+        run.was_warned |= mismatch.kind is MismatchKind.OTHER_PYTHON
+        run.disputed = replay.history.program if is_disputed else ""
+        run.blocked_by = [row.number for row in replay.additions.failed]
+        if is_disputed:
+            await self.pause(mismatch.text)
+        elif replay.additions.failed:
+            row = replay.additions.failed[0]
+            step = named(row.kind, row.name, row.count)
+            await self.pause(f"the added {step} has failed, and `resume` tries it again: {row.problem}")
+        else:
+            await self.pause(f"the code no longer fits: {mismatch.text}. Deploy code that fits, and resume the run")
 
-async def start_over(ledger: Ledger, arguments: str) -> None:
-    """Give the run new arguments, and delete its steps."""
-    run, rows = ledger.run, ledger.activation.rows
+    async def pause(self, problem: str) -> None:
+        """Pause the run, or end it if it was cancelled while it was paused."""
+        run = self._run
+        await self._host.turn(partial(self._write_pause, problem), is_durable=True)
+        if run.status is RunState.PAUSED:
+            _log.error("run %s of %s is paused: %s", quote(run.id), str(self._host), run.problem)
+        self._halting.announce(run, is_durable=True)
 
-    async def save(_: object) -> bool:
-        ledger.save_requests()
-        if ledger.replay.is_cancelled and ledger.replay.main.deferred:  # the code has not seen it
-            await rows.cancel(run, ledger.activation.now())
-        ledger.next += 1  # the keys of steps must differ, also after a round without any
-        run.arguments, run.first, run.began = arguments, ledger.next, ledger.activation.now()
-        run.stamps = ledger.replay.method.stamps(parse_arguments(arguments))
-        run.defaults, run.has_order = defaults_of(ledger.replay.method, len(parse_arguments(arguments))), True
-        rows.save(run)
-        return await rows.purge(run)
+    async def _write_pause(self, problem: str, _: ActorCall) -> None:
+        host = self._host
+        run = self._run
+        is_cancelled = await host.rows.first_signal(run, CANCEL) is not None
+        remark = ""
+        if is_cancelled and (self._was_paused or not await self._has_code_got_cancel()):
+            remark = await stop_children(host, run, Action.CANCEL)
+        if is_cancelled and self._was_paused:
+            how = "cancelled while it was paused, so its `finally` blocks have not run"
+            self._halting.mark_cancelled(run, how + remark)
+        else:
+            run.advance(RunEvent.PAUSE)
+            run.problem = quote(problem, _MAX_PAUSE_PROBLEM)
+        self._halting.write(run)
+        self._leave()
 
-    await ledger.activation.saved()  # else the log would have a method's changes, and never its row
-    is_purged = await ledger.activation.turn(save, is_durable=True)
-    while not is_purged:
-        is_purged = await ledger.activation.turn(lambda _: rows.purge(run), is_durable=True)
+    async def _has_code_got_cancel(self) -> bool:
+        return any(row.kind is StepKind.CANCEL for row in await self._host.rows.steps(self._run))
 
+    # ------------------------------------------------------------ a new round
 
-def _note_outcome(ledger: Ledger) -> None:
-    """Put into the run's row how its code has ended."""
-    run, cell, replay = ledger.run, ledger.activation.cell, ledger.replay
-    if replay.misuse is None and replay.main.cancelled():
-        ledger.activation.note_cancellation(run, "cancelled")
-        return
-    error = replay.misuse or replay.main.exception()
-    if error is None:
-        try:
-            run.status, run.result, run.problem = RunState.COMPLETED, result_text(replay), ""
-            run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
+    async def start_over(self, ledger: Ledger, arguments: str) -> None:
+        """Give the run new arguments, and delete its steps."""
+        host = self._host
+        run = self._run
+        replay = ledger.replay
+
+        async def write(_: ActorCall) -> bool:
+            ledger.write_rows()
+            if replay.is_cancelled and replay.main.deferred:  # the code has not seen its cancellation
+                await host.rows.cancel(run, host.now())
+            values = parse_arguments(arguments)
+            run.arguments = arguments
+            run.first = ledger.next_number + 1  # the keys of steps must differ, also after a round without any
+            run.began = host.now()
+            run.stamps = replay.method.stamps(values)
+            run.defaults = defaults_of(replay.method, len(values))
+            run.has_order = True
+            host.rows.save(run)
+            return await host.rows.purge(run)
+
+        await host.saved()  # else the log would have a method's changes, and never its row
+        is_purged = await host.turn(write, is_durable=True)
+        while not is_purged:
+            is_purged = await host.turn(lambda _: host.rows.purge(run), is_durable=True)
+
+    # ------------------------------------------------------------ the end
+
+    async def finish(self, ledger: Ledger) -> None:
+        """Save how the code has ended, unless the commit of its last step has, and tell those who wait."""
+        if self._run.status not in ENDED:
+            await self._host.save(partial(self.write_end, ledger), is_durable=True)
+        self._halting.announce(self._run, is_durable=True)
+
+    def write_end(self, ledger: Ledger) -> None:
+        """Write how the code has ended, with its last rows, in a turn."""
+        self._mark_outcome(ledger.replay)
+        ledger.write_rows()
+        self._halting.write(self._run)
+        self._leave()
+
+    def _mark_outcome(self, replay: Replay) -> None:
+        run = self._run
+        if replay.misuse is None and replay.main.cancelled():
+            self._halting.mark_cancelled(run, "cancelled")
             return
-        except OrbitError as unsaved:
-            error = InvocationFailed(getattr(unsaved, "reason", unsaved.message))
-    replay.mark_failure(run, error)
-    replay.results.reveal_causes()
-    failed = method_failed(cell.actor_type, cell.reference, run.method, error)
-    run.status, run.problem, run.raised = RunState.FAILED, quote(failed.message, 2000), failed.raised
-
-
-def write_end(ledger: Ledger, leave: Callable[[], None]) -> None:
-    """Write how the code has ended, in a turn."""
-    _note_outcome(ledger)
-    ledger.save_requests()
-    ledger.activation.halt(ledger.run)
-    leave()
-
-
-async def finish(ledger: Ledger, leave: Callable[[], None]) -> None:
-    """Save how the code has ended, unless its last step has, and tell those who wait. leave: called in that turn."""
-    if ledger.run.status not in ENDED:
-        await ledger.activation.save(partial(write_end, ledger, leave), is_durable=True)
-    ledger.activation.announce(ledger.run)
+        error = replay.misuse or replay.main.exception()
+        if error is None:
+            try:
+                run.result = result_text(replay)
+            except OrbitError as unsaved:
+                error = InvocationFailed(getattr(unsaved, "reason", unsaved.message))
+            else:
+                run.advance(RunEvent.COMPLETE)
+                run.problem = ""
+                run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
+                return
+        replay.mark_failure(run, error)
+        replay.results.reveal_causes()
+        failed = method_failed(self._host.cell.actor_type, self._host.reference, run.method, error)
+        run.advance(RunEvent.FAIL)
+        run.problem = quote(failed.message, _MAX_FAILURE_PROBLEM)
+        run.raised = failed.raised

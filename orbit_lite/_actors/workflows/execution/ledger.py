@@ -1,33 +1,43 @@
-"""Gives the requests of a run their rows, and its code their outcomes.
+"""Gives a run's requests their rows, and gives its code their outcomes in the order of those rows.
 
-The workflow must see outcomes in the order of their numbers. So an outcome takes a slot when it gets its number, and
-waits there for the earlier ones, whose transactions may not be decided yet. The code mostly sees a step's result
-before that is durable, so that one commit has the result and what the code asks for next.
+Each replay gives outcomes in the order of their rows' numbers, so that a race has the same winner every time. The first
+execution must keep that order, too. But an outcome gets its number before its commit, and that commit may be refused.
+So such an outcome takes a place in `Ledger.line`, and the later outcomes wait behind it until it is decided.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Final
 
 from orbit_lite._actors.runs.links import CLAIM, ChildRun
 from orbit_lite._actors.runs.rows import CHILD, RunRow, Signal, StepRow
-from orbit_lite._actors.runs.states import StepKind, StepState
-from orbit_lite._actors.workflows.execution.children import send_child, view_in
+from orbit_lite._actors.runs.states import RunState, StepEvent, StepKind, next_step_state
+from orbit_lite._actors.workflows.activation.children import start_child, stop_child, view_in
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.activation.receipts import Receipts, receipt_name
 from orbit_lite._actors.workflows.handle import failure_of
+from orbit_lite._actors.workflows.messages import Action
 from orbit_lite._actors.workflows.replay.failures import texts_of
 from orbit_lite._actors.workflows.replay.queued_calls import call_around
 from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._actors.workflows.replay.requests import Request
-from orbit_lite.errors import quote
 from orbit_lite.model._actor_text import actor_to_text
 
-if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.service import Runs
+#: Bytes of rows that surely fit into one turn.
+_MAX_BYTES_PER_TURN: Final = 4_000_000
+#: Bytes of a row without its result or a child's arguments.
+_BYTES_PER_ROW: Final = 2_000
 
-#: Bytes of new requests that surely fit into one turn, and those of one without its result or a child's arguments.
-_AT_ONCE, _PER_REQUEST = 4_000_000, 2_000
+# For speed: each step uses these.
+_START: Final = StepEvent.START
+_COMPLETE: Final = StepEvent.COMPLETE
+_STEP: Final = StepKind.STEP
+_PATCH: Final = StepKind.PATCH
+
+#: A new row, and the row that it replaces.
+_RowChange = tuple[StepRow, StepRow | None]
 
 
 def key_for(name: str) -> str:
@@ -36,40 +46,48 @@ def key_for(name: str) -> str:
 
 
 class Ledger:
-    """That of one execution, which sets `run` and `replay`."""
+    """The rows of one replay's requests. next_number: that of the run's next row."""
 
-    run: RunRow
-    replay: Replay
+    def __init__(self, host: RunHost, receipts: Receipts, run: RunRow, replay: Replay, next_number: int) -> None:
+        self.host = host
+        self.run = run
+        self.replay = replay
+        self.next_number = next_number
+        self._receipts = receipts
+        #: The outcomes that have their numbers, and that the code has not got. The row is None until its commit is
+        #: decided. The request is None for the run's cancellation.
+        self.line: dict[Request | None, StepRow | None] = OrderedDict()
+        #: The results of outside steps, as JSON text, until they get their numbers.
+        self.results: list[tuple[Request, str]] = []
+        #: The requests that need a row: with their `outcome` if they have one, and else as started or cancelled.
+        self.unsaved: list[Request] = []
+        #: A wait or sleep that needs no row for as long as it is the only request.
+        self.lone: Request | None = None
+        #: The unsaved outcomes that have a receipt, each with the id of the transaction that has committed it.
+        self._receipted: dict[Request, str] = {}
+        #: The first row of the newest request. To overwrite that row costs less than to replace it.
+        self._newest: StepRow | None = None
+        #: The times at which the last outcome had come, and the run could not go on from it yet.
+        self._delayed = range(0)
 
-    def __init__(self, activation: Runs) -> None:
-        self.activation = activation
-        self.next = 0  # the number of the next row
-        self.slots: dict[Request | None, StepRow | None] = OrderedDict()
-        self.results: list[tuple[Request, str]] = []  # of outside steps, until they get their numbers
-        self.unsaved: list[Request] = []  # those to save as started or cancelled, or with their `outcome`
-        self.lone: Request | None = None  # it needs no row as long as it is the only one
-        self._newest: StepRow | None = None  # a request's first row: to overwrite it costs less than to replace it
-        self._in_slot = range(0)  # the times at which the last outcome was written, and the code did not have it yet
-
-    @property
-    def actor(self) -> str:
-        """The run's actor, for the log."""
-        return quote(str(self.activation.cell.reference))
-
-    def key_of(self, request: Request) -> str:
-        """Return the `step_key` of a request."""
-        return key_for(self.name_of(request))
+    # ------------------------------------------------------------ names
 
     def name_of(self, request: Request) -> str:
         """Return what tells a request from all others, in all runs."""
         return f"{self.run.uid} {self.run.first} {request.kind} {request.count} {request.name}"
 
+    def key_of(self, request: Request) -> str:
+        """Return the `step_key` of a request."""
+        return key_for(self.name_of(request))
+
     def signal_of(self, request: Request) -> str:
-        """Return the name of the signal that ends a wait or a child."""
-        if request.kind == "wait":
+        """Return the name of the signal that ends a wait, a child or the wait for a slot."""
+        if request.kind is StepKind.WAIT:
             return request.name
-        # After a retry, the child's earlier end may still come.
-        return CHILD + self.key_of(request) + (f" {request.row.spent}" if request.row and request.row.spent else "")
+        name = CHILD + self.key_of(request)
+        if request.row is not None and request.row.spent:  # after a retry, the child's earlier end may still come
+            return f"{name} {request.row.spent}"
+        return name
 
     def claim_id(self, request: Request) -> str:
         """Return the id of the claim for a slot's request."""
@@ -77,156 +95,233 @@ class Ledger:
 
     def child_of(self, request: Request) -> ChildRun:
         """Return the run that a request starts."""
-        target, id = request.child.target, f"{request.name[:64]}-{self.key_of(request)}"
-        key = target.keyed_id(None, request.child.arguments)
+        target = request.child.target
+        placement: Any = target.place
         call = call_around(request)
-        place: Any = target.place if call is None else {**(target.place or {}), "within": self.claim_id(call)}
+        if call is not None:
+            placement = {**(placement or {}), "within": self.claim_id(call)}
         return ChildRun(
-            actor_to_text(target.reference),
-            target.method.name,
-            id,
-            request.signal or self.signal_of(request),
-            key,
-            place,
+            actor=actor_to_text(target.reference),
+            method=target.method.name,
+            id=f"{request.name[:64]}-{self.key_of(request)}",
+            signal=request.signal or self.signal_of(request),
+            key=target.keyed_id(None, request.child.arguments),
+            placement=placement,
         )
 
-    def row_for(self, request: Request, status: str = "completed") -> StepRow:
-        """Return the next row, for a request."""
-        self.next += 1
-        row = StepRow(
-            StepKind(request.kind), request.name, request.count, self.next - 1, StepState(status), request.digest
-        )
-        row.began, row.at = request.began, request.began if status == "started" else self.activation.now()
-        if request.row is not None:
-            row.spent = request.row.spent
+    # ------------------------------------------------------------ making rows
+
+    def row_for(self, request: Request, event: StepEvent) -> StepRow:
+        """Return the run's next row, for a request after an event."""
+        earlier = request.row
+        status = next_step_state(None if earlier is None else earlier.status, event)
+        row = StepRow(request.kind, request.name, request.count, self.next_number, status, request.digest)
+        self.next_number += 1
+        row.began = request.began
+        row.at = request.began if event is _START else self.host.now()
+        if earlier is not None:
+            row.spent = earlier.spent
         request.identify(row)
-        row.is_added = self.replay.is_behind and (row.is_outcome or request.row is None or request.row.is_added)
+        if self.replay.is_behind:
+            row.is_added = row.is_outcome or earlier is None or earlier.is_added
         return row
 
     def date(self, request: Request | None, row: StepRow, came: int) -> None:
         """Put into a row when its outcome came. That counts as before all outcomes that the code had yet to get."""
-        if came in self._in_slot:
-            came = self._in_slot.start - 1
-        if len(self.slots) > (request in self.slots):
+        if came in self._delayed:
+            came = self._delayed.start - 1
+        if any(other is not request for other in self.line):
             came = min(came, self.replay.progress.now)
-        if self.activation.workflows.has_receipts():  # release 0.2.0 would replay the run differently
+        engine = self.host.engine
+        if engine.has_receipts():  # release 0.2.0 would replay the run differently
             row.came = max(came, row.began)
-            row.by_structure = self.activation.workflows.is_upgraded()
+            row.by_structure = engine.is_upgraded()
+
+    # ------------------------------------------------------------ the line of outcomes
 
     def reserve(self, request: Request) -> None:
-        """Give a request the last slot, because its outcome gets the next number."""
-        self.slots.pop(request, None)
-        self.slots[request] = None
+        """Give a request the last place in the line, because its outcome gets the next number."""
+        self.line.pop(request, None)
+        self.line[request] = None
 
     def settle(self, request: Request, row: StepRow | None) -> None:
-        """Note the row that an attempt has left, if any."""
-        if row is not None and row.is_outcome and request in self.slots:
-            self.slots[request], request.row = row, None
-        else:
-            self.slots.pop(request, None)
-            if row is not None:
-                request.row, request.due = row, row.due
+        """Note the row that an attempt has saved, if any."""
+        if row is not None and row.is_outcome and request in self.line:
+            self.line[request] = row
+            request.row = None
+            return
+        self.line.pop(request, None)
+        if row is not None:
+            request.row = row
+            request.due = row.due
+
+    def settle_receipt(self, request: Request, row: StepRow, transaction: str) -> None:
+        """Note an outcome that a transaction has committed as a receipt. `write_rows` exchanges that for the row."""
+        self.line[request] = row
+        request.outcome = row
+        self.unsaved.append(request)
+        self._receipted[request] = transaction
 
     def confirm(self, request: Request) -> None:
-        """Free the slot of an outcome that the code has got ahead of its commit. It counts as delivered only now."""
-        del self.slots[request]
-        self._in_slot = range(self._in_slot.start, self.activation.now())
+        """Free the place of an outcome that the code has got before its commit. It counts as delivered only now."""
+        del self.line[request]
+        self._delayed = range(self._delayed.start, self.host.now())
 
     def deliver(self) -> None:
-        """Give the results their numbers, and the replay the outcomes whose time has come."""
+        """Give the results their numbers, and give the replay the outcomes whose time has come."""
         for step, result in self.results:
-            if (earlier := step.row) is not None and step in self.replay.pending:
-                outcome = step.outcome = earlier
-                if earlier is self._newest and earlier.number == self.next - 1 and not earlier.is_added:
-                    outcome.status, outcome.at = StepState.COMPLETED, self.activation.now()
-                else:
-                    outcome = step.outcome = self.row_for(step)
-                outcome.attempts, outcome.result = earlier.attempts + 1, result
-                outcome.stamp = "" if step.form is None else step.form.stamp()
-                self.unsaved.append(step)
-                if self.slots:
-                    self.date(step, outcome, outcome.at)
-                    self.slots[step] = outcome
-                else:
-                    self.replay.offer(step, outcome)
+            if step.row is not None and step in self.replay.pending:
+                self._complete(step, step.row, result)
         self.results.clear()
-        while self.slots:
-            request, row = next(iter(self.slots.items()))
+        while self.line:
+            request, row = next(iter(self.line.items()))
             if row is None:
                 return
-            del self.slots[request]
-            self._in_slot = range(row.at, self.activation.now())
+            del self.line[request]
+            self._delayed = range(row.at, self.host.now())
             self.replay.offer(request, row)
 
-    def save_outcome(self, request: Request | None, value: str, signal: Signal | None = None) -> None:
-        """Save the end of a wait, a sleep or a child, or else the run's cancellation, in a turn."""
-        if request is None:
-            self.next += 1
-            row = StepRow(StepKind.CANCEL, "cancel", 1, self.next - 1, at=self.activation.now())
+    def _complete(self, step: Request, earlier: StepRow, result: str) -> None:
+        """Make the outcome of an outside step."""
+        if earlier is self._newest and earlier.number == self.next_number - 1 and not earlier.is_added:
+            outcome = earlier
+            outcome.status = next_step_state(earlier.status, _COMPLETE)
+            outcome.at = self.host.now()
         else:
-            row = self.row_for(request)
-            row.result = value
-            if request.kind == "wait" and signal is not None:
-                row.stamp = signal.stamp_for(request.form)
-            if request.kind == "child":
-                view = view_in(value)
-                row.result, row.stamp = view["result"], view.get("stamp", "")
-                if view["status"] != "completed":
-                    row.status, row.child = StepState.FAILED, self.child_of(request)
-                    row.problem, row.error = texts_of(failure_of(view, request.child.target.errors))
-        self.date(request, row, cast(Request, request).due if signal is None else signal.came or signal.at)
-        self.activation.rows.save_step(self.run, row, None if request is None else request.row)
-        self.slots[request] = row
+            outcome = self.row_for(step, _COMPLETE)
+        outcome.attempts = earlier.attempts + 1
+        outcome.result = result
+        outcome.stamp = "" if step.form is None else step.form.stamp()
+        step.outcome = outcome
+        self.unsaved.append(step)
+        if self.line:
+            self.date(step, outcome, outcome.at)
+            self.line[step] = outcome
+        else:
+            self.replay.offer(step, outcome)
 
-    def save_lone(self) -> None:
-        """Give the lone request its row, in a turn."""
-        if self.lone is not None and self.lone.row is None and self.lone in self.replay.pending:
-            self.activation.rows.save_step(self.run, *self._progress(self.lone, "started"))
-        self.lone = None
+    # ------------------------------------------------------------ signals and times, in a turn
+
+    def write_cancellation(self, signal: Signal) -> None:
+        """Write that the code gets the run's cancellation now."""
+        row = StepRow(StepKind.CANCEL, "cancel", 1, self.next_number, at=self.host.now())
+        self.next_number += 1
+        self._write_outcome(None, row, signal.came or signal.at)
+
+    def write_timeout(self, request: Request) -> None:
+        """Write that the time of a sleep or a wait is up."""
+        self._write_outcome(request, self.row_for(request, _COMPLETE), request.due)
+
+    def write_signal(self, request: Request, signal: Signal) -> None:
+        """Write that a request has taken a signal: a user's, the end of a child, or the grant of a slot."""
+        if request.kind is StepKind.CHILD:
+            row = self._end_of_child(request, signal)
+        else:
+            row = self.row_for(request, _COMPLETE)
+            row.result = signal.value
+            if request.kind is StepKind.WAIT:
+                row.stamp = signal.stamp_for(request.form)
+        self._write_outcome(request, row, signal.came or signal.at)
+
+    def _end_of_child(self, request: Request, signal: Signal) -> StepRow:
+        view = view_in(signal.value)
+        if view["status"] == RunState.COMPLETED:
+            row = self.row_for(request, _COMPLETE)
+        else:
+            row = self.row_for(request, StepEvent.FAIL)
+            row.child = self.child_of(request)
+            row.problem, row.error = texts_of(failure_of(view, request.child.target.errors))
+        row.result = view["result"]
+        row.stamp = view.get("stamp", "")
+        return row
+
+    def _write_outcome(self, request: Request | None, row: StepRow, came: int) -> None:
+        self.date(request, row, came)
+        self.host.rows.save_step(self.run, row, None if request is None else request.row)
+        self.line[request] = row
+
+    # ------------------------------------------------------------ the unsaved rows, in a turn
 
     def fitting(self) -> int:
         """Return how many of the unsaved requests one turn takes."""
         size = 0
-        for count, one in enumerate(self.unsaved):
-            text = one.child.arguments if one.kind == "child" else one.outcome.result if one.outcome else ""
-            if (size := size + _PER_REQUEST + 4 * len(text)) > _AT_ONCE and count:
+        for count, request in enumerate(self.unsaved):
+            size += _BYTES_PER_ROW
+            if request.kind is StepKind.CHILD:
+                size += 4 * len(request.child.arguments)
+            elif request.outcome is not None:
+                size += 4 * len(request.outcome.result)
+            if count and size > _MAX_BYTES_PER_TURN:
                 return count
         return len(self.unsaved)
 
-    def save_requests(self) -> None:
-        """Save as many results, new requests and cancelled ones as fit, and tell the children among them."""
-        if self.slots:  # one of them may have an outcome by now
+    def write_rows(self) -> None:
+        """Write as many outcomes, new requests and cancelled requests as fit, and tell the children among them."""
+        if self.line:  # a request that seems new or cancelled may have an outcome by now
             return
         count = self.fitting() if len(self.unsaved) > 2 else 2  # any two fit
-        unsaved, self.unsaved = self.unsaved[:count], self.unsaved[count:]
-        rows = []
-        for request in dict.fromkeys(unsaved):
+        requests = dict.fromkeys(self.unsaved[:count])
+        del self.unsaved[:count]
+        changes: list[_RowChange] = []
+        for request in requests:
             if request.outcome is not None:
-                rows.append((request.outcome, request.row))
-                request.outcome = request.row = None
+                changes.append((request.outcome, request.row))
+                if self._receipted:
+                    self._drop_receipt(request, request.outcome)
+                request.outcome = None
+                request.row = None
+            elif request.has_outcome:
                 continue
-            is_cancelled, is_new = request not in self.replay.pending, request.row is None
-            how = "cancel" if is_cancelled else "start" if request.row is None else request.row.retry
-            if how and not request.has_outcome:
-                status = StepState.COMPLETED if request.kind == "patch" else "cancelled" if is_cancelled else "started"
-                rows.append(self._progress(request, status))
-                if request.kind == "child" and not (is_new and is_cancelled):
-                    child = self.child_of(request)
-                    send_child(child, self.activation, self.run, how, request.child.arguments, request.cancelled_at)
-        if rows:
-            self.activation.rows.save_steps(self.run, rows)
+            elif request.kind is _PATCH:
+                changes.append(self._renew_row(request, _COMPLETE))
+            elif request not in self.replay.pending:
+                changes.append(self._cancel(request))
+            elif request.row is None or request.row.retry:
+                changes.append(self._start(request))
+        if changes:
+            self.host.rows.save_steps(self.run, changes)
 
-    def _progress(self, request: Request, status: str) -> tuple[StepRow, StepRow | None]:
-        """Give a request its next row, which is no outcome. Return it, and the one before."""
-        row = self.row_for(request, status)
+    def write_lone(self) -> None:
+        """Give the lone request its row."""
+        if self.lone is not None and self.lone.row is None and self.lone in self.replay.pending:
+            self.host.rows.save_step(self.run, *self._renew_row(self.lone, _START))
+        self.lone = None
+
+    def _drop_receipt(self, request: Request, outcome: StepRow) -> None:
+        transaction = self._receipted.pop(request, None)
+        if transaction is not None:
+            self.host.record(receipt_name(self.run, outcome))
+            self._receipts.open.pop(transaction, None)
+            self._delayed = range(outcome.at, self.host.now())
+
+    def _start(self, request: Request) -> _RowChange:
+        row, earlier = self._renew_row(request, _START)
+        if row.child is not None:
+            retry = None if earlier is None else earlier.retry
+            start_child(self.host, self.run, row.child, request.child.arguments, retry)
+        return row, earlier
+
+    def _cancel(self, request: Request) -> _RowChange:
+        row, earlier = self._renew_row(request, StepEvent.CANCEL)
+        if row.child is not None:
+            arguments = request.child.arguments
+            stop_child(self.host, self.run, row.child, Action.CANCEL, arguments=arguments, came=request.cancelled_at)
+        return row, earlier
+
+    def _renew_row(self, request: Request, event: StepEvent) -> _RowChange:
+        """Give a request its next row, which stays the request's `row`."""
+        earlier = request.row
+        row = self.row_for(request, event)
         row.due = request.due
-        if request.row is not None:
-            row.attempts, row.problem = request.row.attempts, request.row.problem
-            row.calls = request.row.calls
-        if request.kind == "slot":
-            row.attempts = 1  # so release 0.3.0 pauses the run, instead of going past the queue
-        if request.kind == "child" and (request.row is not None or status == "started"):
-            row.child = self.child_of(request)
-        earlier, request.row = request.row, row
+        if earlier is not None:
+            row.attempts = earlier.attempts
+            row.problem = earlier.problem
+            row.calls = earlier.calls
+        if request.kind is not _STEP:
+            if request.kind is StepKind.SLOT:
+                row.attempts = 1  # so release 0.3.0 pauses the run, instead of going past the queue
+            elif request.kind is StepKind.CHILD and (earlier is not None or event is _START):
+                row.child = self.child_of(request)  # a child that is cancelled before its first row never starts
+        request.row = row
         self._newest = row if earlier is None else None
         return row, earlier

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable
-from typing import Any
+from dataclasses import dataclass
+from typing import Final
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.definition import Catalog
@@ -20,54 +21,83 @@ from orbit_lite._values.arguments import parse_result, render_arguments, render_
 from orbit_lite.model import ANSWERS_KEPT, Json, Records
 from orbit_lite.model._actor_text import actor_to_text
 
-#: Characters of them that a row takes.
-_ROOM = 400_000
+#: Characters of made calls that a row takes.
+_MAX_CHARACTERS: Final = 400_000
+
+
+@dataclass(slots=True)
+class _Sent:
+    """A call of this attempt.
+
+    Attributes:
+        changes_only_itself: the callee is durable, and its method awaits nothing.
+        result: as JSON text; empty while the call has no reply.
+    """
+
+    call: ActorCall
+    callee: str
+    digest: str
+    changes_only_itself: bool
+    result: str = ""
 
 
 class MadeCalls:
-    """Those of one attempt. earlier: as in `StepRow.calls`."""
+    """The calls of one attempt. earlier: the calls of the attempts before it."""
 
     def __init__(self, catalog: Catalog, records: Records, earlier: list[MadeCall]) -> None:
         self._catalog = catalog
         self._records = records
         self._began = self._records.now()
-        self._earlier, self._left = earlier, list(earlier)
-        self._made: list[tuple[ActorCall, bool, list[str]]] = []
+        self._earlier = earlier
+        self._unrepeated = list(earlier)
+        self._sent: list[_Sent] = []
 
     async def make(self, call: ActorCall, send: Callable[[], Awaitable[Json]]) -> Json:
         """Return the result that an earlier attempt has got, or else make the call. Raises Misuse."""
         name = call.reference.addressable_type
-        hosted: Any = self._catalog.types.get(name) or proxied_type(name)  # other nodes may host the class
-        method = None if hosted is None else hosted.methods.get(call.method)
+        actor_type = self._catalog.types.get(name) or proxied_type(name)  # other nodes may host the class
+        method = None if actor_type is None else actor_type.methods.get(call.method)
         if (method is not None and method.is_read_only) or call.method.endswith(("$status", "$wait")):
             return await send()
+
         text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
-        entry = [f"{actor_to_text(call.reference)}.{call.method}", call_digest(call.method, text), ""]
-        if same := next((one for one in self._left if [*one[:2]] == entry[:2]), None):
-            self._left.remove(same)
-            return parse_result(same[2])
-        if any(one[0] == entry[0] for one in self._left):
+        callee = f"{actor_to_text(call.reference)}.{call.method}"
+        digest = call_digest(call.method, text)
+        for made in self._unrepeated:
+            if made.callee == callee and made.digest == digest:
+                self._unrepeated.remove(made)
+                return parse_result(made.result)
+        if any(made.callee == callee for made in self._unrepeated):
             raise Misuse(
                 f"an earlier attempt of this step has called {call} with other arguments, so this call might repeat "
                 "it: give it the same arguments, or make it a step of its own"
             )
-        changes_only_itself = method is not None and not method.may_wait and hosted.state is not None
-        self._made.append((call, changes_only_itself, entry))
-        entry[2] = render_json(result := await send(), "the result")
+        is_durable = actor_type is not None and actor_type.state is not None
+        changes_only_itself = is_durable and method is not None and not method.may_wait
+        sent = _Sent(call, callee, digest, changes_only_itself)
+        self._sent.append(sent)
+        result = await send()
+        sent.result = render_json(result, "the result")
         return result
 
     async def to_save(self) -> list[MadeCall] | None:
-        """Return `StepRow.calls` after a failure; None: they are too large. Raises OrbitError.
+        """Return `StepRow.calls` after a failure; None if the calls are too large. Raises OrbitError.
 
         A callee's kept answer shows that a call without a reply has run, and its lack that a method has only read.
         """
-        records, calls = self._records, list(self._earlier)
-        if self._made:
+        records = self._records
+        calls = list(self._earlier)
+        if self._sent:
             await records.read([], is_fresh=True)
-        for call, changes_only_itself, (*names, result) in self._made:
-            kept = await records.answer(call.reference, call.id) if changes_only_itself or not result else result
-            if kept is None and records.now() - self._began < 1000 * ANSWERS_KEPT:
+        for sent in self._sent:
+            result = sent.result  # a reply may still come meanwhile
+            answer: str | None = result
+            if sent.changes_only_itself or not result:
+                answer = await records.answer(sent.call.reference, sent.call.id)
+            if answer is None and records.now() - self._began < 1000 * ANSWERS_KEPT:
                 continue
-            if result or (kept and failure_in(kept) is None):
-                calls.append(MadeCall(names[0], names[1], result or str(kept)))
-        return calls if len(json.dumps(calls)) <= _ROOM else None
+            if result:
+                calls.append(MadeCall(sent.callee, sent.digest, result))
+            elif answer and failure_in(answer) is None:
+                calls.append(MadeCall(sent.callee, sent.digest, answer))
+        return calls if len(json.dumps(calls)) <= _MAX_CHARACTERS else None

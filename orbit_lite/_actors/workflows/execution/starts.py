@@ -20,8 +20,8 @@ from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite.model import AddressableReference, RecordedCall
 
 #: Seconds between two looks at a start, at least and at most. In between, it is a quarter of the wait so far.
-_SHORTEST_PAUSE = 0.001
-_LONGEST_PAUSE = 0.5
+_MIN_PAUSE = 0.001
+_MAX_PAUSE = 0.5
 
 
 class ChildNotStarted(Exception):
@@ -45,7 +45,7 @@ class ChildStarts:
         self.awaited: ChildRun | None = None
         self._ledger = ledger
         self._clock = 0  # counts new children and steps
-        self._lock = asyncio.Lock()  # one step looks, and those behind it use what it has found
+        self._lock = asyncio.Lock()  # one step looks, and the steps behind it use what it has found
 
     def add(self, request: Request) -> None:
         """Note a child for which the code waits, and forget the oldest ones if they have ended."""
@@ -84,15 +84,15 @@ class ChildStarts:
 
     async def _watch(self, request: Request, start: _Start, child: ChildRun, is_wanted: Callable[[], bool]) -> None:
         """Wait until a start is delivered or fails. If it has failed before, have it tried again at once."""
-        runs = self._ledger.activation
-        read_calls = partial(runs.turns.records.recorded, runs.cell.reference, child.call_name)
+        host = self._ledger.host
+        read_calls = partial(host.records.recorded, host.reference, child.call_name)
         start.problem = ""
         start.failed = 0
         calls = await read_calls()
         if calls and calls[0].problem:
-            await runs.save(partial(self._repeat, request, calls[0]), is_durable=True)
+            await host.save(partial(self._repeat, request, calls[0]), is_durable=True)
             calls = await read_calls()
-        began = runs.cell.loop.time()
+        began = host.loop.time()
         while calls and request in self._ledger.replay.pending:
             if not is_wanted():
                 return
@@ -100,12 +100,12 @@ class ChildStarts:
                 start.problem = calls[0].problem
                 start.failed = self._clock
                 return
-            waited = runs.cell.loop.time() - began
-            await asyncio.sleep(min(max(waited / 4, _SHORTEST_PAUSE), _LONGEST_PAUSE))
+            waited = host.loop.time() - began
+            await asyncio.sleep(min(max(waited / 4, _MIN_PAUSE), _MAX_PAUSE))
             calls = await read_calls()
         self.unconfirmed.pop(request, None)
 
     def _repeat(self, request: Request, failed: RecordedCall) -> None:
-        runs = self._ledger.activation
+        host = self._ledger.host
         if request in self._ledger.replay.pending:  # otherwise this would replace the call that cancels the child
-            runs.record(replace(failed.call, due=runs.now()))
+            host.record(replace(failed.call, due=host.now()))

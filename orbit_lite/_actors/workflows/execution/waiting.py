@@ -1,165 +1,120 @@
-"""What a run waits for besides its steps: signals, times, children and slots of queues."""
+"""Takes what a run waits for besides its steps: signals, the ends of children, slots of queues, and times.
+
+A turn takes only the one thing that has happened first. The code gets that before anything else is taken, because it
+may cancel another wait, whose signal must then stay for a later wait.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
 from heapq import heappop, heappush
-from itertools import islice
+from typing import Final
 
-from orbit_lite._actors.runs.rows import CANCEL, MAX_WAITS, Signal
-from orbit_lite._actors.runs.states import RunState
+from orbit_lite._actors.runs.rows import CANCEL
+from orbit_lite._actors.runs.spaces import ReceivedSignal
+from orbit_lite._actors.workflows.activation.services import Services
 from orbit_lite._actors.workflows.execution.agenda import Agenda
-from orbit_lite._actors.workflows.execution.children import (
-    LOOK,
-    RESUME,
-    Finding,
-    end_signal,
-    look_at,
-    send_child,
-    tell_parents,
-)
 from orbit_lite._actors.workflows.execution.claims import Claims
 from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._actors.workflows.execution.queueing import Queueing
-from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
+from orbit_lite._actors.workflows.execution.notifications import Notifications
 from orbit_lite._actors.workflows.replay.requests import Request
 
-#: Milliseconds until a parent looks at its children: at least, at most while one has a problem, and at most.
-_FIRST_LOOK, _WORRIED_LOOK, _LAST_LOOK = 5_000, 600_000, 86_400_000
-#: Children that `status` looks at.
-_SHOWN = 5
+#: The key of a signal's row ends with so many bytes of its position in the inbox.
+_POSITION_BYTES: Final = 8
 
 
 class Waiting:
-    """That of one execution. unread: the names under which the run may have a signal."""
+    """The waits of one replay."""
 
-    agenda: Agenda
-    claims: Claims
+    def __init__(self, services: Services, ledger: Ledger, notifications: Notifications) -> None:
+        self._host = services.host
+        self._inbox = services.inbox
+        self._stops = services.stops
+        self._ledger = ledger
+        self._run = ledger.run
+        self._notifications = notifications
+        self.agenda = Agenda()
+        self.claims = Claims(services.queueing, ledger, self.agenda)
+        #: For a name that a request waits for, the first signal that was read.
+        self._read: dict[str, ReceivedSignal] = {}
+        #: A heap of the times, positions and names of those signals.
+        self._arrivals: list[tuple[int, bytes, str]] = []
 
-    def __init__(self, ledger: Ledger, unread: dict[str, None]) -> None:
-        self._ledger, self.unread = ledger, unread
-        self._come: list[tuple[int, bytes, str]] = []  # a heap of the times, positions and names in `_read`
-        self._read: dict[str, tuple[bytes, Signal]] = {}  # the first signal of a name
-        self._look = ""  # LOOK or RESUME, if either has come
-        self.trouble = ""  # what the last look has found
-        self._troubled: list[Request] | None = None  # the child that it names
+    @property
+    def has_unread_cancel(self) -> bool:
+        """Whether the run may have a cancellation that it has not looked at."""
+        return CANCEL in self._notifications.unread and self._run.id not in self._stops.inherited
 
-    def reset(self) -> Agenda:
-        """Forget the requests of earlier code, and return the new agenda."""
-        self.agenda, self._come, self._read = Agenda(), [], {}
-        self.claims = Claims(self._ledger, self.agenda)
-        return self.agenda
+    @property
+    def may_have_event(self) -> bool:
+        """Whether a time is up, or a signal or a child's end may have come, and the code does not know. In a turn."""
+        agenda = self.agenda
+        if (agenda.waits or agenda.children) and (self._notifications.unread or self._host.rows.inbox):
+            return True
+        return bool(agenda.timers) and agenda.expired(self._host.now()) is not None
 
-    def hear(self, signal: str) -> None:
-        """Note that the run may have a signal of this name."""
-        self.unread[signal] = None
-        if signal in (LOOK, RESUME) and self._look != RESUME:
-            self._look = signal
-
-    async def has_news_before(self, time: int) -> bool:
+    async def has_event_before(self, time: int) -> bool:
         """Return whether the run has yet to take a stop, a signal or the end of a time that came earlier. In a turn."""
-        activation = self._ledger.activation
-        run = self._ledger.run
-        stop = activation.stops.pending.get(run.id) or activation.stops.inherited.get(run.id)
+        stop = self._stops.of_run(self._run.id)
         if (stop is not None and stop.came < time) or self.agenda.expired(time - 1):
             return True
-        if activation.rows.inbox:
-            await activation.distribute()
-        for name in [*self.unread, *self._read]:
-            is_wanted = not self._ledger.replay.is_cancelled if name == CANCEL else self.agenda.taker_of(name)
-            found = await activation.rows.first_signal(run, name) if is_wanted else None
-            if found is not None and (found[1].came or found[1].at) < time:
+        if self._host.rows.inbox:
+            await self._inbox.distribute()
+        for name in [*self._notifications.unread, *self._read]:
+            received = await self._host.rows.first_signal(self._run, name) if self._is_wanted(name) else None
+            if received is not None and (received.signal.came or received.signal.at) < time:
                 return True
         return False
 
     async def take_first(self) -> None:
-        """Save the one thing that has happened first, if any: a cancellation, a signal, or the end of a time."""
-        activation, rows = self._ledger.activation, self._ledger.activation.rows
+        """Write the one thing that has happened first, if any. A cancellation goes before all else. In a turn."""
+        rows = self._host.rows
         if rows.inbox:
-            await activation.distribute()
-        expired = None if rows.inbox else self.agenda.expired(activation.now())
-        found = await self._first_signal()
-        if found is not None and (expired is None or found[0] is None or found[2].at <= expired.due):
-            request, key, signal = found
-            rows.take_signal(key)
-            if request is not None:
+            await self._inbox.distribute()
+        # While the inbox has signals, any of them may have come in time.
+        expired = None if rows.inbox else self.agenda.expired(self._host.now())
+        cancellation = await self._read_signals()
+        if cancellation is not None:
+            rows.take_signal(cancellation.key)
+            self._ledger.write_cancellation(cancellation.signal)
+            return
+        oldest = self._oldest_signal()
+        if oldest is not None:
+            request, received = oldest
+            if expired is None or received.signal.at <= expired.due:
+                rows.take_signal(received.key)
                 self.agenda.remove(request)
-            self._ledger.save_outcome(request, signal.value, signal)
-        elif expired is not None:
+                self._ledger.write_signal(request, received.signal)
+                return
+        if expired is not None:
             self.agenda.remove(expired)
-            self._ledger.save_outcome(expired, "")
+            self._ledger.write_timeout(expired)
 
-    async def _first_signal(self) -> tuple[Request | None, bytes, Signal] | None:
-        """Return the cancellation, or else the oldest signal that a request waits for. Its name stays unread."""
-        rows, taker_of = self._ledger.activation.rows, self.agenda.taker_of
-        for name in list(self.unread):
+    def _is_wanted(self, name: str) -> bool:
+        if name == CANCEL:
+            return not self._ledger.replay.is_cancelled
+        return self.agenda.taker_of(name) is not None
+
+    async def _read_signals(self) -> ReceivedSignal | None:
+        """Read the first signal of each unread name. Stop at a cancellation, and return that."""
+        for name in list(self._notifications.unread):
             self.claims.hear(name)
-            is_wanted = (
-                not self._ledger.replay.is_cancelled if name == CANCEL else name not in self._read and taker_of(name)
-            )
-            if is_wanted and (found := await rows.first_signal(self._ledger.run, name)) is not None:
-                if name == CANCEL:
-                    return None, *found
-                self._read[name] = found
-                heappush(self._come, (found[1].at, found[0][-8:], name))
-            del self.unread[name]
-        while self._come:
-            first = self._read.pop(name := heappop(self._come)[2])
-            if (request := taker_of(name)) is not None:
-                self.unread = {name: None, **self.unread}
-                return request, *first
+            if name not in self._read and self._is_wanted(name):
+                received = await self._host.rows.first_signal(self._run, name)
+                if received is not None and name == CANCEL:
+                    return received
+                if received is not None:
+                    self._read[name] = received
+                    heappush(self._arrivals, (received.signal.at, received.key[-_POSITION_BYTES:], name))
+            del self._notifications.unread[name]
         return None
 
-    async def plan(self, due: int, now: int) -> tuple[int, Callable[[], None]]:
-        """Return when a waiting run must wake, and a function that puts into its row what it waits for, in a turn."""
-        run, agenda, told = self._ledger.run, self.agenda, self.trouble
-        if not (children := agenda.children.values()):
-            run.look, self.trouble, self._troubled, self._look = 0, "", [], ""
-        else:
-            if self._look or 0 < run.look <= now:
-                await self._look_at_children([*children])
-            if self._troubled is None:
-                self._troubled = [one for one in children if self.trouble and self._ledger.key_of(one) in self.trouble]
-            if self._ledger.replay.pending.keys().isdisjoint(self._troubled):
-                self.trouble, self._troubled = "", []
-            pause = max((now - max(next(reversed(children)).began, run.retried)) // 2, _FIRST_LOOK)
-            run.look = min(run.look or now + pause, now + min(pause, _WORRIED_LOOK if self.trouble else _LAST_LOOK))
-            due = min(due or run.look, run.look)
-        shown = [*self._troubled, *islice(children, _SHOWN)]
-
-        def describe() -> None:
-            run.status, run.due, run.problem = RunState.WAITING, due, self.trouble
-            if agenda.steps and (step := agenda.steps[0][2]).row is not None:
-                run.problem = f"the {step} is tried again: {step.row.problem}"
-            run.children = [self._ledger.child_of(one) for one in shown]
-            run.children += self.claims.first_queued(_SHOWN)
-            if bool(told) != bool(self.trouble):
-                tell_parents(self._ledger.activation, run, run.parents)
-            run.waits, run.deploy = sorted(islice(agenda.waits, MAX_WAITS)), self._ledger.activation.workflows.deploy
-
-        return due, describe
-
-    async def _look_at_children(self, requests: list[Request]) -> None:
-        """Take the ends that no signal has brought, repeat the starts that have failed, and note what else is wrong."""
-        activation, run, may_restart, self._look = self._ledger.activation, self._ledger.run, self._look == RESUME, ""
-
-        async def mend(request: Request, found: Finding, _: object) -> None:
-            if found.end is None:
-                how = "retry" if request.row and request.row.spent else "start"
-                send_child(self._ledger.child_of(request), activation, run, how, request.child.arguments)
-            else:
-                activation.send(end_signal(request.signal, run.id, found.end.view()))
-
-        run.look, self.trouble, self._troubled = 0, "", None
-        for request, found in zip(
-            requests, await look_at(activation, [*map(self._ledger.child_of, requests)]), strict=True
-        ):
-            child = self._ledger.child_of(request)
-            holder = slot_holder(request, run)
-            if child.key or holder is not run:  # somebody else may have started it, or the claim may be newer
-                await Queueing(activation).lend(holder, child.actor, child.id, child.key)
-            is_restarted = found.is_gone and may_restart
-            if found.end or found.is_stale or is_restarted:
-                await activation.turn(partial(mend, request, found))
-            self.trouble = self.trouble or ("" if is_restarted else found.problem)
+    def _oldest_signal(self) -> tuple[Request, ReceivedSignal] | None:
+        """Return the oldest signal that a request waits for. Its name is unread again, since more may follow."""
+        while self._arrivals:
+            _, _, name = heappop(self._arrivals)
+            received = self._read.pop(name)
+            request = self.agenda.taker_of(name)
+            if request is not None:
+                self._notifications.unread = {name: None, **self._notifications.unread}
+                return request, received
+        return None

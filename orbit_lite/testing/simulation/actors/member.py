@@ -322,7 +322,7 @@ class Member(LocalNode):
 
     def _prepare(self) -> None:
         """Change the parts before they start."""
-        observer, watch = self.wiring.hosting.actors._workflows.observer, self._around_steps
+        observer, watch = self.wiring.hosting.actors._workflows.engine.telemetry, self._around_steps
         usual = observer.attempt
 
         @contextmanager

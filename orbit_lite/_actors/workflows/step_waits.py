@@ -24,7 +24,7 @@ _Send: TypeAlias = Callable[..., Awaitable[JsonText]]
 class StepWaits(Waits):
     """The calls of one attempt at a step."""
 
-    #: `Queueing.keep_lending` for the step's run; None: it has no slots.
+    #: `activation.lending.keep_lending` for the step's run; None: it has no slots.
     lend: Callable[[Awaited], Future[None]] | None = None
 
     def send(self, call: ActorCall, send: _Send, timeout: float) -> Coroutine[Any, Any, JsonText]:

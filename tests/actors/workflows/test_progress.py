@@ -178,17 +178,17 @@ async def test_the_code_waits_for_the_store_to_decide_on_a_unique_key(node, plac
 
 @virtual_time
 async def test_a_commit_that_cannot_take_the_next_rows_is_made_without_them(node, place, monkeypatch, caplog):
-    def save_requests(ledger):
+    def write_rows(ledger):
         usual(ledger)
-        if ledger.activation.cell.mailbox.holder:
+        if ledger.host.cell.mailbox.holder:
             raise InvocationFailed("too much")
 
     async def flow(me):
         for _ in range(2):
             await step(me, place, me.context.actor(node.Account, "a").add, 1)
 
-    usual = Ledger.save_requests
-    monkeypatch.setattr(Ledger, "save_requests", save_requests)
+    usual = Ledger.write_rows
+    monkeypatch.setattr(Ledger, "write_rows", write_rows)
     await (await node.start(flow)).result(20)
     assert await node.cents("a") == 102
     assert caplog.text.count("its commit cannot take more") == 2

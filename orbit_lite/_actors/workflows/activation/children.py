@@ -1,0 +1,167 @@
+"""The calls between a parent and its child runs, which may live on any node.
+
+Scheduled calls start and stop a child, and bring its end to the parent. So each of these commits with its cause. But an
+operator may delete or restore either actor, which loses such a call. So a waiting parent also reads its children's
+rows, at growing intervals: a row says what is true.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Sequence
+from typing import Final, NamedTuple, cast
+
+from orbit_lite._actors.runs.links import ChildRun, Parent
+from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite._actors.runs.rows import CHILD, Retry, RunRow, RunView, Signal
+from orbit_lite._actors.runs.states import ENDED, RunState, StepKind, StepState
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.messages import Action, start_child_arguments, stop_child_arguments
+from orbit_lite.errors import quote
+from orbit_lite.model import Json, RecordedCall
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model._limits import LARGEST_RUN_VALUE
+
+#: The name of the signal that has a parent check on its children now.
+CHECK_CHILDREN: Final = "\0look"
+#: The same, and it also starts the missing children anew.
+RESTART_CHILDREN: Final = "\0resume"
+
+#: Children that one turn stops without the parent's code.
+_MAX_STOPS_PER_TURN: Final = 1_000
+#: A child's start is scheduled anew if its next attempt is further away than so many milliseconds.
+_MAX_START_DELAY: Final = 300_000
+#: Characters of a signal with a child's end.
+_MAX_END_SIGNAL: Final = LARGEST_RUN_VALUE + 90_000
+
+
+# ---------------------------------------------------------------- from a parent to its children
+
+
+def start_child(host: RunHost, run: RunRow, child: ChildRun, arguments: str, retry: Retry | None) -> None:
+    """Schedule the call that starts or retries a child, in a turn."""
+    call = start_child_arguments(child, _as_parent(host, run, child), arguments, retry)
+    host.schedule(child.call_name, host.now(), *call, to=child.reference)
+
+
+def stop_call(
+    host: RunHost, run: RunRow, child: ChildRun, action: Action, *, arguments: str = "[]", came: int = 0
+) -> list[Json]:
+    """Return the arguments of the call that stops a child. came: see `Stop`."""
+    if not host.engine.has_receipts():
+        came = 0
+    return stop_child_arguments(child, _as_parent(host, run, child), action, arguments, came)
+
+
+def stop_child(
+    host: RunHost, run: RunRow, child: ChildRun, action: Action, *, arguments: str = "[]", came: int = 0
+) -> None:
+    """Schedule that call, in a turn."""
+    call = stop_call(host, run, child, action, arguments=arguments, came=came)
+    host.schedule(child.call_name, host.now(), *call, to=child.reference)
+
+
+async def stop_children(host: RunHost, run: RunRow, action: Action, first: int = 0) -> str:
+    """Stop the children of a run whose code cannot, in a turn. Return a remark for the run's `problem`."""
+    rows = [row for row in await host.rows.steps(run) if row.kind is StepKind.CHILD and not row.is_outcome]
+    end = first + _MAX_STOPS_PER_TURN
+    for row in rows[first:end]:
+        if row.child is not None:
+            stop_child(host, run, row.child, action)
+    if len(rows) > end:
+        host.schedule(f"children of {run.uid}", host.now(), "children", run.id, str(action), end)
+    unknown = ", ".join(repr(row.name) for row in rows if row.child is None and row.status is StepState.STARTED)
+    if not unknown:
+        return ""
+    return f". Release 0.2.0 has not saved where these children run, so they go on: {quote(unknown, 500)}"
+
+
+def _as_parent(host: RunHost, run: RunRow, child: ChildRun) -> Parent:
+    return Parent(actor_to_text(host.reference), run.id, child.signal)
+
+
+# ---------------------------------------------------------------- from a child to its parents
+
+
+def tell_parents(host: RunHost, run: RunRow, parents: Sequence[Parent]) -> None:
+    """Send the end of a child, or have its parents see why it does not end, in a turn."""
+    for parent in parents:
+        name = f"parent of {parent.signal.removeprefix(CHILD)}"
+        actor = actor_from_text(parent.actor)
+        if run.status in ENDED:
+            host.schedule(name, host.now(), "signal", parent.run, parent.signal, cast(Json, run.view()), to=actor)
+        else:
+            host.schedule(name, host.now(), "signal", parent.run, CHECK_CHILDREN, None, to=actor)
+
+
+def end_signal(name: str, parent_id: str, view: RunView) -> Signal:
+    """Return the signal of a child's end. A result that would not fit as a JSON string follows the view as it is."""
+    text = json.dumps(view)
+    if len(text) > _MAX_END_SIGNAL:
+        text = json.dumps({**view, "result": ""}) + view["result"]
+    return Signal(name, text, run=parent_id)
+
+
+def view_in(value: str) -> RunView:
+    """Return the view in the value of an `end_signal`."""
+    view: RunView
+    view, end = json.JSONDecoder().raw_decode(value)
+    view["result"] += value[end:]
+    return view
+
+
+# ---------------------------------------------------------------- reading the children's rows
+
+
+class ChildReport(NamedTuple):
+    """What a parent sees of a child.
+
+    Attributes:
+        end: the child's row, if it has ended.
+        is_stale: the child's start keeps failing.
+        is_gone: the child was started, and has no row.
+    """
+
+    problem: str = ""
+    end: RunRow | None = None
+    is_stale: bool = False
+    is_gone: bool = False
+
+
+async def check_children(host: RunHost, queueing: Queueing, children: Sequence[ChildRun]) -> list[ChildReport]:
+    """Read how children are doing. This activates nobody. Raises OrbitError."""
+    reports = []
+    calls: dict[str, RecordedCall] | None = None
+    for child in children:
+        await asyncio.sleep(0)
+        run = await saved_run(host.records, child.reference, child.id, child.key)
+        if calls is None and (run is None or run.status in ENDED):
+            await host.turns.commits.saved()
+            calls = {recorded.call.name: recorded for recorded in await host.turns.scheduled()}
+            # The call that starts the child may have ended just now.
+            run = await saved_run(host.records, child.reference, child.id, child.key)
+        start = None if calls is None else calls.get(child.call_name)
+        if start is None:
+            reports.append(await _report(queueing, child, run))
+        else:
+            problem = start.problem and f"{child} cannot start yet: {start.problem}"
+            is_stale = not start.at or start.at > host.now() + _MAX_START_DELAY
+            reports.append(ChildReport(problem, is_stale=is_stale))
+    return reports
+
+
+async def _report(queueing: Queueing, child: ChildRun, run: RunRow | None) -> ChildReport:
+    """Return the report on a child whose start was delivered."""
+    if run is None and child.is_claim:  # the call has ended just now
+        return ChildReport()
+    if run is None:
+        advice = "restore its actor, `resume` this run to start the child anew, or cancel this run"
+        return ChildReport(f"{child} was deleted, has expired, or was lost in a restore: {advice}", is_gone=True)
+    if run.status in ENDED:
+        return ChildReport(end=run)
+    if run.status is RunState.QUEUED:
+        problem = await queueing.problem(run)
+        return ChildReport(problem and f"{child} is queued: {problem}")
+    return ChildReport(run.problem and quote(f"{child} is {run.status}: {run.problem}", 2000))

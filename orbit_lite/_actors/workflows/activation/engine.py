@@ -1,0 +1,54 @@
+"""What the runs of all actors of one event loop share: limits, telemetry, and what the other members can read."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable
+
+from orbit_lite._actors.backlog.admission import Admission
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.queues.batcher import Batcher
+from orbit_lite._actors.runs.rows import RunView
+from orbit_lite._actors.workflows.catalog import WorkflowCatalog
+from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
+from orbit_lite._actors.workflows.launchers import Launchers
+from orbit_lite._actors.workflows.telemetry import Telemetry
+
+#: What a call waits for after its turn: the view that answers it, or None if its caller must ask again.
+LateAnswer = asyncio.Future[RunView | None]
+
+
+class Engine:
+    """The shared state of an actor system's runs. A node replaces the first four attributes before it starts."""
+
+    def __init__(
+        self, system: ActorCaller, declared: WorkflowCatalog, deadlocks: RunDeadlockDetector, batcher: Batcher
+    ) -> None:
+        self.telemetry = Telemetry(None)
+        self.launchers = Launchers()
+        #: Whether all members know receipts, which release 0.2.0 does not.
+        self.has_receipts: Callable[[], bool] = lambda: False
+        #: Whether all members replay the rows of `STEPS_VERSION`.
+        self.is_upgraded: Callable[[], bool] = lambda: True
+
+        self.system = system
+        self.declared = declared
+        self.deadlocks = deadlocks
+        self.batcher = batcher
+        self.is_draining = False
+        #: Differs wherever the code of the workflows may.
+        self.deploy = secrets.token_hex(4)
+        #: Admits the steps that need a turn of their own actor.
+        self.turns = Admission(1, 1)
+        #: Admits the steps that lock another actor.
+        self.locks = Admission(4, 8)
+        #: How many steps wait for actors or use them.
+        self.cluster_steps = 0
+        self.late_answers: dict[ActorCall, LateAnswer] = {}
+
+    @property
+    def backlog(self) -> int:
+        """How many steps wait in memory for an actor."""
+        return self.turns.waiting + self.locks.waiting

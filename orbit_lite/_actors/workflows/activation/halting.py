@@ -1,0 +1,65 @@
+"""A run halts when it pauses or ends. That concerns its parents, its queue and its callers, so it has one place."""
+
+from __future__ import annotations
+
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState
+from orbit_lite._actors.scheduled.schedule import first_time
+from orbit_lite._actors.workflows.activation.children import tell_parents
+from orbit_lite._actors.workflows.activation.host import RunHost, run_call_name
+from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.activation.waiters import Waiters
+from orbit_lite._actors.workflows.declaring import keep_of
+from orbit_lite.errors import InvocationFailed, quote
+from orbit_lite.model._limits import LARGEST_RUN_VALUE
+from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE
+
+
+class Halting:
+    """Halts the runs of one activation."""
+
+    def __init__(self, host: RunHost, queueing: Queueing, waiters: Waiters) -> None:
+        self._host = host
+        self._queueing = queueing
+        self._waiters = waiters
+
+    def mark_cancelled(self, run: RunRow, how: str) -> None:
+        """Put into a run's row that it ends without a result. how: completes "run 1 was"."""
+        reason = f"run {quote(run.id)!r} was {how}"
+        run.advance(RunEvent.CANCEL)
+        run.raised = ""
+        run.problem = InvocationFailed.of(run.method, self._host.cell.actor_type.name, reason).message
+
+    def write(self, run: RunRow) -> None:
+        """Write that an open run has paused or ended, as its status says, in a turn. `announce` must follow."""
+        host = self._host
+        run.due = 0
+        run.look = 0
+        run.waits = []
+        run.children = []
+        if run.status is RunState.PAUSED:
+            host.schedule(run_call_name(run.id), 0, "resume", run.id)  # see `is_paused_run`
+        else:
+            run.ended = host.now()
+            run.due = first_time(run.ended, keep_of(host.cell.actor_type.methods.get(run.method)), None, "")
+            if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
+                run.arguments = ""
+            host.schedule_expiry(run.id, run.due)
+        if run.status is RunState.FAILED:
+            host.schedule(FAILED_RUN + run.id, FAILED_RUN_DUE, "expire", run.id, run.due)
+        if run.has_claims:
+            self._queueing.drop_claims_soon(run)
+        host.rows.save(run)
+        tell_parents(host, run, run.parents)
+
+    def announce(self, run: RunRow, *, is_durable: bool) -> None:
+        """Tell the run's callers, telemetry and the run's queue what `write` has written."""
+        if run.status in ENDED:
+            self._waiters.tell_end(run, is_durable=is_durable)
+        self._host.engine.telemetry.run_changed(self._host.reference, run)
+        if run.ticket is None:
+            return
+        if is_durable:
+            self._queueing.free_slot(run.ticket)
+        else:
+            self._queueing.reports.add(run.ticket)

@@ -1,0 +1,253 @@
+"""Lets runs change their actor, although they are no calls of it: it gives them turns, commits and scheduled calls.
+
+Each run has one scheduled call, unless it waits for ever. So a run that is not in memory needs no task:
+
+    running     `recover`, in a few seconds. If it finds the run's execution at work, it schedules itself again.
+                Otherwise the execution is lost, and it begins another. So a step needs no scheduled call of its own.
+    queued      `wake`, in a few seconds, to see that the queue knows the run. Then a mark: see `queues.audit`.
+    waiting     `wake`, when the run's time is up
+    paused      `resume`, which is parked, so that operators can count such runs without reading any others
+    ended       `expire`. A failed run has a second call, by which operators count such runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable, Sized
+from contextlib import suppress
+from threading import get_ident
+from typing import Final
+
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.calls import serving
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.runs.spaces import RunRows
+from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.activation.engine import Engine
+from orbit_lite._runtime.futures import when_done
+from orbit_lite._runtime.wakeup import Wakeup
+from orbit_lite._values.arguments import json_copy, render_arguments
+from orbit_lite.background import Tasks
+from orbit_lite.errors import InvocationFailed, OverloadedError, quote
+from orbit_lite.fast import FAST
+from orbit_lite.model import AddressableReference, Json, LaterCall
+from orbit_lite.model.messages import WORKFLOW
+
+#: Milliseconds until the recovery of a running run, at least. It is due after half of the time that the run has run.
+_MIN_RECOVERY_DELAY: Final = 2_000
+#: And at most, unless the node has a backlog.
+_MAX_RECOVERY_DELAY: Final = 15_000
+#: Least milliseconds until then for each step that waits on this node, so that a backlog causes no more recoveries.
+_MIN_DELAY_PER_WAITING_STEP: Final = 10
+#: A run that waits in a backlog is left alone for this multiple of its age,
+_BACKLOG_BACKOFF: Final = 3
+#: up to so many milliseconds for each step that waits on this node.
+_MAX_DELAY_PER_WAITING_STEP: Final = 50
+#: Seconds before a turn asks again for a place in a full mailbox.
+_FULL_MAILBOX_PAUSE: Final = 0.05
+
+Work = Callable[[ActorCall], Awaitable[Json]]
+
+
+class RunHost:
+    """One activation of an actor, as its runs use it."""
+
+    def __init__(self, engine: Engine, cell: Cell, turns: Turns) -> None:
+        self.engine = engine
+        self.cell = cell
+        self.reference = cell.reference
+        self.loop = cell.loop
+        self.turns = turns
+        self.records = turns.records
+        self.now = turns.records.now
+        self.rows = RunRows(turns)
+        #: They end with the activation.
+        self.tasks = Tasks()
+        #: The activation has ended, or ends now.
+        self.is_closed = False
+        #: The key of the `self.method` step that holds the actor, if any.
+        self.step_in_turn = ""
+        #: By token, what a step's transaction does as its last call; see `execution.in_cluster`.
+        self.step_writers: dict[str, Callable[[], None]] = {}
+        #: Each runs once, before the work of the next `turn`, and may refuse that work with Moved.
+        self.before_turn: list[Callable[[], Awaitable[Moved | None]]] = []
+        #: The collections of open work. The actor stays active while any of them has an item.
+        self.open_work: list[Sized] = []
+        self.is_writing_without_turn = False
+
+    def __str__(self) -> str:
+        return quote(str(self.reference))
+
+    @property
+    def program(self) -> str:
+        """The `program_digest` of the actor's class; empty if that has no workflow."""
+        return self.engine.declared.programs.get(self.cell.actor_type.name, "")
+
+    @property
+    def is_on_loop(self) -> bool:
+        """Whether the running thread is that of the actor's event loop."""
+        return get_ident() == self.turns.thread
+
+    def arrival(self, call: ActorCall | None) -> int:
+        """Return when a call has reached the actor: before the end of each step that it has waited for or is in."""
+        if call is not None and call.waits_since:
+            waited = max(0, int(1000 * (time.time() - call.waits_since)))
+            return self.now() - 1 - waited
+        return self.now() - 1 if self.step_in_turn else self.now()
+
+    # ------------------------------------------------------------ turns and commits
+
+    async def turn(self, work: Work, *, is_durable: bool = False, is_step: bool = False) -> Json:
+        """Do work in a turn of this activation, and return its result. Raises OrbitError, or Moved.
+
+        Args:
+            is_durable: also wait for the turn's commit.
+            is_step: run the work again if a transaction of it must yield.
+        """
+        cell = self.cell
+        in_flight = cell.shared.in_flight
+        has_begun = False
+
+        def begin() -> Awaitable[Json]:
+            nonlocal has_begun
+            has_begun = True
+            if self.is_closed:  # the cell has another activation by now
+                call.refused = Moved("the actor was deactivated")
+                raise call.refused
+            return self._check_and_work(work, call) if self.before_turn else work(call)
+
+        while True:
+            self.turns.commits.check_alive()
+            call = ActorCall(self.engine.system, self.reference, WORKFLOW)
+            call.arguments = (begin,)  # type: ignore[assignment]  # the call never leaves this process
+            call.loop = self.loop
+            call.deadline = math.inf
+            try:
+                in_flight.add(call, is_begun=True)
+                try:
+                    cell.system_calls += 1
+                    if is_durable or is_step:
+                        return await serving.run_saved(cell, call, json_copy, None, has_reply=is_durable)
+                    return await serving.run_turn(cell, call, json_copy, None)
+                finally:
+                    in_flight.remove(call)
+            except OverloadedError:
+                if has_begun:
+                    raise
+            await asyncio.sleep(_FULL_MAILBOX_PAUSE)
+
+    async def _check_and_work(self, work: Work, call: ActorCall) -> Json:
+        while self.before_turn:
+            refusal = await self.before_turn[0]()
+            del self.before_turn[:1]
+            if refusal is not None:
+                call.refused = refusal
+                raise refusal
+        return await work(call)
+
+    async def save(self, write: Callable[[], None], *, is_durable: bool = False) -> None:
+        """Like `turn`, for a function that reads no rows and never waits. It needs no turn while the actor is idle."""
+        turns = self.turns
+        is_idle = FAST and self.cell.mailbox.is_idle and not self.before_turn
+        if is_idle and turns.commits.is_alive and turns.may_commit_alone() and not turns.commits.is_congested:
+            activation = turns.activation
+            self.write_without_turn(write)
+            if activation.has_written():
+                activation.keep(activation.state)
+                turns.commits.add(activation.change())
+            if is_durable:
+                await self.saved()
+            return
+
+        async def in_turn(_: ActorCall) -> None:
+            write()
+
+        await self.turn(in_turn, is_durable=is_durable)
+
+    def write_without_turn(self, write: Callable[[], None]) -> None:
+        """Call a function that writes. The caller commits that before anything else gets the actor."""
+        self.is_writing_without_turn = True
+        try:
+            write()
+        except BaseException:
+            self.turns.activation.roll_back()
+            raise
+        finally:
+            self.is_writing_without_turn = False
+
+    async def saved(self) -> None:
+        """Wait until all commits up to now are durable, and go on in the last commit's callback. Raises OrbitError."""
+        commit = self.turns.commits.last
+        if commit is None:
+            self.turns.commits.check_alive()  # it may have failed already
+            return
+        done = Wakeup(self.loop)
+        when_done(commit, lambda _: done.fire())
+        await done
+        commit.result()
+
+    # ------------------------------------------------------------ scheduled calls, in a turn
+
+    def schedule(self, name: str, due: int, *arguments: Json, to: AddressableReference | None = None) -> None:
+        """Schedule a call of WORKFLOW; see `messages`. It replaces the call of the same name."""
+        self.record(LaterCall(name, to or self.reference, WORKFLOW, render_arguments(arguments), due))
+
+    def record(self, call: LaterCall | str) -> None:
+        """Schedule a call, or cancel the call of this name."""
+        if self.is_writing_without_turn:
+            self.turns.activation.record(call)
+        else:
+            self.turns.schedule(call)
+
+    def schedule_wake(self, run_id: str, due: int) -> None:
+        """Have a run woken at a time, or never if that is 0."""
+        if due:
+            self.schedule(run_call_name(run_id), due, "wake", run_id)
+        else:
+            self.record(run_call_name(run_id))
+
+    def schedule_expiry(self, run_id: str, due: int) -> None:
+        """Have an ended run deleted."""
+        self.schedule(run_call_name(run_id), due, "expire", run_id)
+
+    def schedule_recovery(self, run_id: str, since: int, *, is_in_backlog: bool = False) -> None:
+        """Have a running run go on, if its execution is lost. since: when it began to run."""
+        now = self.now()
+        age = now - since
+        waiting_steps = self.engine.backlog
+        delay = min(age // 2, _MAX_RECOVERY_DELAY)
+        delay = max(delay, _MIN_RECOVERY_DELAY, waiting_steps * _MIN_DELAY_PER_WAITING_STEP)
+        if is_in_backlog:
+            delay = max(delay, min(age * _BACKLOG_BACKOFF, waiting_steps * _MAX_DELAY_PER_WAITING_STEP))
+        self.schedule(run_call_name(run_id), now + delay, "recover", run_id)
+
+    # ------------------------------------------------------------ the end of the activation
+
+    def deactivate_if_unused(self) -> None:
+        """Deactivate an actor that has nothing to do, and that only its workflows have used."""
+        cell = self.cell
+        if self.is_closed or any(self.open_work) or cell.lifecycle.is_observed:
+            return
+        if cell.calls <= cell.system_calls and cell in cell.shared.places.idle and cell.may_run():
+            cell.lifecycle.retire()
+
+    def hand_over(self, run_id: str) -> None:
+        """Have a run woken at once, wherever the actor lives next. The actor's last commit saves that."""
+        arguments = render_arguments(["wake", run_id])
+        wake = LaterCall(run_call_name(run_id), self.reference, WORKFLOW, arguments, self.now())
+        with suppress(InvocationFailed):  # the commit has too many calls, so the run waits for its recovery
+            self.turns.activation.record(wake)
+
+    def close(self) -> None:
+        """Give no more turns."""
+        self.is_closed = True
+        self.before_turn.clear()
+        self.tasks.cancel()
+
+
+def run_call_name(run_id: str) -> str:
+    """Return the name of a run's scheduled call."""
+    return f"workflow {run_id}"

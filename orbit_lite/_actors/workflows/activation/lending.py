@@ -1,0 +1,87 @@
+"""Lets a run share its slot with the runs that it waits for, in the same queue. Otherwise a full queue would deadlock.
+
+A child's ticket names its lender from the start. For a run that somebody else has started, the waiting run offers its
+slot afterwards. All functions read saved rows, need no turn, and may raise OrbitError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import Context
+from typing import Final
+
+from orbit_lite._actors.queues.messages import TicketEvent
+from orbit_lite._actors.runs.links import Ticket
+from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.states import RunState
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.step_waits import Awaited
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference, Records
+from orbit_lite.model._actor_text import actor_from_text
+
+#: Seconds until a step first offers its slot to a run that it awaits.
+_FIRST_OFFER: Final = 0.05
+#: The same if the step awaits a call, which may lead to a run.
+_FIRST_OFFER_BY_CALL: Final = 1.0
+#: Seconds between two offers, at most.
+_MAX_OFFER_PAUSE: Final = 60.0
+
+
+async def next_ancestor(records: Records, run: RunRow) -> RunRow | None:
+    """Return the claim inside which a run was started, if that still exists, or else the run's parent."""
+    if run.parent is None:
+        return None
+    actor = actor_from_text(run.parent.actor)
+    claim = await saved_run(records, actor, run.within) if run.within else None
+    return claim or await saved_run(records, actor, run.parent.run)
+
+
+async def nearest_ticket(records: Records, run: RunRow | None, queue: str) -> Ticket | None:
+    """Return a run's ticket for a queue, or else that of the run's nearest ancestor with such a ticket."""
+    while run is not None:
+        if run.ticket is not None and run.ticket.queue == queue:
+            return run.ticket
+        run = await next_ancestor(records, run)
+    return None
+
+
+def lender_in(ticket: Ticket) -> str:
+    """Return the `Ticket.lender` for a run below this ticket. A run without a slot passes its own lender on."""
+    return ticket.uid or ticket.lender
+
+
+async def lend(host: RunHost, waiter: RunRow | None, actor: AddressableReference, run_id: str, key: str = "") -> None:
+    """Let a run and its descendants share the slots of a waiter that is not the run's parent."""
+    family = [(actor, run_id, key)]
+    for member in family:  # the list grows
+        run = await saved_run(host.records, *member)
+        if run is None:
+            continue
+        for child in run.children:
+            if (child.reference, child.id, child.key) not in family:
+                family.append((child.reference, child.id, child.key))
+        if run.status is RunState.QUEUED and run.ticket is not None:
+            ticket = await nearest_ticket(host.records, waiter, run.ticket.queue)
+            if ticket is not None:
+                host.engine.batcher.notify(TicketEvent.ENTER, run.ticket._replace(lender=lender_in(ticket)))
+
+
+def keep_lending(host: RunHost, waiter: RunRow, awaited: Awaited) -> Future[None]:
+    """Repeat `lend` for what a step awaits, until the result is cancelled. Any thread may call this."""
+
+    async def repeat() -> None:
+        pause = _FIRST_OFFER if isinstance(awaited, tuple) else _FIRST_OFFER_BY_CALL
+        while not host.is_closed:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _MAX_OFFER_PAUSE)
+            with suppress(OrbitError):
+                if isinstance(awaited, tuple):
+                    await lend(host, waiter, *awaited)
+                else:
+                    await host.engine.deadlocks.offer_slots(awaited, host.reference, waiter.id)
+
+    return Context().run(asyncio.run_coroutine_threadsafe, repeat(), host.loop)

@@ -1,0 +1,173 @@
+"""A run's side of its queue: its tickets, and those of the claims that stand for its calls.
+
+A run's row alone says whether the run holds a slot, and the queue reads the rows of its holders. So no way to end a run
+can leak a slot. `control.dequeuing` begins a run that has got its slot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Final, cast
+
+from orbit_lite._actors.queues.declaring import place_of, queue_of
+from orbit_lite._actors.queues.listing import holds_slot, is_paused
+from orbit_lite._actors.queues.messages import TicketEvent
+from orbit_lite._actors.runs.links import Parent, Placement, Ticket
+from orbit_lite._actors.runs.rows import CANCEL, RunRow, Signal
+from orbit_lite._actors.runs.states import UNDER_WAY, RunEvent, RunState
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.activation.inbox import Inbox
+from orbit_lite._actors.workflows.activation.lending import lender_in, nearest_ticket, next_ancestor
+from orbit_lite._actors.workflows.activation.reports import REPORT_TIMEOUT, Reports, workflow_of
+from orbit_lite.model._actor_text import actor_to_text
+
+#: Milliseconds that `REPORT_TIMEOUT` grows by for each report that is ahead.
+_TIMEOUT_PER_REPORT: Final = 10
+#: Claims that one turn drops.
+_MAX_DROPS_PER_TURN: Final = 1_000
+#: Milliseconds after which a wait in nested queues may be a deadlock.
+_SUSPECT_WAIT: Final = 60_000
+
+
+class Queueing:
+    """The tickets of one activation's runs.
+
+    Unless a method says otherwise, it runs in a turn, and may raise OrbitError.
+    """
+
+    def __init__(self, host: RunHost, inbox: Inbox) -> None:
+        self._host = host
+        self._inbox = inbox
+        self.reports = Reports(host)
+
+    def queue_name(self, run: RunRow) -> str | None:
+        """Return the name of the queue that a run's workflow has now."""
+        queue = queue_of(workflow_of(self._host, run))
+        return None if queue is None else queue.name
+
+    # ------------------------------------------------------------ entering and leaving
+
+    async def enter(self, run: RunRow, placement: Placement | None = None, *, is_new: bool = False) -> bool:
+        """Give a run a new ticket, and return False if it needs none. The caller saves the run's row.
+
+        Args:
+            placement: what it lacks comes from the run's earlier ticket, or else from that of its lender.
+            is_new: the run has never begun.
+        """
+        host = self._host
+        earlier = run.ticket
+        run.ticket = None
+        queue = self.queue_name(run)
+        if queue is None:
+            return False
+        checked = place_of(placement.get("queue_key"), placement.get("priority")) if placement else {}
+        lender = await nearest_ticket(host.records, run, queue)
+        model = earlier or lender
+        ticket_id = f"{host.now():012x}{host.engine.batcher.next_serial() % 2**32:08x}{run.uid}"
+        if earlier is not None and earlier.id and earlier.queue != queue and run.status is RunState.QUEUED:
+            ticket_id = earlier.id  # a run that a deploy moves keeps its place
+        ticket = Ticket(
+            queue=queue,
+            id=ticket_id,
+            actor=actor_to_text(host.reference),
+            run=run.id,
+            key=checked.get("queue_key", "" if model is None else model.key),
+            priority=checked.get("priority", 0 if model is None else model.priority),
+            lender="" if lender is None else lender_in(lender),
+            is_new=is_new,
+        )
+        run.advance(RunEvent.ENQUEUE)
+        run.ticket = ticket
+        self.schedule_check(ticket)
+        self.reports.add(ticket)
+        return True
+
+    def schedule_check(self, ticket: Ticket) -> None:
+        """Have a queued run woken, in case its report gets no answer."""
+        host = self._host
+        ahead = len(self.reports) + host.engine.batcher.unanswered(ticket.queue)
+        host.schedule_wake(ticket.run, host.now() + REPORT_TIMEOUT + _TIMEOUT_PER_REPORT * ahead)
+
+    def leave(self, run: RunRow, ticket: Ticket) -> None:
+        """Let a run clean up without a slot, since a cancellation must not wait for a slot."""
+        self.reports.add(ticket)
+        if run.status is RunState.QUEUED:
+            run.advance(RunEvent.DEQUEUE)
+        run.ticket = ticket._replace(id="")
+        self._host.rows.save(run)
+
+    def free_slot(self, ticket: Ticket) -> None:
+        """Tell the queue of a run whose pause or end is durable. This needs no turn."""
+        self._host.engine.batcher.notify(TicketEvent.END, ticket)
+
+    async def requeue_if_lost(self, run: RunRow) -> bool:
+        """Queue a run that wakes without its slot, as after a restore. Return whether the run must wait."""
+        host = self._host
+        ticket = run.ticket
+        if ticket is None or not ticket.id or await holds_slot(host.records, ticket):
+            return False
+        if await host.rows.first_signal(run, CANCEL):
+            self.leave(run, ticket)
+        elif await self.enter(run):
+            host.rows.save(run)
+        return run.status is RunState.QUEUED
+
+    async def problem(self, run: RunRow) -> str:
+        """Return why a queued run of any actor may never begin by itself, if so. This needs no turn."""
+        host = self._host
+        ticket = run.ticket
+        if ticket is None:
+            return ""
+        if await is_paused(host.records, ticket.queue):
+            return f"the queue {ticket.queue!r} is paused: see `orbit-lite queues resume`"
+        if host.now() - ticket.since < _SUSPECT_WAIT:
+            return ""
+        ancestor = await next_ancestor(host.records, run)
+        while ancestor is not None:
+            if ancestor.ticket is not None and ancestor.ticket.queue != ticket.queue:
+                return (
+                    f"it waits for the queue {ticket.queue!r} while an ancestor holds a slot of "
+                    f"{ancestor.ticket.queue!r}. If other runs nest these queues the other way round, all wait until "
+                    "you cancel one"
+                )
+            ancestor = await next_ancestor(host.records, ancestor)
+        return ""
+
+    # ------------------------------------------------------------ claims; see `execution.claims`
+
+    def grant_claim(self, claim: RunRow) -> None:
+        """Save that a claim has its slot, and tell its run."""
+        if claim.status is RunState.QUEUED:
+            claim.advance(RunEvent.DEQUEUE)
+        claim.advance(RunEvent.WAIT)
+        self._host.rows.save(claim)
+        self._host.schedule_wake(claim.id, 0)
+        owner = cast(Parent, claim.parent)
+        self._inbox.send(Signal(owner.signal, "null", run=owner.run))
+
+    async def drop_claim(self, claim_id: str) -> None:
+        """Delete a claim, and free its slot or its place in line."""
+        claim = await self._host.rows.run(claim_id)
+        if claim is None:
+            return
+        self._host.rows.drop_claim(claim)
+        self._host.schedule_wake(claim.id, 0)
+        if claim.ticket is not None:
+            self.reports.add(claim.ticket)
+
+    async def drop_claims(self, run: RunRow, kept: Container[str] = ()) -> bool:
+        """Drop a batch of a run's claims, except those with these ids. Return whether more are left."""
+        unused = [claim_id async for claim_id in self._host.rows.claim_ids(run) if claim_id not in kept]
+        for claim_id in unused[:_MAX_DROPS_PER_TURN]:
+            await self.drop_claim(claim_id)
+        return len(unused) > _MAX_DROPS_PER_TURN
+
+    def drop_claims_soon(self, run: RunRow) -> None:
+        """Schedule `drop_claims_if_halted`."""
+        self._host.schedule(f"claims of {run.uid}", self._host.now(), "claims", run.id)
+
+    async def drop_claims_if_halted(self, run_id: str) -> None:
+        """Drop all claims of a run, unless the run has been resumed or retried meanwhile."""
+        run = await self._host.rows.run(run_id)
+        if run is not None and run.status not in UNDER_WAY and await self.drop_claims(run):
+            self.drop_claims_soon(run)

@@ -1,0 +1,93 @@
+"""Saves a step's row in the commit of its call, while the run's own actor is busy.
+
+To wait for that actor would hold the callee, for which the actor may be waiting in turn. So the commit carries the row
+as a receipt: a scheduled call of the run's actor, the only thing that can be saved without a new version of the actor.
+The run's next commit exchanges the receipt for the row. The actor's epoch guards a receipt, so each activation finds
+all receipts of earlier activations.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import replace
+from typing import Final, cast
+
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.messages import parse_receipt, receipt_text
+from orbit_lite.errors import CommitRefused
+from orbit_lite.model import Change, ChangeSet, LaterCall
+from orbit_lite.model._rows import ActorPage, GetActors
+from orbit_lite.model.messages import WORKFLOW
+
+#: Milliseconds until a receipt is delivered, which deletes it if its run was terminated meanwhile.
+_DELAY: Final = 86_400_000
+#: Proposals of one commit. A refusal does not say whether it is for the run's actor.
+_MAX_PROPOSALS: Final = 30
+_NAME: Final = "workflow receipt "
+
+
+def receipt_name(run: RunRow, row: StepRow) -> str:
+    """Return the name of the scheduled call that stands for a row."""
+    return f"{_NAME}{run.uid} {row.number}"
+
+
+def _uid_in(name: str) -> str:
+    return name.removeprefix(_NAME).partition(" ")[0]
+
+
+class Receipts:
+    """The receipts of one activation."""
+
+    def __init__(self, turns: Turns) -> None:
+        self._turns = turns
+        #: The transactions whose receipts may exist, each with the uid of its run.
+        self.open: dict[str, str] = {}
+        #: The uids of the runs that had receipts at the last read; None: that is not known.
+        self._uids_with_receipts: set[str] | None = None
+
+    async def commit(self, run: RunRow, row: StepRow, changes: ChangeSet) -> None:
+        """Commit changes with a receipt. Raises as `Records.commit` does."""
+        actor = self._turns.activation.actor
+        due = self._turns.records.now() + _DELAY
+        receipt = LaterCall(receipt_name(run, row), actor, WORKFLOW, receipt_text(run.id, row), due)
+        await self.commit_call(receipt, changes)
+
+    async def commit_call(self, call: LaterCall, changes: ChangeSet) -> None:
+        """Commit changes with a scheduled call of the actor, without a turn."""
+        records = self._turns.records
+        activation = self._turns.activation
+        epoch = activation.epoch
+        version = activation.version
+        for proposals_left in reversed(range(_MAX_PROPOSALS)):
+            own_change = Change(activation.actor, epoch, version, version, later=[call])
+            try:
+                await records.commit(replace(changes, changes=(*changes.changes, own_change)))
+                return
+            except CommitRefused as error:  # the transaction that holds the actor may have come first
+                [page] = await records.read([GetActors([activation.actor])])
+                [saved] = cast(ActorPage, page).actors
+                if saved.epoch != epoch:
+                    self._turns.commits.lose("it has begun another life")
+                    raise
+                if saved.version <= version or not proposals_left or not error.retryable:
+                    raise
+                version = max(saved.version, activation.version)
+
+    async def left_by(self, run: RunRow) -> list[StepRow]:
+        """Return the rows for which earlier executions of a run have left receipts. Raises OrbitError."""
+        in_doubt = [transaction for transaction, uid in self.open.items() if uid == run.uid]
+        if not in_doubt and self._uids_with_receipts is not None and run.uid not in self._uids_with_receipts:
+            return []
+        for transaction in in_doubt:
+            await self._turns.records.settle(transaction)
+            del self.open[transaction]
+            self._uids_with_receipts = None
+        await self._turns.commits.saved()
+        texts: defaultdict[str, list[str]] = defaultdict(list)
+        for recorded in await self._turns.scheduled():
+            call = recorded.call
+            if call.method == WORKFLOW and call.name.startswith(_NAME):
+                texts[_uid_in(call.name)].append(call.arguments)
+        self._uids_with_receipts = set(texts)
+        return [parse_receipt(text) for text in texts[run.uid]]

@@ -1,0 +1,132 @@
+"""Tells queues what has become of their tickets.
+
+A turn may be rolled back, so it cannot tell the queue itself. It only asks for a report. One task of the actor then
+reads the saved rows, and sends what they say. That keeps the actor's runs in order, and its mailbox free.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextvars import Context
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.queues.batcher import MAX_BATCH
+from orbit_lite._actors.queues.declaring import mark_time
+from orbit_lite._actors.queues.messages import TicketEvent, Wait
+from orbit_lite._actors.runs.links import CLAIM, Ticket
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.states import RunState
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._values.methods import Method
+
+#: Milliseconds after which a run that has neither begun nor got its mark is reported again.
+REPORT_TIMEOUT: Final = 10_000
+#: Least milliseconds until a mark falls due while release 0.2.0, which has no audit, may come back.
+_MIN_MARK_DELAY: Final = 60_000
+
+
+def workflow_of(host: RunHost, run: RunRow) -> Method | None:
+    """Return the workflow of a run or a claim, unless the actor's class has lost it."""
+    return host.cell.actor_type.methods.get(run.method.removesuffix(CLAIM))
+
+
+@dataclass(eq=False, slots=True)
+class _Report:
+    """One request for a report. has_begun: the ticket's run has got its slot since."""
+
+    has_begun: bool = False
+
+
+class Reports:
+    """The reports of one activation."""
+
+    def __init__(self, host: RunHost) -> None:
+        self._host = host
+        self._open: dict[Ticket, _Report] = {}
+        host.open_work.append(self._open)
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def add(self, ticket: Ticket) -> None:
+        """Report on a ticket, once the running turn is saved or rolled back. Any thread may call this."""
+        host = self._host
+        if not host.is_on_loop:
+            host.loop.call_soon_threadsafe(self.add, ticket, context=Context())
+            return
+        if not self._open:
+            host.engine.batcher.spawn(self._send_all())
+        self._open[ticket] = _Report()
+
+    def is_unanswered(self, ticket: Ticket) -> bool:
+        """Return whether a report on a ticket is under way, and the ticket's run has not begun."""
+        return ticket in self._open and not self._open[ticket].has_begun
+
+    def note_begun(self, ticket: Ticket) -> None:
+        """Note that a ticket's run has got its slot, so that it gets no mark."""
+        if ticket in self._open:
+            self._open[ticket].has_begun = True
+
+    async def _send_all(self) -> None:
+        begins_soon = False
+        try:
+            while self._open:
+                batch = dict(islice(self._open.items(), MAX_BATCH))
+                begins_soon = await self._send(batch)
+                for ticket, report in batch.items():
+                    latest = self._open[ticket]
+                    if latest is report or latest.has_begun:
+                        del self._open[ticket]
+        finally:
+            self._open.clear()
+        if not begins_soon:
+            self._host.deactivate_if_unused()
+
+    async def _send(self, batch: Mapping[Ticket, _Report]) -> bool:
+        """Report on some tickets, and mark the runs that must wait for long. Return whether a run will begin soon."""
+        host = self._host
+        answers = {}
+        for ticket, run in (await self._saved_runs(batch)).items():
+            if run is None or not run.has_ticket(ticket):
+                host.engine.batcher.notify(TicketEvent.END, ticket)
+            elif run.status is RunState.QUEUED:
+                answers[ticket] = host.engine.batcher.notify(TicketEvent.ENTER, ticket), workflow_of(host, run)
+
+        marks: dict[Ticket, int] = {}
+        for ticket, (answer, workflow) in answers.items():
+            wait = await answer
+            age = host.now() - ticket.since
+            is_long = wait is Wait.LONG or (wait is Wait.SHORT and age >= REPORT_TIMEOUT)
+            if workflow is None or not is_long:
+                continue
+            if host.engine.has_receipts():
+                marks[ticket] = mark_time(workflow)
+            else:
+                marks[ticket] = host.now() + max(age, _MIN_MARK_DELAY)
+
+        def write_marks() -> None:
+            for ticket, due in marks.items():
+                report = batch[ticket]
+                if self._open[ticket] is report and not report.has_begun:  # else the run has another scheduled call
+                    host.schedule_wake(ticket.run, due)
+
+        if marks:
+            await host.save(write_marks)
+        return len(marks) < len(answers)
+
+    async def _saved_runs(self, tickets: Mapping[Ticket, object]) -> dict[Ticket, RunRow | None]:
+        """Return the runs of tickets, once those rows are durable."""
+        host = self._host
+        runs = {ticket: host.rows.accepted_run(ticket.run) for ticket in tickets}
+
+        async def read(_: ActorCall) -> None:
+            for ticket in tickets:
+                runs[ticket] = await host.rows.run(ticket.run)
+
+        if host.turns.activation.has_changed or not all(runs.values()):
+            await host.turn(read)
+        await host.saved()
+        return runs

@@ -1,0 +1,26 @@
+"""The parts of this package, for one activation."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from orbit_lite._actors.workflows.activation.halting import Halting
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.activation.inbox import Inbox
+from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.activation.receipts import Receipts
+from orbit_lite._actors.workflows.activation.stops import Stops
+from orbit_lite._actors.workflows.activation.waiters import Waiters
+
+
+@dataclass(slots=True)
+class Services:
+    """What the runs of one active actor share. `control.actor_runs` assembles it."""
+
+    host: RunHost
+    inbox: Inbox
+    queueing: Queueing
+    waiters: Waiters
+    halting: Halting
+    receipts: Receipts
+    stops: Stops

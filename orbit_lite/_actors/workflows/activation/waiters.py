@@ -1,0 +1,51 @@
+"""The callers that wait for the end of a run. They wait after their turn, so that they do not hold the actor."""
+
+from __future__ import annotations
+
+from contextvars import Context
+
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.runs.rows import RunRow, RunView
+from orbit_lite._actors.workflows.activation.engine import LateAnswer
+from orbit_lite._actors.workflows.activation.host import RunHost
+
+
+def give_answer(answer: LateAnswer, view: RunView | None = None) -> None:
+    """End the wait of a caller. Without a view, the caller asks again."""
+    if not answer.done():
+        answer.set_result(view)
+
+
+class Waiters:
+    """The waiting callers of one activation."""
+
+    def __init__(self, host: RunHost) -> None:
+        self._host = host
+        self.by_run: dict[str, dict[LateAnswer, None]] = {}
+        host.open_work.append(self.by_run)
+
+    def add(self, call: ActorCall, run_id: str) -> None:
+        """Let a call wait, after its turn, for the end of a run."""
+        by_run = self.by_run
+
+        def remove(answer: LateAnswer) -> None:
+            del by_run[run_id][answer]
+            if not by_run[run_id]:
+                del by_run[run_id]
+
+        answer = self._host.loop.create_future()
+        answer.add_done_callback(remove, context=Context())
+        by_run.setdefault(run_id, {})[answer] = None
+        self._host.engine.late_answers[call] = answer
+        call.awaited = run_id
+
+    def tell_end(self, run: RunRow, *, is_durable: bool) -> None:
+        """Answer the callers of a run that has ended. Until that is durable, they ask again."""
+        for answer in self.by_run.get(run.id, ()):
+            give_answer(answer, run.view() if is_durable else None)
+
+    def release(self) -> None:
+        """Have all callers ask again."""
+        for answers in self.by_run.values():
+            for answer in answers:
+                give_answer(answer)

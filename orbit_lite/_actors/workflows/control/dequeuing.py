@@ -1,0 +1,81 @@
+"""Begins a queued run: when its queue grants it a slot, or when a deploy has removed its queue."""
+
+from __future__ import annotations
+
+from orbit_lite._actors.queues.messages import TicketEvent
+from orbit_lite._actors.runs.links import Ticket
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.states import UNDER_WAY, RunEvent, RunState
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.execution.executions import Executions
+from orbit_lite.model._actor_text import actor_to_text
+
+
+class Dequeuing:
+    """For the queued runs and claims of one activation. Each method runs in a turn, and may raise OrbitError."""
+
+    def __init__(self, host: RunHost, queueing: Queueing, executions: Executions) -> None:
+        self._host = host
+        self._queueing = queueing
+        self._executions = executions
+
+    async def take_slot(self, granted: Ticket) -> TicketEvent | None:
+        """Begin the run of a ticket. Return what its queue must learn; None if the run has no such ticket."""
+        run = await self._host.rows.run(granted.run)
+        if run is None or run.ticket is None or not run.ticket.is_same_stay(granted):
+            return None
+        ticket = run.ticket
+        if await self._is_orphan(run):
+            await self._queueing.drop_claim(run.id)
+            return None
+        if run.status is RunState.QUEUED:
+            if not self._is_current(run, ticket):
+                await self.check(run)
+                return None
+            self._queueing.reports.note_begun(ticket)
+            self._begin(run, is_new=ticket.is_new)
+        return TicketEvent.BEGIN if run.has_ticket(ticket) else TicketEvent.END
+
+    async def check(self, run: RunRow) -> None:
+        """See that a queued run is known to the queue which its workflow has now."""
+        reports = self._queueing.reports
+        ticket = run.ticket
+        if ticket is not None and self._is_current(run, ticket):
+            # A second report would void the answer to the first, so a slow queue would get ever more reports.
+            if not reports.is_unanswered(ticket):
+                reports.add(ticket)
+            self._queueing.schedule_check(ticket)
+            return
+        if ticket is not None:
+            reports.add(ticket)
+        is_new = ticket is not None and ticket.is_new
+        if await self._queueing.enter(run, is_new=is_new):
+            self._host.rows.save(run)
+        else:
+            self._begin(run, is_new=is_new)
+
+    def _is_current(self, run: RunRow, ticket: Ticket) -> bool:
+        return ticket.is_for(self._queueing.queue_name(run), actor_to_text(self._host.reference))
+
+    async def _is_orphan(self, claim: RunRow) -> bool:
+        """Return whether a row is a claim whose run has paused or ended."""
+        if not claim.is_claim or claim.parent is None:
+            return False
+        run = await self._host.rows.run(claim.parent.run)
+        return run is None or run.status not in UNDER_WAY
+
+    def _begin(self, run: RunRow, *, is_new: bool) -> None:
+        if run.is_claim:
+            self._queueing.grant_claim(run)
+            return
+        host = self._host
+        run.advance(RunEvent.DEQUEUE)
+        if is_new:
+            run.began = host.now()
+        host.rows.save(run)
+        if is_new:
+            host.schedule_recovery(run.id, run.began)
+            self._executions.begin_new(run)
+        else:
+            self._executions.wake(run.id)

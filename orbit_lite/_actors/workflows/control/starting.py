@@ -1,0 +1,111 @@
+"""Creates a run, once: an id or an idempotency key that has a run already leads to that run."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.queues.declaring import queue_of
+from orbit_lite._actors.runs.links import Parent, Placement
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.states import ENDED
+from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.execution.executions import Executions
+from orbit_lite._actors.workflows.replay.defaults import defaults_of
+from orbit_lite._actors.workflows.replay.sizes import check_size
+from orbit_lite._values.arguments import parse_arguments, render_arguments
+from orbit_lite._values.changes.stamps import BLANK, INPUT
+from orbit_lite.errors import IdempotencyKeyReused, InvocationFailed, Status, quote
+from orbit_lite.model import ANSWERS_KEPT
+from orbit_lite.model._actor_text import actor_to_text
+
+
+def short_digest(*parts: object) -> str:
+    """Return 32 hex digits for an id."""
+    return sha256(repr(parts).encode()).digest()[:16].hex()
+
+
+def check_method(run: RunRow, method: str) -> None:
+    """Raise InvocationFailed if a run is of another workflow."""
+    if method != run.method:
+        raise InvocationFailed(f"run {quote(run.id)!r} is one of `{run.method}`", code=Status.ALREADY_EXISTS)
+
+
+class Starter:
+    """Creates the runs of one activation."""
+
+    def __init__(self, host: RunHost, queueing: Queueing, executions: Executions) -> None:
+        self._host = host
+        self._queueing = queueing
+        self._executions = executions
+
+    async def start(
+        self,
+        method: str,
+        run_id: str | None,
+        arguments: str,
+        *,
+        parent: Parent | None = None,
+        key: str = "",
+        placement: Placement | None = None,
+    ) -> RunRow:
+        """Return the run of an id or a key, and create it if there is none. In a turn. Raises OrbitError.
+
+        Args:
+            run_id: None for a new id.
+            key: the id of the call that starts the run. It counts only if it is a `keyed_id`.
+        """
+        host = self._host
+        launcher = await host.engine.launchers.of_new_run(parent)
+        if not key_mark(key):
+            key = ""
+        run = await self._run_of_key(key) if key else None
+        if run is None and run_id is not None:
+            run = await host.rows.run(run_id)
+        if run is not None:
+            check_method(run, method)
+            return run
+
+        workflow = host.cell.actor_type.method(method)
+        if not is_workflow(workflow.function) or not isinstance(arguments, str):
+            raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
+        values = parse_arguments(check_size(arguments, "the arguments of a run"))
+        typed_values = workflow.take(values)
+        if parent is None and any(workflow.stamps(values)):  # save the defaults of the fields that the caller left out
+            arguments = check_size(arguments_for(workflow, typed_values), "the arguments of a run")
+            values = parse_arguments(arguments)
+        if "\n" in arguments:  # a row has its texts on one line each
+            arguments = render_arguments(values)
+
+        now = host.now()
+        digest = short_digest(actor_to_text(host.reference), run_id, host.turns.activation.new_name(), now)
+        run = RunRow(run_id or digest, method, digest[:16], arguments, created=now, began=now, parent=parent)
+        run.launcher = launcher
+        run.key = key
+        run.stamps = workflow.stamps(values)
+        run.defaults = defaults_of(workflow, len(values))
+        run.has_order = True
+        if parent is not None:
+            run.stamps = [BLANK if stamp == INPUT else stamp for stamp in run.stamps]
+            run.within = placement.get("within", "") if placement else ""
+
+        if queue_of(workflow):
+            await self._queueing.enter(run, placement, is_new=True)
+            host.rows.add(run)
+        else:
+            host.schedule_recovery(run.id, now)  # first, because it refuses code that may not change the actor
+            host.rows.add(run)
+            self._executions.begin_new(run)
+        return run
+
+    async def _run_of_key(self, key: str) -> RunRow | None:
+        """Return the run for which an idempotency key still counts. Raises IdempotencyKeyReused."""
+        run = await self._host.rows.run_of_key(key)
+        if run is None or (run.status in ENDED and self._host.now() >= run.ended + 1000 * ANSWERS_KEPT):
+            return None
+        if run.key not in (key, ""):
+            raise IdempotencyKeyReused("its idempotency key was used before, for another method or other arguments")
+        return run

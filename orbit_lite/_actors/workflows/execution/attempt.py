@@ -1,0 +1,328 @@
+"""One attempt at a step: what all kinds share. That is its beginning, and what follows from its failure.
+
+An attempt begins only when its row and all earlier rows are durable. `outside` and `in_cluster` run its function, and
+`progress` tells how its result is saved.
+
+An exception is the step's own failure, which is saved and may be retried. Or it is the failure of the actor or the
+node: then the execution ends, nothing is saved, and the next execution makes the same attempt again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import logging
+import random
+from abc import ABC, abstractmethod
+from functools import partial
+from typing import Final
+
+from orbit_lite._actors.backlog.waits import current_waits
+from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.runs.links import MadeCall
+from orbit_lite._actors.runs.rows import CANCEL, StepRow
+from orbit_lite._actors.runs.states import StepEvent, StepState
+from orbit_lite._actors.threads import step_limit
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.activation.lending import keep_lending
+from orbit_lite._actors.workflows.execution.progress import Progress
+from orbit_lite._actors.workflows.execution.starts import ChildNotStarted
+from orbit_lite._actors.workflows.execution.step_calls import StepCall
+from orbit_lite._actors.workflows.guards import current_workflow
+from orbit_lite._actors.workflows.replay.failures import texts_of
+from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
+from orbit_lite._actors.workflows.replay.requests import Request, Step
+from orbit_lite._actors.workflows.replay.sizes import text_of
+from orbit_lite._actors.workflows.step_waits import StepWaits
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import SerializationError, TimeoutError, quote
+from orbit_lite.model import Attempt
+from orbit_lite.model._limits import LONGEST_SHARED_STEP
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Milliseconds before a step runs again that the cluster could not serve, at least. It waits for half of its age.
+MIN_OUTAGE_PAUSE: Final = 100
+#: And at most.
+_MAX_OUTAGE_PAUSE: Final = 60_000
+#: Seconds between two attempts at most, unless `backoff` itself is longer.
+_MAX_BACKOFF: Final = 3_600.0
+#: Seconds between two looks whether the run has taken its cancellation.
+_CANCEL_POLL: Final = 0.005
+
+
+class _Unsaved(SerializationError):
+    """The step has run, and its result cannot be saved. Another attempt would only repeat its effect."""
+
+
+class StepAttempt(ABC):
+    """The base of the kinds of attempts. `run` needs a task of its own.
+
+    Args:
+        mark: the step's `ChildStarts.mark`.
+    """
+
+    #: What the step waits for in other actors, once `run` has begun.
+    waits: StepWaits
+    #: Whether a function has begun whose effect cannot be undone.
+    has_outside_effect = False
+
+    _call: StepCall
+    _limit: asyncio.Timeout
+    _call_class = StepCall
+    _holds_actors = False
+    _failed_at = 0
+    _waits_for_child = False
+
+    def __init__(self, progress: Progress, request: Request, mark: int) -> None:
+        self.request = request
+        self._progress = progress
+        self._ledger = progress.ledger
+        self._host = progress.ledger.host
+        self._mark = mark
+        self._step: Step = request.step
+        self._number = 1 if request.row is None else request.row.attempts + 1
+        #: The last row that the attempt has written.
+        self._row: StepRow | None = None
+
+    async def run(self) -> None:
+        """Make the attempt. Raises OrbitError or Moved."""
+        host = self._host
+        request = self.request
+        run = self._ledger.run
+        self._enter()
+        try:
+            if self._progress.starts.unconfirmed and not await self._wait_for_children():
+                return
+            with host.engine.telemetry.attempt(host.reference, run, request.name):
+                await self._perform()
+        except (KeyboardInterrupt, GeneratorExit):
+            raise
+        except BaseException as error:
+            task = asyncio.current_task()
+            if task is None or task.cancelling() or not self._has_failed_itself(error):
+                raise
+            await self._fail(error)
+        else:
+            if self._call.afterwards:
+                await self._finish_stops()
+        finally:
+            self._close()
+
+    def _enter(self) -> None:
+        """Set the context variables of the step's function."""
+        host = self._host
+        request = self.request
+        run = self._ledger.run
+        call = self._call_class(host.engine.system, host.reference, run.method)
+        spent = 0 if request.row is None else request.row.spent
+        call.source = self._ledger.name_of(request), self._number + spent
+        call.attempt = Attempt.AGAIN if request in self._progress.doubtful else Attempt.FIRST
+        call.holds_actors = self._holds_actors
+        self._call = call
+        current_call.set(call)
+        host.engine.launchers.enter(run.launcher)
+        current_workflow.set(host.turns)
+        self._limit = asyncio.Timeout(None)
+        self.waits = StepWaits(self._limit, self._step.timeout)
+        holder = slot_holder(request, run)
+        if holder.ticket or holder.parent:
+            self.waits.lend = partial(keep_lending, host, holder)
+        current_waits.set(self.waits)
+
+    def _close(self) -> None:
+        self.waits.close()
+        self._call.end()
+
+    def report(self) -> None:
+        """Tell the ledger how the attempt has ended, after `run`."""
+        self._progress.settle(self.request, self._row)
+
+    # ------------------------------------------------------------ what the kinds decide
+
+    @abstractmethod
+    async def _perform(self) -> None:
+        """Run the step's function, unless the step must not begin any more."""
+
+    @abstractmethod
+    def _is_own(self, error: BaseException) -> bool:
+        """Return whether an exception of `_perform` is the step's, and not that of its actor or node."""
+
+    async def _finish_stops(self) -> None:  # noqa: B027  # only steps with actors put that off
+        """Wait until the stops that the step has saved have reached all descendants."""
+
+    def _outage_pause(self, error: BaseException) -> int:
+        """Return the least milliseconds until the next attempt if the cluster could not serve this one; else 0."""
+        return 0
+
+    def _retries(self) -> int:
+        """Return how many attempts may follow the first."""
+        return self._step.retries
+
+    async def _made_calls(self) -> list[MadeCall] | None:
+        """Return the calls that later attempts must not repeat; None if they are too large to save."""
+        return [] if self.request.row is None else self.request.row.calls
+
+    def _leave_callees(self) -> None:  # noqa: B027  # only steps with actors have slots
+        """Give up the slots of other actors, while the step waits for its own run."""
+
+    # ------------------------------------------------------------ before the function
+
+    @property
+    def problem(self) -> str:
+        """For which child or busy actor the step waits, if any."""
+        if self._waits_for_child:
+            return f"the {self.request} waits for the start of {self._progress.starts.awaited}"
+        actor = self.waits.busy_actor
+        return "" if actor is None else f"the {self.request} waits in the backlog of {quote(str(actor))}"
+
+    @property
+    def is_in_backlog(self) -> bool:
+        """Whether the step waits for an actor before it begins."""
+        return self._waits_for_child
+
+    def _is_wanted(self) -> bool:
+        """Return whether the step may still begin on this node, after it has had to wait."""
+        if self._host.engine.is_draining or self._progress.waiting.has_unread_cancel:
+            return False
+        return self._progress.is_pending(self.request)
+
+    async def _wait_for_children(self) -> bool:
+        """Wait until the run's earlier children can get signals. Return whether the step may begin."""
+        self._waits_for_child = True
+        await self._progress.starts.wait(self._mark, self._step.callee, self._is_wanted)
+        self._waits_for_child = False
+        return self._is_wanted()
+
+    async def _let_run_look(self) -> bool:
+        """Wait until the run has looked for its cancellation and other events. Return whether the step may begin.
+
+        A run takes events only between two outcomes, so a line of its steps must leave a gap.
+        """
+        while not self._host.engine.is_draining:
+            if not self._progress.waiting.has_unread_cancel:
+                return True
+            if not self._failed_at:  # a step that has failed holds no slot
+                self._leave_callees()
+            await asyncio.sleep(_CANCEL_POLL)
+        return False
+
+    @property
+    def _seconds(self) -> float:
+        """The attempt's time limit."""
+        return self._step.timeout or LONGEST_SHARED_STEP
+
+    def _start_limit(self) -> None:
+        step_limit.set(self._limit)
+        self._limit.reschedule(self._host.loop.time() + self._seconds)
+
+    # ------------------------------------------------------------ its outcome
+
+    def _text_of(self, result: object) -> str:
+        request = self.request
+        try:
+            return text_of(result, request.form, request.result_name)
+        except SerializationError as error:
+            advice = "" if request.form else "; annotate what its function returns, or return JSON values"
+            raise _Unsaved(error.message + advice) from error
+
+    def _outcome(self, event: StepEvent) -> StepRow:
+        """Return the row of the step's outcome, which has its place in the ledger's line from now on."""
+        request = self.request
+        row = self._ledger.row_for(request, event)
+        if self._row is None:
+            self._ledger.reserve(request)
+        else:  # a method has had its effect, so it stays ahead of the outcomes that came meanwhile and may cancel it
+            row.number = self._row.number
+        row.attempts = self._number
+        row.stamp = "" if request.form is None else request.form.stamp()
+        return row
+
+    def _write(self, row: StepRow) -> None:
+        """Write the step's next row in the running turn."""
+        self._host.rows.save_step(self._ledger.run, row, self._row or self.request.row)
+        self._row = row
+
+    # ------------------------------------------------------------ its failure
+
+    def _has_failed_itself(self, error: BaseException) -> bool:
+        return isinstance(error, ChildNotStarted) if self._waits_for_child else self._is_own(error)
+
+    async def _fail(self, error: BaseException) -> None:
+        if self._limit.expired() and isinstance(error, builtins.TimeoutError):
+            error = TimeoutError(f"the {self.request} did not end in {self._seconds:g} s", retryable=False)
+        self._failed_at = self._host.now()
+        while not await self._host.turn(partial(self._write_failure, error)):
+            await self._let_run_look()
+
+    async def _write_failure(self, error: BaseException, _: ActorCall) -> bool:
+        """Write the failure or the next retry, in a turn. Return False if the run must first take an earlier event."""
+        request = self.request
+        now = self._host.now()
+        calls = await self._made_calls()
+        if self._row is not None:  # the turn or transaction that has written the row may have been rolled back
+            self._row = await self._host.rows.step(self._ledger.run, self._row.number)
+        if self._row is not None and self._row.status is StepState.COMPLETED:
+            return True
+        if not self._progress.is_pending(request):
+            return True
+        request.cause = error
+        is_applied = calls is None or self._row is not None or isinstance(error, _Unsaved)
+        if not is_applied and not calls and await self._let_earlier_event_pass():
+            return False
+
+        min_pause = MIN_OUTAGE_PAUSE if self._waits_for_child else self._outage_pause(error)
+        if min_pause:  # that was no attempt
+            pause = min(max((now - request.began) // 2, min_pause), _MAX_OUTAGE_PAUSE)
+            self._postpone(error, calls or [], attempts=self._number - 1, now=now, pause=pause)
+        elif self._number <= self._retries() and not is_applied and self._is_worth_retry(error):
+            backoff = Backoff(self._step.backoff, max(self._step.backoff, _MAX_BACKOFF), growth=2.0)
+            pause = int(1000 * backoff.after(self._number, random.random()))
+            self._postpone(error, calls or [], attempts=self._number, now=now, pause=pause)
+        else:
+            row = self._outcome(StepEvent.FAIL)
+            told = SerializationError(error.message) if isinstance(error, _Unsaved) else error
+            row.problem, row.error = texts_of(told)
+            row.calls = calls or []
+            row.is_applied = is_applied
+            self._ledger.date(request, row, self._failed_at)
+            self._write(row)
+        return True
+
+    async def _let_earlier_event_pass(self) -> bool:
+        """Let the run first take what came before the failure. Return False if there is nothing. In a turn.
+
+        If that cancels the step, the code gets the cancellation in place of the failure, as under plain asyncio.
+        """
+        progress = self._progress
+        if self._host.engine.is_draining or not await progress.waiting.has_event_before(self._failed_at):
+            return False
+        stops = progress.services.stops
+        stop = stops.inherited.get(self._ledger.run.id)
+        if stop is not None:
+            stops.apply_soon(stop)
+        self._ledger.settle(self.request, None)
+        progress.notifications.notify(CANCEL)
+        return True
+
+    def _is_worth_retry(self, error: BaseException) -> bool:
+        if isinstance(error, Misuse):
+            return False
+        try:
+            return self._step.retry_if is None or bool(self._step.retry_if(error))
+        except Exception:  # noqa: BLE001  # the step fails with its own exception
+            _log.exception("`retry_if` of the %s has raised, so the step is not tried again", self.request)
+            return False
+
+    def _postpone(self, error: BaseException, calls: list[MadeCall], *, attempts: int, now: int, pause: int) -> None:
+        """Write that the step runs again after a pause, in milliseconds."""
+        run = self._ledger.run
+        row = self._ledger.row_for(self.request, StepEvent.POSTPONE)
+        row.attempts = attempts
+        row.due = now + pause
+        row.problem, _ = texts_of(error)
+        row.calls = calls
+        self._host.rows.save_step(run, row, self.request.row)
+        self._row = row
+        facts = str(self._host), quote(run.id), self.request, pause / 1000, row.problem
+        _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *facts)

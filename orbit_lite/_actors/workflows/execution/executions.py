@@ -1,0 +1,120 @@
+"""The runs of one actor that are in memory: begins an execution when something comes for a run, and ends them all."""
+
+from __future__ import annotations
+
+from contextvars import Context
+from functools import partial
+from typing import Final
+
+from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.runs.rows import CANCEL, INTERNAL, MAX_WAITS, RunRow
+from orbit_lite._actors.runs.states import RunState
+from orbit_lite._actors.workflows.activation.services import Services
+from orbit_lite._actors.workflows.execution.execution import Execution, Origin
+
+#: Executions of an actor beyond which a signal leaves the waking of a run to a scheduled call, which is paced.
+_MAX_WOKEN: Final = 200
+
+
+class Executions:
+    """The executions of one activation. by_run: by the ids of their runs."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._host = services.host
+        self.by_run: dict[str, Execution] = {}
+        services.host.open_work.append(self.by_run)
+
+    def begin(self, run_id: str, origin: Origin = Origin.WOKEN) -> None:
+        """Begin an execution, unless the run has one. Any thread may call this."""
+        host = self._host
+        if not host.is_on_loop:
+            host.loop.call_soon_threadsafe(self.begin, run_id, context=Context())
+        elif run_id not in self.by_run and not host.is_closed:
+            self.by_run[run_id] = Execution(self._services, run_id, origin, self.by_run, self.begin)
+
+    def begin_new(self, run: RunRow) -> None:
+        """Begin a run that has no steps, in the turn that saves the run and its recovery."""
+        self.begin(run.id, Origin.NEW)
+        self._host.engine.telemetry.run_changed(self._host.reference, run)
+
+    def wake(self, run_id: str, *, origin: Origin = Origin.WOKEN, signal: str = "") -> None:
+        """Have a run go on, and look for a signal of this name. In a turn."""
+        host = self._host
+        execution = self.by_run.get(run_id)
+        if execution is None:
+            host.schedule_recovery(run_id, host.now())
+            self.begin(run_id, origin)
+        else:
+            # One recovery serves all steps of a fan-out, so only a lone step in a backlog puts it off.
+            attempts = execution.under_way
+            is_in_backlog = len(attempts) == 1 and next(iter(attempts)).is_in_backlog
+            host.schedule_recovery(run_id, execution.since, is_in_backlog=is_in_backlog)
+            # An unread name makes a parked execution take a turn, which saves that the run runs again.
+            execution.notifications.notify(CANCEL if execution.is_parked else None)
+        if signal:
+            self.notify(run_id, signal)
+
+    def notify(self, run_id: str, signal: str) -> None:
+        """Have a run look for a signal of this name, if the run is in memory."""
+        execution = self.by_run.get(run_id)
+        if execution is not None:
+            execution.notifications.notify(signal)
+
+    async def wake_for_signal(self, run_id: str, signal: str) -> None:
+        """Wake a run that has got a signal, if the run would take that. In a turn."""
+        host = self._host
+        execution = self.by_run.get(run_id)
+        if execution is not None:
+            if execution.is_parked:
+                self.wake(run_id)
+            execution.notifications.notify(signal)
+            return
+        run = await host.rows.run(run_id)
+        if run is None or not _is_woken_by(run, signal, host.engine.deploy):
+            return
+        if len(self.by_run) < _MAX_WOKEN or run.status is RunState.PAUSED:
+            self.wake(run_id)
+        else:
+            host.schedule_wake(run_id, host.now())
+
+    # ------------------------------------------------------------ ending them
+
+    def discard(self, run_id: str) -> Execution | None:
+        """Stop the execution of a run, if there is one, and return it."""
+        execution = self.by_run.pop(run_id, None)
+        if execution is not None:
+            execution.stop()
+        return execution
+
+    def stop_if_terminated(self, run_id: str) -> None:
+        """Stop a run's execution before the actor's next work, unless the running turn is rolled back."""
+        if run_id in self.by_run:
+            self._host.before_turn.append(partial(self._stop_if_ended, run_id))
+            self.notify(run_id, CANCEL)  # so it begins nothing before its next turn
+
+    async def _stop_if_ended(self, run_id: str) -> Moved | None:
+        if await self._host.rows.is_open(run_id):
+            return None
+        execution = self.discard(run_id)
+        if execution is not None and execution.tasks.is_current:
+            return Moved("the run was terminated")
+        return None
+
+    def close(self) -> None:
+        """Stop all executions. If the actor can still save, their runs go on at once, wherever the actor lives next."""
+        for run_id, execution in list(self.by_run.items()):
+            execution.stop()
+            if self._host.turns.commits.is_alive and not execution.is_parked:
+                self._host.hand_over(run_id)
+        self.by_run.clear()
+
+
+def _is_woken_by(run: RunRow, signal: str, deploy: str) -> bool:
+    if run.status is RunState.PAUSED:
+        return signal == CANCEL
+    if run.status is RunState.RUNNING:
+        return True
+    if run.status is RunState.WAITING and run.deploy != deploy:  # today's code may wait for other signals
+        return True
+    return signal.startswith(INTERNAL) or signal in run.waits or len(run.waits) >= MAX_WAITS

@@ -1,0 +1,401 @@
+"""The attempts at steps whose effect is a change of actors. Each writes its outcome into the commit of that change.
+
+    MethodAttempt       a method of the run's actor, in a turn
+    TransactionAttempt  a transaction, in a turn of the run's actor
+    CallAttempt         a call of another actor, in a transaction beside the run's actor
+
+Whatever goes wrong, that row says whether the step has taken effect.
+
+Each attempt first waits in a line for its actors, and holds no lock there; see `backlog`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import math
+from abc import abstractmethod
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, cast
+
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.runs.links import MadeCall
+from orbit_lite._actors.runs.rows import CANCEL, StepRow
+from orbit_lite._actors.runs.states import StepEvent
+from orbit_lite._actors.threads import step_limit
+from orbit_lite._actors.transactions.driver import LocalRun
+from orbit_lite._actors.turns.scope import Scope, current_scope
+from orbit_lite._actors.workflows.activation.slots import Slots
+from orbit_lite._actors.workflows.execution.attempt import MIN_OUTAGE_PAUSE, StepAttempt
+from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
+from orbit_lite._actors.workflows.execution.progress import Progress
+from orbit_lite._actors.workflows.execution.step_calls import ReceiptedStepCall
+from orbit_lite._actors.workflows.replay.failures import texts_of
+from orbit_lite._actors.workflows.replay.requests import Request
+from orbit_lite.errors import (
+    AddressableNotFound,
+    InvocationFailed,
+    OrbitError,
+    OverloadedError,
+    TimeoutError,
+    TransactionAborted,
+    TransactionInDoubt,
+    UniqueViolation,
+    quote,
+)
+from orbit_lite.model import AddressableReference, Attempt, ChangeSet
+from orbit_lite.model._limits import LONGEST_SHARED_STEP
+from orbit_lite.model.messages import WORKFLOW
+
+#: Least milliseconds for which a step waits on disk, because too many steps wait in memory.
+_MIN_PAUSE_ON_DISK: Final = 10_000
+#: Seconds for which a transaction keeps another actor's slot while its own actor is busy.
+_MAX_SLOT_WAIT: Final = 1.0
+#: Retries of a transaction that has met the default time limit: a node may have hung.
+_RETRIES_AFTER_SILENCE: Final = 2
+#: Seconds for a step's transaction and its calls. The step's own limit comes first.
+_TRANSACTION_TIMEOUT: Final = 2 * LONGEST_SHARED_STEP
+
+_INTERRUPTED: Final = texts_of(InvocationFailed("the step was interrupted after a transaction of it had committed"))
+
+
+class _NoSlot(Exception):
+    """The step's transaction has yielded, and must wait for the slot of an actor that it calls; see `Slots`."""
+
+
+class _ClusterAttempt(StepAttempt):
+    """Waits until the step's actors have room."""
+
+    _holds_actors = True
+    _slots: Slots
+    #: The actor for whose slot the step waits.
+    _in_line_for: AddressableReference | None = None
+    #: The node had no room for the step.
+    _is_put_off = False
+    _waits_for_stop = False
+    #: How often the step's function has begun. A transaction that must yield runs again.
+    _runs = 0
+
+    @abstractmethod
+    async def _run_admitted(self) -> None:
+        """Run the step, which has its slot. Raises _NoSlot."""
+
+    async def _perform(self) -> None:
+        engine = self._host.engine
+        async with self._limit:
+            self._slots = Slots(engine.turns, engine.locks, self._host.reference, self.request.began, self._step.callee)
+            if engine.cluster_steps >= self._host.cell.shared.max_accepted:
+                self._is_put_off = True
+                raise OverloadedError(f"{engine.cluster_steps} other steps are under way on its node")
+            engine.cluster_steps += 1
+            try:
+                while await self._admit():  # if the node drains by then, another node runs the step
+                    with suppress(_NoSlot):
+                        await self._run_admitted()
+                        return
+            finally:
+                engine.cluster_steps -= 1
+                self._slots.leave()
+
+    async def _admit(self) -> bool:
+        """Wait for the next slot, and return whether the step may begin. Raises OverloadedError."""
+        self._in_line_for = self._slots.wanted or self._slots.own
+        try:
+            await self._slots.enter()
+        except OverloadedError:
+            self._is_put_off = True
+            raise
+        finally:
+            self._in_line_for = None
+        return await self._let_run_look()
+
+    def _leave_callees(self) -> None:
+        self._slots.leave_callees()
+
+    def _result_row(self, result: str) -> StepRow:
+        row = self._outcome(StepEvent.COMPLETE)
+        row.result = result
+        return row
+
+    async def _finish_stops(self) -> None:
+        self._call.holds_actors = False
+        self._waits_for_stop = True
+        for wait in self._call.afterwards:
+            await wait(math.inf)
+
+    def _outage_pause(self, error: BaseException) -> int:
+        return _MIN_PAUSE_ON_DISK if self._is_put_off else 0
+
+    @property
+    def problem(self) -> str:
+        if self._waits_for_stop:
+            return f"the {self.request} has stopped a run, and waits until that has reached all its children"
+        if self._in_line_for is not None:
+            return f"the {self.request} waits in the backlog of {quote(str(self._in_line_for))}"
+        return super().problem
+
+    @property
+    def is_in_backlog(self) -> bool:
+        return self._waits_for_child or self._limit.when() is None
+
+
+class _InTurn(_ClusterAttempt):
+    """Runs the step in a turn of the run's actor."""
+
+    #: The exception that the step has raised in its turn.
+    _raised: BaseException | None = None
+    _slot_timer: asyncio.TimerHandle | None = None
+
+    @abstractmethod
+    async def _run_in_turn(self, call: ActorCall) -> None:
+        """Run the step's function, and write its outcome. call: that of the turn."""
+
+    async def _run_admitted(self) -> None:
+        host = self._host
+        if self._runs:
+            self._slot_timer = host.loop.call_later(_MAX_SLOT_WAIT, self._slots.leave_callees)
+        has_given_way = await host.turn(partial(self._take_turn, may_give_way=True), is_step=True)
+        if has_given_way and await self._let_run_look():
+            await host.turn(partial(self._take_turn, may_give_way=False), is_step=True)
+
+    async def _take_turn(self, call: ActorCall, *, may_give_way: bool) -> bool:
+        """Run the step, unless an event goes first. Return True if the step then wants another turn."""
+        if self._slot_timer is not None:
+            self._slot_timer.cancel()
+        if not self._runs:
+            waiting = self._progress.waiting
+            if waiting.has_unread_cancel:  # it was ahead in the mailbox
+                return False
+            if may_give_way and waiting.may_have_event:  # an event may cancel the step, and must not starve it
+                self._progress.notifications.notify(CANCEL)
+                return True
+        try:
+            await self._run_in_turn(call)
+        except Exception as error:
+            self._raised = error
+            call.refused = error  # the workflow gets the exception as it is
+            raise
+        finally:
+            call.id = ""  # the row is the call's answer
+            call.attempt = Attempt.FIRST
+        return False
+
+    def _identify(self, call: ActorCall) -> None:
+        """Give the step's own calls the ids that they had before a crash, as a retried method does."""
+        call.id = self._call.identify()
+        call.attempt = self._call.attempt
+
+    def _is_own(self, error: BaseException) -> bool:
+        if error is self._raised or self._limit.expired() or self._is_put_off:
+            return True
+        return isinstance(error, InvocationFailed | UniqueViolation)
+
+
+class MethodAttempt(_InTurn):
+    """A step that is a method of the run's actor. Its turn commits its row."""
+
+    _made: MadeCalls | None = None
+
+    async def _run_in_turn(self, call: ActorCall) -> None:
+        host = self._host
+        earlier_calls = await super()._made_calls() or []
+        host.step_in_turn = self._ledger.key_of(self.request)
+        try:
+            self._runs += 1
+            step_limit.set(self._limit)
+            if self._limit.when() is None:
+                self._start_limit()
+            self._write_interrupted(earlier_calls)
+            self._identify(call)
+            self._made = MadeCalls(host.cell.shared.catalog, host.records, earlier_calls)
+            call.intercept = self._made.make
+            result = self._step.call()
+            if inspect.isawaitable(result):
+                result = await result
+            self._write(self._result_row(self._text_of(result)))
+            # The driver runs before the journal does, so the code's next requests join this turn's entry of the log.
+            self._progress.notifications.notify()
+        finally:
+            self._slots.leave()  # the next step need not wait for this step's commit
+            call.intercept = None
+            host.step_in_turn = ""
+
+    def _write_interrupted(self, calls: list[MadeCall]) -> None:
+        """Write the outcome that counts if a transaction of the method commits, and the method itself does not.
+
+        Such a transaction commits this row, and with it that the method must not run again.
+        """
+        self._row = None  # an earlier run of this turn was rolled back
+        row = self._outcome(StepEvent.FAIL)
+        row.problem, row.error = _INTERRUPTED
+        row.calls = calls
+        row.is_applied = True
+        self._write(row)
+
+    async def _made_calls(self) -> list[MadeCall] | None:
+        return await super()._made_calls() if self._made is None else await self._made.to_save()
+
+
+class _Transacting(_ClusterAttempt):
+    """Runs the step's function as a transaction, whose commit has the step's row."""
+
+    #: The latest run of the transaction.
+    _transaction: LocalRun | None = None
+    #: The number of the last run that has got a new time limit.
+    _last_fresh_run = 0
+
+    @abstractmethod
+    async def _add_outcome(self, transaction: LocalRun, result: str) -> None:
+        """Make the step's outcome a part of its transaction."""
+
+    def _prepare(self, transaction: LocalRun) -> None:
+        """Set up a run of the transaction, before the step's function."""
+        transaction.save = partial(self._commit, transaction.outside)
+
+    @property
+    def _has_yielded(self) -> bool:
+        return self._transaction is not None and self._transaction.has_yielded
+
+    async def _transact(self) -> None:
+        async def step() -> None:
+            self._runs += 1
+            step_limit.set(self._limit)
+            if self._limit.when() is None or (self._has_yielded and not self._limit.expired()):
+                self._last_fresh_run = self._runs
+                self._start_limit()
+            transaction = cast(LocalRun, cast(Scope, current_scope.get()).run)
+            self._transaction = transaction
+            self._prepare(transaction)
+            # An earlier run may have taken a place in the line, behind which other outcomes wait.
+            self._ledger.settle(self.request, None)
+            self._progress.notifications.notify()
+            self._row = None
+            await self._add_outcome(transaction, self._text_of(await self._step.call()))
+
+        await self._host.engine.system.run_transaction(step, (), timeout=_TRANSACTION_TIMEOUT)
+
+    def _result_row(self, result: str) -> StepRow:
+        if not self._progress.is_pending(self.request):
+            raise InvocationFailed.because("the workflow no longer waits for this step")
+        return super()._result_row(result)
+
+    def _commit(self, outside_participants: Sequence[object], changes: ChangeSet) -> Awaitable[None]:
+        if not outside_participants and not self._limit.expired():
+            commit = self._progress.commit(self.request, cast(StepRow, self._row), changes)
+            if commit is not None:
+                self._limit.reschedule(None)  # the code has its result, so the step can no longer be late
+                return commit
+        return self._host.records.commit(changes)
+
+    def _close(self) -> None:
+        self._transaction = None  # its `save` refers to this attempt
+        super()._close()
+
+    def _outage_pause(self, error: BaseException) -> int:
+        return super()._outage_pause(error) or (MIN_OUTAGE_PAUSE if self._is_outage(error) else 0)
+
+    def _is_outage(self, error: BaseException) -> bool:
+        """Return whether the cluster could not serve the transaction."""
+        has_timeout = self._step.timeout is not None
+        if self._limit.expired():
+            # A `timeout` ends a lasting outage, but not the failover after a run that was undone.
+            return 1 < self._last_fresh_run < self._runs if has_timeout else self._runs > 1
+        if isinstance(error, TransactionInDoubt):
+            return True
+        if isinstance(error, AddressableNotFound):
+            return not has_timeout
+        return isinstance(error, OrbitError) and error.retryable and not isinstance(error, TimeoutError)
+
+    def _retries(self) -> int:
+        if self._limit.expired() and self._step.timeout is None:
+            return max(self._step.retries, _RETRIES_AFTER_SILENCE)
+        return self._step.retries
+
+
+class TransactionAttempt(_Transacting, _InTurn):
+    """A step that is `self.context.transact`. The run's actor takes part in the transaction from its beginning."""
+
+    def _prepare(self, transaction: LocalRun) -> None:
+        super()._prepare(transaction)
+        transaction.may_call = self._slots.may_call
+
+    async def _run_in_turn(self, call: ActorCall) -> None:
+        self._identify(call)
+        try:
+            await self._transact()
+        except TransactionAborted:
+            if self._has_yielded and not self._limit.expired():
+                self._limit.reschedule(None)
+            if self._slots.wanted is not None:
+                raise _NoSlot from None
+            raise
+
+    async def _add_outcome(self, transaction: LocalRun, result: str) -> None:
+        self._write(self._result_row(result))
+
+
+class CallAttempt(_Transacting):
+    """A step that is a method of another actor. The run's actor stays free until the callee has answered."""
+
+    #: The id of the transaction that commits the step's row as a receipt.
+    _receipt = ""
+    #: The attempt's key in `RunHost.step_writers`.
+    _token = ""
+
+    def __init__(self, progress: Progress, request: Request, mark: int) -> None:
+        super().__init__(progress, request, mark)
+        self._has_receipts = self._host.engine.has_receipts()
+        if self._has_receipts:
+            self._call_class = ReceiptedStepCall
+
+    async def _run_admitted(self) -> None:
+        self._token = f"{self._ledger.key_of(self.request)}/{self._host.turns.activation.epoch}/{id(self)}"
+        try:
+            await self._transact()
+        finally:
+            self._host.step_writers.pop(self._token, None)
+
+    def _prepare(self, transaction: LocalRun) -> None:
+        super()._prepare(transaction)
+        self._forget_receipt()
+
+    async def _add_outcome(self, transaction: LocalRun, result: str) -> None:
+        host = self._host
+        mailbox = host.cell.mailbox
+        if self._has_receipts and not mailbox.is_idle and mailbox.holder != transaction.attempt:
+            self._add_receipt(transaction, result)
+            return
+        # A call locks the run's actor for the transaction. Only JSON travels in a call, so it names the function.
+        host.step_writers[self._token] = lambda: self._write(self._result_row(result))
+        await host.engine.system.invoke(host.reference, WORKFLOW, ["save", self._token], timeout=_TRANSACTION_TIMEOUT)
+
+    def _add_receipt(self, transaction: LocalRun, result: str) -> None:
+        receipts = self._progress.services.receipts
+        run = self._ledger.run
+        if not self._limit.expired():
+            self._limit.reschedule(None)  # no lock makes anybody wait for this commit, so its end must be seen
+        self._receipt = transaction.attempt.id
+        self._row = self._result_row(result)
+        receipts.open[self._receipt] = run.uid
+        transaction.save = partial(receipts.commit, run, self._row)
+
+    def _forget_receipt(self) -> None:
+        if self._receipt:
+            self._progress.services.receipts.open.pop(self._receipt, None)
+            self._receipt = ""
+
+    def _is_own(self, error: BaseException) -> bool:
+        # Only the next execution can learn whether such a receipt exists; see `Receipts.left_by`.
+        return not (self._receipt and isinstance(error, TransactionInDoubt))
+
+    async def _write_failure(self, error: BaseException, call: ActorCall) -> bool:
+        self._forget_receipt()
+        return await super()._write_failure(error, call)
+
+    def report(self) -> None:
+        if self._receipt:
+            self._ledger.settle_receipt(self.request, cast(StepRow, self._row), self._receipt)
+        else:
+            super().report()

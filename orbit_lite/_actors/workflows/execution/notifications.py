@@ -1,0 +1,40 @@
+"""What has reached an execution from outside. The signals themselves are rows; this only says where to look."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+
+from orbit_lite._actors.workflows.activation.children import CHECK_CHILDREN, RESTART_CHILDREN
+
+
+class Notifications:
+    """The notifications of one execution."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        #: The names under which the run may have a signal.
+        self.unread: dict[str, None] = {}
+        #: CHECK_CHILDREN or RESTART_CHILDREN, if either has come.
+        self.child_check = ""
+        self._woken: asyncio.Future[None] | None = None
+
+    def notify(self, signal: str | None = None) -> None:
+        """Have the execution look at the time, and for a signal of this name."""
+        if signal is not None:
+            self.unread[signal] = None
+            if signal in (CHECK_CHILDREN, RESTART_CHILDREN) and self.child_check != RESTART_CHILDREN:
+                self.child_check = signal
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
+
+    def wait(self) -> Awaitable[None]:
+        """Wait for the next `notify`."""
+        self._woken = asyncio.Future(loop=self._loop)
+        return self._woken
+
+    async def wait_at_most(self, seconds: float) -> bool:
+        """Wait for the next `notify`, and return whether it has come in time."""
+        self._woken = asyncio.Future(loop=self._loop)
+        done, _ = await asyncio.wait([self._woken], timeout=max(seconds, 0.001))
+        return bool(done)

@@ -1,0 +1,57 @@
+"""Gives a step a key that is the same in each attempt, and gives the step's calls ids that follow from that key."""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.idempotency import is_from_key, origin_of
+from orbit_lite._actors.threads import Job
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.execution.ledger import key_for
+from orbit_lite.model.participation import PROTECTED
+
+__all__ = ["ReceiptedStepCall", "StepCall", "step_key"]
+
+
+def step_key() -> str:
+    """Return a key for the running step of a workflow: the same in each attempt, and in no other step of any run.
+
+    Give it to outside services as their idempotency key. It also works in the actors that the step calls. Raises
+    TypeError elsewhere.
+    """
+    call = current_call.get()
+    call_id = "" if call is None else call.identify()
+    if call is not None and is_from_key(call_id):  # its idempotency key has taken the place of the step's
+        return sha256(f"{call.reference} {call_id}".encode()).hexdigest()[:32]
+    key = origin_of(call_id)
+    if not key:
+        raise Misuse("`step_key()` works only in a function that a workflow runs by `self.context.step`")
+    return key
+
+
+class StepCall(ActorCall):
+    """The caller of the calls that a step makes beside its actor. It holds no turn, so those calls may come back."""
+
+    __slots__ = ("holds_actors", "source")
+
+    #: The `Ledger.name_of` the step, and the number of the attempt.
+    source: tuple[str, int]
+
+    def identify(self) -> str:
+        """Work out the id at its first use: most steps need none."""
+        if not self.id:
+            name, attempt = self.source
+            self.id = f"{key_for(name)}/{attempt}"
+        return self.id
+
+    def add_job(self, job: Job) -> None:
+        """Keep no job: nothing waits for a thread that outlives the step."""
+
+
+class ReceiptedStepCall(StepCall):
+    """The same for a step whose transaction may commit a receipt."""
+
+    __slots__ = ()
+
+    transaction_prefix = PROTECTED

@@ -1,0 +1,75 @@
+"""The asyncio tasks of an execution: one that drives it, and one for each attempt at a step.
+
+If any of them fails, all end. Nothing is repaired: the run's scheduled call begins another execution from the rows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from typing import Any
+
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.replay.requests import Request
+from orbit_lite.background import create_task
+from orbit_lite.errors import OrbitError, quote
+
+_log = logging.getLogger("orbit_lite.actors")
+
+
+class RunTasks:
+    """The tasks of one execution. on_stop: is called when they are first stopped."""
+
+    def __init__(self, host: RunHost, run_id: str, on_stop: Callable[[], None]) -> None:
+        self._host = host
+        self._run_id = run_id
+        self._name = f"run {run_id} of {host.reference}"
+        self._on_stop: Callable[[], None] | None = on_stop
+        self._all: dict[asyncio.Task[None], None] = {}
+        self.is_stopped = False
+        #: The task of each step whose attempt has not ended, and was not cancelled.
+        self.attempts: dict[Request, asyncio.Task[None]] = {}
+
+    def spawn(self, work: Callable[..., Awaitable[None]], context: Context, *arguments: object) -> asyncio.Task[None]:
+        """Like `Tasks.spawn`, without its two callbacks for each step."""
+        task = create_task(self._guarded(work, *arguments), name=self._name, context=context, loop=self._host.loop)
+        self._all[task] = None
+        return task
+
+    async def _guarded(self, work: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        task: Any = asyncio.current_task(self._host.loop)
+        try:
+            await work(*arguments)
+        except OrbitError as error:
+            self.stop()
+            _log.debug("= run %s of %s is left to its recovery: %s", quote(self._run_id), str(self._host), error)
+        except Exception:  # noqa: BLE001  # nobody awaits the task
+            self.stop()
+            _log.exception("run %s of %s is left to its recovery", quote(self._run_id), str(self._host))
+        finally:
+            self._all.pop(task, None)
+
+    def cancel_attempt(self, request: Request) -> None:
+        """Cancel the task of a step, if it has one."""
+        task = self.attempts.pop(request, None)
+        if task is not None:
+            task.add_done_callback(lambda _: self._all.pop(task, None))  # it may never begin
+            task.cancel()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the running task is among them. `stop` does not cancel that task."""
+        return asyncio.current_task() in self._all
+
+    def stop(self) -> None:
+        """End the execution at once."""
+        self.is_stopped = True
+        for task in self._all:
+            if task is not asyncio.current_task():
+                task.cancel()
+        on_stop = self._on_stop
+        self._on_stop = None  # without this cycle, the execution is freed at once
+        if on_stop is not None:
+            on_stop()
