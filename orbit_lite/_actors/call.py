@@ -69,12 +69,18 @@ _BEGUN = (Stage.RUNNING, Stage.SAVING)
 
 
 class ActorCall:
-    """One call of one actor. deadline: a loop time. arguments: their text, or immutable values.
+    """One call of one actor.
 
-    owner: the system that hosts the actor; the same reference with another owner is another actor. parent: the call, of
-    any actor, whose method makes this one and waits for it. size: bytes of memory that it holds.
-    caller: the call whose method makes this one, even if it does not wait for it. id, attempt: see `InvocationRequest`.
-    hold: waits until the state that the method found is durable, before a call by it or its tasks may leave.
+    Attributes:
+        owner: the system that hosts the actor. The same reference with another owner is another actor.
+        parent: the call, of any actor, whose method makes this one and waits for it.
+        caller: the call whose method makes this one, even if it does not wait for it.
+        size: the bytes of memory that it holds.
+        deadline: a loop time.
+        arguments: their text, or immutable values.
+        id: see `InvocationRequest`.
+        attempt: see `InvocationRequest`.
+        hold: waits until the state that the method found is durable, before a call by it or its tasks may leave.
     """
 
     #: Begins the ids of its transactions.
@@ -187,7 +193,10 @@ class ActorCall:
         The id derives from the caller's id, so that a method that runs again makes its calls under the same ids. Calls
         to the same method of the same actor are counted.
         """
-        if not self.id and self.caller is not None and (origin := self.caller.identify()):
+        if self.id or self.caller is None:
+            return self.id
+        origin = self.caller.identify()
+        if origin:
             target = crc32(f"{self.reference}.{self.method}".encode())
             counts = self.caller.nested = self.caller.nested or Counter()
             counts[target] += 1
@@ -211,7 +220,9 @@ class ActorCall:
         """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""
         self.arguments = arguments
         self.refused = self.nested = self.commit = self.answer = None
-        self.stage, self.turn, self.afterwards = Stage.WAITING, None, ()
+        self.stage = Stage.WAITING
+        self.turn = None
+        self.afterwards = ()
         if self.id:
             self.attempt = max(self.attempt, Attempt.AGAIN)
 
@@ -269,7 +280,8 @@ class ActorCall:
 
     def refuse_circle(self) -> None:
         """Raise InvocationFailed (FAILED_PRECONDITION, not executed) if the actor would wait for itself."""
-        if (circle := self.circle()) is not None:
+        circle = self.circle()
+        if circle is not None:
             reason = f"the actor would wait for itself: {' → '.join(map(str, circle))}"
             raise refusal(self.method, self.reference.addressable_type, reason, Status.FAILED_PRECONDITION)
 
@@ -285,7 +297,8 @@ class ActorCall:
 
     def is_own_thread(self) -> bool:
         """Return whether the running code works for one of the jobs. Raises CommitRefused if that is abandoned."""
-        if (job := current_job.get()) is None or job not in self.jobs:
+        job = current_job.get()
+        if job is None or job not in self.jobs:
             return False
         job.check()
         return True

@@ -82,7 +82,9 @@ class ActorDefinition:
         kind = reference.key.kind
         if self.key is None or kind is self.key:
             return reference
-        if (integer := _INTEGERS.get(self.key)) is not None and isinstance(value := reference.key.value, int):
+        integer = _INTEGERS.get(self.key)
+        value = reference.key.value
+        if integer is not None and isinstance(value, int):
             try:
                 return AddressableReference(reference.addressable_type, integer(value))
             except ParseError as error:

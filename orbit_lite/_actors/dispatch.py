@@ -156,21 +156,25 @@ class Dispatcher:
         keyed_id: str = "",
     ) -> Json:
         """Call an actor, here or on another node. See `ActorCaller`."""
-        if (home := self._home) is not None and home.is_elsewhere():
+        home = self._home
+        if home is not None and home.is_elsewhere():
             limit = self._time_limit(reference) if timeout is None else timeout
             return await home.run(
                 partial(self.invoke, reference, method, args, timeout=timeout, keyed_id=keyed_id), limit
             )
-        if current_scope.get() is not None and (scope := scope_of(self)) is not None:
+        scope = None if current_scope.get() is None else scope_of(self)  # for speed: most calls have none
+        if scope is not None:
             if keyed_id:
                 raise refuse_key(reference, method, is_in_transaction=True)
             return await self._fairness.after(scope.invoke(reference, method, args, timeout), self._loop)
         cell = self._cells.get(reference)
         call = self._call(cell, reference, method, hold_arguments(args), timeout)
-        began, may_yield = monotonic(), True
+        began = monotonic()
+        may_yield = True
         try:
             if keyed_id:
-                call.id, call.attempt = keyed_id, Attempt.KEYED
+                call.id = keyed_id
+                call.attempt = Attempt.KEYED
                 self._check_repeat(call)
             if call.caller is None or call.caller.intercept is None:
                 result: Json = await self._dispatch(call, cell)
@@ -192,7 +196,8 @@ class Dispatcher:
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> AsyncGenerator[Json, None]:
         """Call a method that is an async generator, here or on another node. See `ActorCaller`."""
-        if (home := self._home) is not None and home.is_elsewhere():
+        home = self._home
+        if home is not None and home.is_elsewhere():
             raise home.refusal("a node streams only to its own event loop")
         refuse_stream(self, reference, method)
         call = self._call(self._cells.get(reference), reference, method, hold_arguments(args), timeout)
@@ -226,7 +231,10 @@ class Dispatcher:
         """
         if self._gate is not None and request.transaction is None:
             await self._gate.wait()
-        reference, method, call, began = request.reference, request.method, None, monotonic()
+        reference = request.reference
+        method = request.method
+        call = None
+        began = monotonic()
         waits = None
         is_delivery = (
             current_waits.get() is not None
@@ -239,7 +247,8 @@ class Dispatcher:
             self._scheduled += 1
         is_spared = timeout is not None and has_spare_time(request, timeout) and current_waits.get() is None
         if is_spared and timeout and not self._coordinates(request):
-            current_waits.set(waits := Waits())
+            waits = Waits()
+            current_waits.set(waits)
             if request.transaction is None:  # else only the coordinator sees the waits of its calls
                 timeout = max(timeout - SPARE, self._time_limit(reference))
         try:
@@ -250,7 +259,9 @@ class Dispatcher:
                 # A caller that names its calls also retries them, and another node may serve it at once.
                 raise self._ownership.refusal(reference)
             call = self._call(cell, reference, method, request.arguments, timeout, id=request.call_id)
-            call.transaction, call.id, call.attempt = request.transaction, request.call_id, request.attempt
+            call.transaction = request.transaction
+            call.id = request.call_id
+            call.attempt = request.attempt
             if call.attempt >= _IF_DURABLE:
                 self._check_repeat(call)
             if pass_on is not None and len(request.arguments) > _LARGE:
@@ -287,9 +298,13 @@ class Dispatcher:
         """Forward a call whose actor is known to live elsewhere; see `PassingHandler`."""
         if reference in self._cells or not FAST or self._is_draining or self._gate is not None:
             return None
-        if current_call.get() is not None or (home := self._locator.other_home(reference)) is None:
+        if current_call.get() is not None:
             return None
-        if self._ownership.is_cut_off() or (call := self._in_flight.add_forwarded(call_id, home)) is None:
+        home = self._locator.other_home(reference)
+        if home is None or self._ownership.is_cut_off():
+            return None
+        call = self._in_flight.add_forwarded(call_id, home)
+        if call is None:
             return None
         self._note_forward(reference, method, home)
         limit = self._time_limit(reference) if timeout is None else timeout
@@ -313,7 +328,8 @@ class Dispatcher:
 
     def let_in(self) -> None:
         """Release the blocked calls. A second call has no effect."""
-        gate, self._gate = self._gate, None
+        gate = self._gate
+        self._gate = None
         if gate is not None:
             gate.set()
 
@@ -351,7 +367,9 @@ class Dispatcher:
         else:
             size = len(arguments)
         call = ActorCall(self, reference, method, parent, size)
-        call.deadline, call.arguments, call.loop = deadline, arguments, loop
+        call.deadline = deadline
+        call.arguments = arguments
+        call.loop = loop
         if caller is not None and not caller.is_over:
             call.caller = caller
         waits = current_waits.get()
@@ -375,12 +393,20 @@ class Dispatcher:
     ) -> Any:
         """Run a call in its actor's cell, or forward it. Return its result.
 
-        cell: the actor's, if it had one here just now. request: as a peer sent it; then results are text, and the peer
-        retries. None: the call is the node's own, and results are values. forwards, pass_on: as `attempts` and
-        `pass_on` of `handle`. sink: takes the values of a streaming method.
+        Args:
+            call: from `_call`.
+            cell: the actor's, if it had one here just now.
+            request: as a peer sent it; then results are text, and the peer retries. None: the call is the node's own,
+                and results are values.
+            forwards: as `attempts` of `handle`.
+            pass_on: as for `handle`.
+            sink: takes the values of a streaming method.
         """
-        is_own, retries, waited = request is None, None, 0.0
-        if is_own and (origin := current_call.get()) is not None and origin.hold is not None:
+        is_own = request is None
+        retries = None
+        waited = 0.0
+        origin = current_call.get() if is_own else None
+        if origin is not None and origin.hold is not None:
             await origin.hold(call)
             cell = self._cells.get(call.reference)  # the earlier one may have closed meanwhile
         while True:
@@ -410,7 +436,8 @@ class Dispatcher:
             except OrbitError as error:
                 may_wait = call.is_accepted and cell is None and waited < PRESUMED_DEADLOCK
                 if may_wait and (is_own or self._coordinates(call)):
-                    waited += (pause := min(0.1 + waited / 10, 2.0))
+                    pause = min(0.1 + waited / 10, 2.0)
+                    waited += pause
                     if await self._wait_for_room(call, error, pause):
                         continue
                 if not is_own:
@@ -444,7 +471,8 @@ class Dispatcher:
     async def _send(self, call: ActorCall, node_id: NodeId, sink: _AnySink | None) -> Json:
         """Send one of the node's own calls to the actor's node."""
         text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
-        timeout, peer = self._hand_over(call, node_id), str(node_id)
+        timeout = self._hand_over(call, node_id)
+        peer = str(node_id)
         if sink is None:
             call.id = call.identify() or next(self._ids)
             request = InvocationRequest(call.reference, call.method, text, call_id=call.id, attempt=call.attempt)
@@ -485,7 +513,8 @@ class Dispatcher:
     # ------------------------------------------------------------ failures
 
     def _retries_of(self, call: ActorCall, *, is_stream: bool) -> Retries:
-        is_durable, repeat = self._is_durable(call.reference), None
+        is_durable = self._is_durable(call.reference)
+        repeat = None
         if not is_stream and f"/{call.reference.addressable_type}/{call.method}" in self._idempotent:
             repeat = Attempt.AGAIN
         elif not is_stream and is_durable is not False:
@@ -497,7 +526,9 @@ class Dispatcher:
         if not (isinstance(error, OverloadedError) and error.executed is Executed.NO and error.retryable):
             return False
         self._in_flight.take_back(call)
-        call.stage, call.task, call.crowded_until = Stage.SEEKING, None, self._loop.time() + pause + _REFUSAL
+        call.stage = Stage.SEEKING
+        call.task = None
+        call.crowded_until = self._loop.time() + pause + _REFUSAL
         await asyncio.sleep(min(pause, call.deadline - self._loop.time()))
         return call.ending is None and self._loop.time() < call.deadline
 
@@ -511,11 +542,13 @@ class Dispatcher:
         is_on_its_way = _follows_actor(call, error) or was_sent or (retries.doubt is not None and not had_cell)
         pause = retries.after(error, self._loop.time(), random.random()) if is_on_its_way else None
         if pause is None:
-            if (final := retries.final(error)) is error:
+            final = retries.final(error)
+            if final is error:
                 raise error
             raise final from error
         if retries.doubt is error and retries.repeat is not None:
-            call.attempt, call.deadline = retries.repeat, retries.deadline
+            call.attempt = retries.repeat
+            call.deadline = retries.deadline
         _log.debug("= %s is tried again in %.2f s: %s", call, pause, error)
         with suppress(builtins.TimeoutError):
             async with asyncio.timeout(pause):
@@ -524,7 +557,8 @@ class Dispatcher:
 
     def _retry_now(self) -> None:
         """End the pauses of calls whose node did not answer: a node is gone, so its actors can get new homes."""
-        gone, self._node_gone = self._node_gone, asyncio.Event()
+        gone = self._node_gone
+        self._node_gone = asyncio.Event()
         gone.set()
 
     def _count_failure(
@@ -535,7 +569,8 @@ class Dispatcher:
         began: float,
         call: ActorCall | Forwarded | None,
     ) -> None:
-        if not (kind := failure_kind(error, is_away=call is not None and call.away is not None)):
+        kind = failure_kind(error, is_away=call is not None and call.away is not None)
+        if not kind:
             return
         name = f"{reference.addressable_type}.{method}"
         if name not in self.stats.methods:  # peers may call any name, and each counted name takes memory
@@ -583,10 +618,12 @@ class Dispatcher:
         timeout: float | None = None,
     ) -> _Result:
         """Run a function as a transaction. See `ActorCaller`."""
-        if (home := self._home) is not None and home.is_elsewhere():
+        home = self._home
+        if home is not None and home.is_elsewhere():
             limit = self.config.invocation_timeout if timeout is None else timeout
             return await home.run(partial(self.run_transaction, function, args, id=id, timeout=timeout), limit)
-        if (scope := scope_of(self)) is not None:
+        scope = scope_of(self)
+        if scope is not None:
             return await run_nested(scope, function, args, id=id, timeout=timeout)
         call = current_call.get()
         if self._is_draining and is_new_work():
@@ -594,7 +631,8 @@ class Dispatcher:
         timeout = self.config.invocation_timeout if timeout is None else timeout
         waits = current_waits.get()
         limits = waits.limits if waits is not None and timeout >= self.config.invocation_timeout else None
-        if (turn := current_turn.get()) is not None and turn.call is call and turn.call.owner is self:
+        turn = current_turn.get()
+        if turn is not None and turn.call is call and turn.call.owner is self:
             return await transact_in(
                 turn, self.transactions, self._cells, function, args, id=id, timeout=timeout, limits=limits
             )
@@ -602,14 +640,16 @@ class Dispatcher:
 
     async def outcome(self, id: str) -> Outcome:
         """Return how a transaction ended. See `ActorCaller`."""
-        if (home := self._home) is not None and home.is_elsewhere():
+        home = self._home
+        if home is not None and home.is_elsewhere():
             return await home.run(partial(self.outcome, id), self.config.invocation_timeout)
         return await self.transactions.outcome(id)
 
     async def _query(self, query: Asked, *, timeout: float | None = None) -> Any:
         """See `Finder`."""
         limit = self.config.invocation_timeout if timeout is None else timeout
-        if (home := self._home) is not None and home.is_elsewhere():
+        home = self._home
+        if home is not None and home.is_elsewhere():
             return await home.run(partial(self._query, query, timeout=timeout), limit)
         refuse_query(self)
         if self._is_draining and current_call.get() is None:
@@ -618,7 +658,8 @@ class Dispatcher:
 
     async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:
         """Make a call of a transaction that this node coordinates; see `transactions.driver.Call`."""
-        loop, retries = self._loop, None
+        loop = self._loop
+        retries = None
         left = self._time_limit(request.reference) if timeout is None else timeout
         deadline = loop.time() + left
         while True:
@@ -626,19 +667,22 @@ class Dispatcher:
                 return await self.handle(request, source=None, timeout=left)
             except OrbitError as error:
                 retries = retries or Retries(Caller.TRANSACTION, self._backoff, deadline)
-                if (pause := retries.after(error, loop.time(), random.random())) is None:
+                pause = retries.after(error, loop.time(), random.random())
+                if pause is None:
                     raise
             await asyncio.sleep(pause)
             left = deadline - loop.time()
 
 
 def _sent(call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> Awaitable[JsonText]:
-    return send(timeout=timeout) if (waits := current_waits.get()) is None else waits.send(call, send, timeout)
+    waits = current_waits.get()
+    return send(timeout=timeout) if waits is None else waits.send(call, send, timeout)
 
 
 def is_new_work() -> bool:
     """Return whether the running code belongs to no running method, so that a node that drains refuses its calls."""
-    return (call := current_call.get()) is None or call.is_over
+    call = current_call.get()
+    return call is None or call.is_over
 
 
 def _follows_actor(call: ActorCall, error: OrbitError) -> bool:
@@ -651,5 +695,6 @@ def _follows_actor(call: ActorCall, error: OrbitError) -> bool:
     if error.executed is not Executed.NO or not error.retryable:
         return False
     call.ending = call.turn = None
-    call.stage, call.task = Stage.SEEKING, None
+    call.stage = Stage.SEEKING
+    call.task = None
     return True

@@ -66,11 +66,18 @@ _NO_SYSTEM_METHODS = SystemMethods()
 
 
 class Mailbox:
-    """capacity: calls that may wait behind the running one. capacity_bytes: memory that they may hold together; a
-    single call may hold more. holder: the transaction that has locked the actor.
+    """The running and the waiting calls of one actor.
 
-    is_moving: waiting calls get no turn, except those of the holder. So the mailbox becomes IDLE while calls wait, and
-    `retire` must follow at once. holds_readers: read-only calls wait, too, so that the running ones come to an end.
+    Args:
+        capacity: how many calls may wait behind the running one.
+        capacity_bytes: the memory that they may hold together. A single call may hold more.
+        system_methods: tells which calls bring no new work, and so may pass the capacity.
+
+    Attributes:
+        holder: the transaction that has locked the actor.
+        is_moving: waiting calls get no turn, except those of the holder. So the mailbox becomes IDLE while calls wait,
+            and `retire` must follow at once.
+        holds_readers: read-only calls wait, too, so that the running ones come to an end.
     """
 
     __slots__ = (
@@ -295,14 +302,16 @@ class Mailbox:
         if self.state is not MailboxState.RETIRING:
             raise self._illegal("retired")
         self.state = MailboxState.NEW if self._waiting else MailboxState.CLOSED
-        self.holder, self._joining = None, 0  # the hook may have failed during its commit
+        self.holder = None  # the hook may have failed during its commit
+        self._joining = 0
         return self.state is MailboxState.NEW
 
     def close(self) -> list[ActorCall]:
         """Close after a failed activation. Return the calls that waited, in their order."""
         if self.state is not MailboxState.ACTIVATING:
             raise self._illegal("close")
-        self.state, self.holder = MailboxState.CLOSED, None
+        self.state = MailboxState.CLOSED
+        self.holder = None
         calls = list(self._waiting)
         self._waiting.clear()
         self._rivals.clear()

@@ -151,7 +151,8 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
     make_stub: Callable[[Method], Callable[..., Any]] | None = getattr(method.function, MAKE_STUB, None)
     if make_stub is not None:
         return make_stub(method)
-    name, is_plain = method.name, all(form is None or form.plain is not None for _, form in method.takes)
+    name = method.name
+    is_plain = all(form is None or form.plain is not None for _, form in method.takes)
 
     def written(args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Json]:
         """Return the arguments as JSON. The actor's node checks those that are plain."""
@@ -200,7 +201,8 @@ def by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -
 
 def raise_original(failed: InvocationFailed, errors: Sequence[type[Exception]]) -> None:
     """Raise the exception that the method raised, if its class registers it."""
-    if (raised := read_exception(failed.raised, errors)) is not None:
+    raised = read_exception(failed.raised, errors)
+    if raised is not None:
         object.__setattr__(raised, "__cause__", failed)  # PyPy's `raise … from` cannot set it in a frozen dataclass
         raise raised
 

@@ -73,7 +73,8 @@ class ActorType(ActorDefinition):
         make = partial(self.cls, **given) if given else self.cls
         if has_collections:
             make = partial(construct, make)
-        if (state := self._state_type(given)) is None:
+        state = self._state_type(given)
+        if state is None:
             return replace(self, methods=methods, make=make, _given=given)
         if self.name == QUEUE_TYPE:
             return replace(self, methods=methods, state=state, make=make)
@@ -135,18 +136,20 @@ def actor(
         raise ConfigurationError(f"actor type {name!r}: keep_events={keep_events!r} must be a number from 1")
 
     def decorate(cls: _Class) -> _Class:
-        found = replace(
+        actor_type = replace(
             _inspect(name, cls, key, read), _events=form_of(events, cls.__module__), _keep_events=keep_events
         )
         collections = declare_collections(cls)
-        has_rows = collections or _has_workflows(found)
+        has_rows = collections or _has_workflows(actor_type)
         if reentrant and (has_rows or any("state" in inspect.get_annotations(base) for base in cls.__mro__)):
             raise ConfigurationError(
                 f"actor {name}: what has a `state` or a collection cannot be reentrant: nobody could undo one method"
             )
-        found = replace(found, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant, movable=movable)
-        setattr(cls, DEFINITION, found)
-        share_upgrades(found)
+        actor_type = replace(
+            actor_type, errors=tuple(errors), upgrades=tuple(upgrades), is_reentrant=reentrant, movable=movable
+        )
+        setattr(cls, DEFINITION, actor_type)
+        share_upgrades(actor_type)
         adopt_workflows(cls, _functions(cls))
         return cls
 
@@ -284,10 +287,12 @@ def _prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
 
     async def prepare(instance: Any, transaction: str, operations: Sequence[tuple[str, Json]]) -> None:
         turns = instance.context.recorder
-        [turn], state = turns.running, turns.state
+        [turn] = turns.running
+        state = turns.state
         turn.prepares = transaction
         for name, data in operations:
-            if (method := methods.get(name)) is None or method.gives_many:
+            method = methods.get(name)
+            if method is None or method.gives_many:
                 raise refusal(name, owner, "no such method takes part in transactions", Status.UNIMPLEMENTED)
             before = state.try_savepoint() if method.is_read_only else None
             await method.function(instance, *method.take(_arguments(method, data)))
@@ -305,13 +310,13 @@ def _arguments(method: Method, data: Json) -> Sequence[Json]:
         return data
     if not isinstance(data, dict):
         return (data,)
-    given = dict(data)
+    unused = dict(data)
     arguments = []
     for name, _ in method.takes:
-        if name not in given:
+        if name not in unused:
             break
-        arguments.append(given.pop(name))
-    if given:
+        arguments.append(unused.pop(name))
+    if unused:
         reason = f"takes ({method.parameters}), got {', '.join(sorted(data))}"
         raise refusal(method.name, method.owner, reason, Status.INVALID_ARGUMENT)
     return arguments

@@ -67,7 +67,7 @@ _log = logging.getLogger("orbit_lite.actors")
 #: Seconds that cancelled methods have to end, when other nodes may already run their actors.
 _CUT_GRACE = 0.1
 #: Seconds for which `move` waits for busy actors.
-_MOVE_PATIENCE = 2.0
+_MOVE_TIMEOUT = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,14 +253,15 @@ class ActorSystem(Dispatcher):
         """
         moves = {}
         for reference in references:
-            if (cell := self._cells.get(reference)) is not None and cell.epoch and cell.may_run():
+            cell = self._cells.get(reference)
+            if cell is not None and cell.epoch and cell.may_run():
                 if self._workflows.is_working(cell):  # its step would run again
                     continue
                 moves[cell] = self._population.moving.setdefault(cell, cell.loop.create_future())
                 cell.lifecycle.move()
         try:
             if moves:
-                await asyncio.wait(moves.values(), timeout=_MOVE_PATIENCE)
+                await asyncio.wait(moves.values(), timeout=_MOVE_TIMEOUT)
         finally:
             for cell in moves:
                 cell.mailbox.holds_readers = False
@@ -270,8 +271,11 @@ class ActorSystem(Dispatcher):
 
     async def reactivate(self, references: Sequence[AddressableReference]) -> None:
         """Deactivate actors, the busy ones after their running call or transaction. They keep their waiting calls."""
-        cells = (cell for reference in references if (cell := self._cells.get(reference)) is not None)
-        while batch := list(islice(cells, HOOKS_AT_ONCE)):
+        cells = filter(None, map(self._cells.get, references))
+        while True:
+            batch = list(islice(cells, HOOKS_AT_ONCE))
+            if not batch:
+                return
             for cell in batch:
                 if not (cell.mailbox.is_idle and cell.may_run()):  # without a lease, `on_deactivate` must wait
                     cell.lifecycle.reactivate()
@@ -279,13 +283,16 @@ class ActorSystem(Dispatcher):
 
     async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
         """Deactivate durable actors after their running call, and wait for that for at most `limit` seconds."""
-        cells = [cell for reference in references if (cell := self._cells.get(reference)) is not None]
+        cells = list(filter(None, map(self._cells.get, references)))
         active = [(cell, cell.durable) for cell in cells if cell.durable is not None]
         for cell in cells:
             cell.lifecycle.step_aside()
         now = asyncio.get_running_loop().time
         began = now()
-        while active := [(cell, durable) for cell, durable in active if cell.durable is durable]:
+        while True:
+            active = [(cell, durable) for cell, durable in active if cell.durable is durable]
+            if not active:
+                return
             # A transaction may be waiting for an actor that has stepped aside, and can run again.
             if now() - began >= (limit if any(cell.mailbox.holder is None for cell, _ in active) else limit / 10):
                 break
@@ -294,7 +301,8 @@ class ActorSystem(Dispatcher):
     async def _supersede(self, claims: Sequence[tuple[AddressableReference, int | None]]) -> None:
         """End activations at once that an operator's claims have outdated; see `Lifecycle.supersede`."""
         for reference, epoch in claims:
-            if (cell := self._cells.get(reference)) is not None:
+            cell = self._cells.get(reference)
+            if cell is not None:
                 cell.lifecycle.supersede(epoch)
             self._ownership.drop_claim(reference)
 
@@ -351,7 +359,8 @@ class ActorSystem(Dispatcher):
         """
         self._is_draining = self._population.keeps_homes = True
         self._subscribers.close()
-        sweeper, self._sweeper = self._sweeper, None
+        sweeper = self._sweeper
+        self._sweeper = None
         if sweeper is not None:
             sweeper.cancel()
             await asyncio.wait([sweeper])
@@ -360,11 +369,11 @@ class ActorSystem(Dispatcher):
         before = self._in_flight.ended
         await self._quiet(timeout)
         cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
-        patience = self._loop.time() + self.config.deactivation_timeout
+        deadline = self._loop.time() + self.config.deactivation_timeout
         if cut:
             _log.warning("%d actor calls cut off after a drain of %g s", cut, timeout)
             await self._in_flight.quiet(self.config.deactivation_timeout)
-        await self._shared.threads.quiet(patience - self._loop.time())
+        await self._shared.threads.quiet(deadline - self._loop.time())
         deactivated = await self._population.retire_all()
         self._shared.threads.close()
         for stuck in self._in_flight:
@@ -374,7 +383,8 @@ class ActorSystem(Dispatcher):
         if self._transactions is not None:
             self._transactions.locks.close()
         finished = self._in_flight.ended - before + len(self._in_flight) - cut
-        streams, self._streams_cut = self._streams_cut, 0
+        streams = self._streams_cut
+        self._streams_cut = 0
         return ActorsDrained(max(0, finished - streams), cut + streams, deactivated)
 
     async def _quiet(self, timeout: float) -> None:
@@ -495,7 +505,8 @@ def _is_elsewhere(cell: Cell) -> bool:
 
 
 def _view(cell: Cell) -> ActorView:
-    mailbox, following = cell.mailbox, cell.mailbox.following
+    mailbox = cell.mailbox
+    following = cell.mailbox.following
     return ActorView(
         cell.reference,
         mailbox.state.value,

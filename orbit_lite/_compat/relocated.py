@@ -42,6 +42,7 @@ _TOGETHER = {
 #: A private path stands here if users may have pickled its values.
 RELOCATED = {
     **{f"{old}.{name}": f"{new}.{name}" for (old, new), names in _TOGETHER.items() for name in names.split()},
+    "_actors.queries.indexes": "_actors.indexes.fields",
     "actors._workflows": "_actors.workflows",
     "actors._workflows.handle": "_actors.workflows.handle",
     "actors.calls": "_actors.call",

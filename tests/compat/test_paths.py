@@ -108,6 +108,7 @@ def test_the_library_imports_nothing_by_an_old_path():
         "durable._find IndexStatus",
         "durable._events Event",
         "actors._workflows.handle RunStatus",
+        "_actors.queries.indexes Unique",
     ],
 )
 def test_a_cached_result_of_release_0_2_finds_its_class(old):

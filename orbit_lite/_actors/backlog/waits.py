@@ -23,8 +23,10 @@ from orbit_lite.model.records import is_scheduled
 #: Those of the accepted work to which the running code belongs.
 current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default=None)
 
-#: Looks within a time limit, and the most seconds between two.
-_LOOKS, _LONGEST_PAUSE = 10, 5.0
+#: How often the calls are looked at within a time limit.
+_LOOKS = 10
+#: Seconds between two looks at most.
+_MAX_PAUSE = 5.0
 #: The longest wait on another node, in seconds.
 SPARE = 86_400.0
 #: Seconds after which a wait is taken for a deadlock, if it holds actors and no search can tell.
@@ -47,16 +49,21 @@ class Detector(NamedTuple):
 
 
 class Waits:
-    """The calls of one attempt. limit, seconds: its own time limit, if any. `close` must follow."""
+    """The calls of one attempt at accepted work. `close` must follow.
 
-    __slots__ = ("_given", "_pause", "_timer", "calls", "is_closed", "limits")
+    Args:
+        limit: the attempt's own time limit, if any.
+        seconds: the length of that limit.
+    """
+
+    __slots__ = ("_extended", "_pause", "_timer", "calls", "is_closed", "limits")
 
     def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
         self.limits = [] if limit is None else [limit]  # and those of its running transactions
-        self._pause = _LONGEST_PAUSE if seconds is None else min(seconds / _LOOKS, _LONGEST_PAUSE)
+        self._pause = _MAX_PAUSE if seconds is None else min(seconds / _LOOKS, _MAX_PAUSE)
         self.calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
         self._timer: asyncio.TimerHandle | None = None
-        self._given = 0.0  # seconds
+        self._extended = 0.0  # seconds that were given back
         self.is_closed = False
 
     def watch(self, call: ActorCall, seconds: float, detector: Detector) -> None:
@@ -71,7 +78,8 @@ class Waits:
         """Send a call to another node with a long time limit, and keep the true one here, where it can grow."""
         limit = asyncio.timeout(timeout if call in self.calls else None)
         if call in self.calls:
-            self.calls[call], timeout = limit, timeout + SPARE
+            self.calls[call] = limit
+            timeout = timeout + SPARE
         try:
             async with limit:
                 return await send(timeout=timeout)
@@ -90,10 +98,12 @@ class Waits:
 
     async def _ask(self, detector: Detector, since: float) -> None:
         now = asyncio.get_running_loop().time()
-        has_waited = any(map(detector.waits_here, calls := [*self.calls]))
-        away = [call for call in calls if not call.is_over and await detector.waits_elsewhere(call, self._given)]
+        calls = [*self.calls]
+        has_waited = any(map(detector.waits_here, calls))
+        away = [call for call in calls if not call.is_over and await detector.waits_elsewhere(call, self._extended)]
         self._extend(away, now - since, is_counted=has_waited)
-        self.calls, self._timer = {call: limit for call, limit in self.calls.items() if not call.is_over}, None
+        self.calls = {call: limit for call, limit in self.calls.items() if not call.is_over}
+        self._timer = None
         if self.calls:
             self._look_later(detector, now)
 
@@ -101,10 +111,11 @@ class Waits:
         """Extend the limits of these calls, of those that wait for them, and of the attempt unless `is_counted`."""
         if not waiting:
             return
-        if not self._given:  # for the rest of the wait after the last look
+        if not self._extended:  # for the rest of the wait after the last look
             seconds += self._pause
-        self._given += seconds
-        delayed, busy = {*waiting}, {call.reference for call in waiting}
+        self._extended += seconds
+        delayed = {*waiting}
+        busy = {call.reference for call in waiting}
         transactions = {call.transaction for call in waiting} - {None}  # their calls do not know who has made them
         for call, limit in reversed(self.calls.items()):
             if call in delayed or (call.transaction in transactions and call.reference not in busy):
@@ -118,7 +129,7 @@ class Waits:
     def busy_actor(self) -> AddressableReference | None:
         """An actor for which a call waits here, or has had to wait on another node."""
         calls = (call for call in self.calls if not call.is_over)
-        return next((call.reference for call in calls if call.is_waiting or (call.away and self._given)), None)
+        return next((call.reference for call in calls if call.is_waiting or (call.away and self._extended)), None)
 
     def close(self) -> None:
         """Note the end of the attempt. Tasks that it has left behind get no more time."""
@@ -130,6 +141,9 @@ class Waits:
 
 
 def _postpone(limit: asyncio.Timeout | None, seconds: float) -> None:
-    if limit is not None and (end := limit.when()) is not None:
+    if limit is None:
+        return
+    end = limit.when()
+    if end is not None:
         with suppress(RuntimeError, AssertionError):  # it is over
             limit.reschedule(end + seconds)

@@ -37,7 +37,7 @@ __all__ = ["Cell", "Surroundings"]
 
 
 class Hooks(NamedTuple):
-    """How the higher floors take part in the life of cells, which know nothing of them. `ActorSystem` wires them."""
+    """How the higher floors take part in the work of cells, which know nothing of them. `ActorSystem` wires them."""
 
     #: By type, replaces its `make` for actors that need parts of this system: a registry may serve several.
     makers: Mapping[str, Callable[[], object]]
@@ -93,8 +93,10 @@ class Surroundings:
 class Cell:
     """One actor, which its first call activates.
 
-    reference: as `ActorDefinition.canonical` returns it. epoch: the actor's epoch here; see `Homes.epoch_of`.
-    durable: set while an actor with a `state` has an instance.
+    Attributes:
+        reference: as `ActorDefinition.canonical` returns it.
+        epoch: the actor's epoch here; see `Homes.epoch_of`.
+        durable: set while an actor with a `state` has an instance.
     """
 
     __slots__ = (
@@ -204,7 +206,10 @@ class Cell:
 
     def let_read(self, call: ActorCall) -> None:
         """Let read-only calls queued behind a read-only call run concurrently with it."""
-        while call.is_reading and (beside := self.mailbox.next_reader()) is not None:
+        while call.is_reading:
+            beside = self.mailbox.next_reader()
+            if beside is None:
+                return
             if not beside.take_turn():
                 self.mailbox.finish(beside)
 
@@ -228,7 +233,8 @@ class Cell:
             self.let_read(following)
         if self.mailbox.state is BUSY:
             return
-        if (holder := self.mailbox.holder) is not None:
+        holder = self.mailbox.holder
+        if holder is not None:
             if self._is_unlocking or not self.is_locked_by(holder):
                 self.unlock(holder, None)
         else:
@@ -250,7 +256,9 @@ class Cell:
                 if call.transaction == transaction and call.reference == self.reference:
                     call.cut("its transaction was rolled back", CommitRefused)
             return is_ours
-        change, self._late_change, self._is_unlocking = change or self._late_change, None, False
+        change = change or self._late_change
+        self._late_change = None
+        self._is_unlocking = False
         if self.durable is not None and not self.durable.turns.decide(change):
             is_ours = False
             if mailbox.state is MailboxState.LOCKED:

@@ -51,7 +51,8 @@ class HomeLoop:
         self._check_caller()
         if self._own is None:
             raise self.refusal("the node runs in the process that forked this one")
-        if (job := current_job.get()) is not None and job.call is current_call.get() and job.loop is self._own:
+        job = current_job.get()
+        if job is not None and job.call is current_call.get() and job.loop is self._own:
             job.check()
             begin = partial(job.serve, begin)
         elif not self._own.is_running():  # a job's loop comes back, although one in virtual time stops between events

@@ -49,7 +49,11 @@ class Fate(enum.IntEnum):
 
 
 class Lifecycle:
-    """The activations of one cell. is_outdated: an operator is about to change the actor's saved data."""
+    """The activations of one cell.
+
+    Attributes:
+        is_outdated: an operator is about to change the actor's saved data.
+    """
 
     __slots__ = (
         "_activation",
@@ -68,7 +72,9 @@ class Lifecycle:
 
     def __init__(self, cell: Cell) -> None:
         self._cell = cell
-        self._type, self._mailbox, self._shared = cell.actor_type, cell.mailbox, cell.shared
+        self._type = cell.actor_type
+        self._mailbox = cell.mailbox
+        self._shared = cell.shared
         self._fate = Fate.STAYS
         self.is_outdated = False
         self._is_permanent = self._type.idle_timeout(self._shared.config) is None
@@ -83,27 +89,33 @@ class Lifecycle:
     def open(self, opener: ActorCall | None) -> None:
         """Create and activate the instance. opener: the triggering call, to detect cycles through `on_activate`."""
         self._mailbox.begin()
-        claimed = None
         if self._mailbox.is_moving:
             self._close(Moved("the actor has moved"))
-        elif self._cell.epoch and not self._cell.may_run():
+            return
+        if self._cell.epoch and not self._cell.may_run():
             self._close(LeaseExpired(f"node {self._shared.node_id} may not run the actor any more"))
-        elif self._type.activates or (self._type.state is not None and (claimed := self._claimed()) is None):
+            return
+        claimed = None
+        must_wait = self._type.activates
+        if not must_wait and self._type.state is not None:
+            claimed = self._claimed()
+            must_wait = claimed is None
+        if must_wait:
             self._activation = self._shared.spawn(self._activate(opener), f"activate {self._cell.reference}")
             self._activation.add_done_callback(self._activation_ended)
-        else:
-            try:
-                if claimed is None:
-                    self._make(None)
-                else:
-                    Context().run(self._make, claimed)  # outside of the opener's transaction
-            except (KeyboardInterrupt, GeneratorExit):
-                self._close(_leaving())
-                raise
-            except BaseException as error:  # noqa: BLE001  # whatever it is, the actor raised it
-                self._abandon(error)
+            return
+        try:
+            if claimed is None:
+                self._make(None)
             else:
-                self._activated()
+                Context().run(self._make, claimed)  # outside of the opener's transaction
+        except (KeyboardInterrupt, GeneratorExit):
+            self._close(_leaving())
+            raise
+        except BaseException as error:  # noqa: BLE001  # whatever it is, the actor raised it
+            self._abandon(error)
+        else:
+            self._activated()
 
     def close_unused(self) -> None:
         """Close a cell that was made for a refused call: nothing else would ever end it."""
@@ -112,7 +124,7 @@ class Lifecycle:
             self._close(_leaving())
 
     def _claimed(self) -> Life | None:
-        """Return the life of a new actor whose claim came with its home, unless it has to wait for its indexes."""
+        """Return the claim of a new actor that came with its home, unless the actor has to wait for its indexes."""
         if self.is_outdated or self._shared.hooks.index_keys(self._type.name, None) is not None:
             return None
         return self._shared.ownership.take_claim(self._cell.reference)
@@ -142,7 +154,9 @@ class Lifecycle:
         cell.durable = durable
 
     async def _activate(self, opener: ActorCall | None) -> None:
-        actor_type, shared, claimed = self._type, self._shared, None
+        actor_type = self._type
+        shared = self._shared
+        claimed = None
         if actor_type.state is not None and shared.records is not None:
             try:
                 while claimed is None or self.is_outdated:
@@ -154,16 +168,15 @@ class Lifecycle:
         hook = self._enter_hook("on_activate", opener)
         try:
             self._make(claimed)
-            if self._cell.durable is not None:
-                hook.hold = self._cell.durable.turns.hold
-                if self._cell.durable.turns.activation.keys is not None:
-                    await (
-                        self._cell.durable.turns.commits.saved()
-                    )  # the defaults of a new state may violate a unique index
+            durable = self._cell.durable
+            if durable is not None:
+                hook.hold = durable.turns.hold
+                if durable.turns.activation.keys is not None:
+                    await durable.turns.commits.saved()  # the defaults of a new state may violate a unique index
             if actor_type.activates:
                 async with asyncio.timeout(shared.config.activation_timeout):
                     work = self._cell.instance.on_activate()
-                    await (work if self._cell.durable is None else self._cell.durable.run(hook, None, work))
+                    await (work if durable is None else durable.run(hook, None, work))
         except BaseException as error:
             if not hook.blames(error):
                 raise

@@ -33,7 +33,7 @@ _LAST_ROUNDS = 10
 
 
 class Population:
-    """The cells of one node. shared: what they share; its `on_gone` must be `forget`. tasks: behind its `spawn`.
+    """The cells of one node. shared: what they share; `Hooks.on_gone` must be `forget`. tasks: behind its `spawn`.
 
     cells: by reference; only `open` adds to them. keeps_homes: set while the node drains, because it gives all its
     homes back together at the end.

@@ -103,11 +103,13 @@ async def run_turn(
 ) -> _Result:
     """Like `run`, but return before the turn's commit is durable."""
     method = _method_for(cell, call, gives_many=sink is not None)
-    if is_first := cell.mailbox.admit(call):
+    is_first = cell.mailbox.admit(call)
+    if is_first:
         cell.shared.places.idle.pop(cell, None)
     else:
         await cell.wait_turn(call)
-    durable, token = cell.durable, current_call.set(call)
+    durable = cell.durable
+    token = current_call.set(call)
     try:
         if not is_first and cell.epoch and not cell.may_run():
             raise _lease_over(cell, call, Executed.NO)
@@ -201,10 +203,13 @@ def _begin(cell: Cell, call: ActorCall, method: Method) -> Any:
     """Parse the arguments and call the method. They stay text until now, because they take more memory parsed."""
     if call.transaction is not None and cell.shared.hooks.on_lock is not None:
         cell.shared.hooks.on_lock(cell, call.transaction)
-    arguments, call.arguments = call.arguments, ()
+    arguments = call.arguments
+    call.arguments = ()
     if not isinstance(arguments, tuple):
-        if call.size > _SMALL and (size := parsed_size(arguments)) > call.size:
-            cell.shared.in_flight.grow(call, size - call.size)
+        if call.size > _SMALL:
+            size = parsed_size(arguments)
+            if size > call.size:
+                cell.shared.in_flight.grow(call, size - call.size)
         arguments = tuple(parse_arguments(arguments))
     if tuple(map(type, arguments)) not in method.fitting:
         arguments = method.take(arguments, UNSTAMPED if call.id and delivery_of(call.id) else None)

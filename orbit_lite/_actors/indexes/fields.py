@@ -43,7 +43,7 @@ __all__ = ["WHOLE", "Field", "Indexed", "Indexes", "Unique", "check_marks", "sho
 #: An index holds keys of up to this many bytes whole. Of a longer one, it holds that many and a digest.
 WHOLE: Final = LONGEST_INDEX_KEY - 32
 #: The part of its time for which a query or a call waits for an index, a transaction or a database. Then it says why.
-PATIENCE: Final = 0.8
+WAIT_SHARE: Final = 0.8
 
 
 class Indexed:

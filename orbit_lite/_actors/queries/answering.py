@@ -7,7 +7,7 @@ import builtins
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-from orbit_lite._actors.indexes.fields import PATIENCE, Indexes
+from orbit_lite._actors.indexes.fields import WAIT_SHARE, Indexes
 from orbit_lite._actors.indexes.filler import ActorKeys, Filler
 from orbit_lite._actors.queries.paging import Orders
 from orbit_lite._actors.queries.query import Asked, Found, IndexStatus, ListIndexes, Match, Search
@@ -30,17 +30,24 @@ from orbit_lite.model._rows import SavedActor
 from orbit_lite.model.json import parse_strictly, write_json
 from orbit_lite.telemetry import Sample
 
-#: Seconds between two attempts meanwhile, at first and at most.
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
-
+#: Seconds between the first two attempts while a query waits. The pause doubles.
+_FIRST_PAUSE = 0.02
+#: Seconds between two such attempts at most.
+_MAX_PAUSE = 0.5
 #: Answers a kind of request that a feature has added. It needs only the records, so any node can.
 Reader = Callable[[Records, Any], Awaitable[Any]]
 
 
 class Queries:
-    """hosted: the fields of each type that this node hosts; None for one without a state. It may grow.
+    """The queries and indexes of one actor system.
 
-    forward: has a node that hosts the type answer a request, within so many seconds.
+    Args:
+        records: None if the node keeps none.
+        hosted: the fields of each type that this node hosts; None for one without a state. It may grow.
+        readers: answer the kinds of requests that features have added.
+
+    Attributes:
+        forward: has a node that hosts the type answer a request, within so many seconds.
     """
 
     def __init__(
@@ -68,17 +75,22 @@ class Queries:
 
     def _start_fillers(self) -> None:
         for name in list(self._hosted):
-            if self._loop and name not in self._started and (filler := self._filler(name)) and filler.indexes.fields:
+            if self._loop is None or name in self._started:
+                continue
+            filler = self._filler(name)
+            if filler and filler.indexes.fields:
                 self._started.add(name)
                 self._tasks.spawn(filler.run(), f"fill the indexes of {name}")
 
     def _filler(self, name: str) -> Filler | None:
-        if name not in self._fillers and self._records and (indexes := self._hosted.get(name)):
+        indexes = self._hosted.get(name)
+        if indexes and self._records and name not in self._fillers:
             self._fillers[name] = Filler(self._records, name, indexes)
         return self._fillers.get(name)
 
     def _wake(self, name: str) -> None:
-        if (filler := self._fillers.get(name)) is not None:
+        filler = self._fillers.get(name)
+        if filler is not None:
             filler.wake()
 
     def keys_of(self, name: str, record: bytes | None) -> ActorKeys | None:
@@ -105,33 +117,37 @@ class Queries:
                 raise AddressableNotFound(quote(request.actor_type))
             await self._records.read([], is_fresh=True)
             return await self._readers[type(request)](self._records, request)
-        name, limit = request.actor_type, asyncio.timeout(timeout)
+        name = request.actor_type
+        limit = asyncio.timeout(timeout)
         if name not in self._hosted or self._records is None:
             if self.forward is None:
                 raise AddressableNotFound(quote(name))
             return await self.forward(request, timeout)
-        if (filler := self._filler(name)) is None:
+        filler = self._filler(name)
+        if filler is None:
             raise InvalidQuery(f"{name} has no `state`, so nothing of it is saved")
         try:
             async with limit:
                 if isinstance(request, ListIndexes):
                     return await _status(filler, request)
-                return await self._find(self._records, filler, request, timeout * PATIENCE)
+                return await self._find(self._records, filler, request, timeout * WAIT_SHARE)
         except builtins.TimeoutError as error:
             if not limit.expired():
                 raise
             problem = f"the query of {quote(name)} did not end in {timeout:g} s"
             raise TimeoutError(problem, executed=Executed.NO) from error
 
-    async def _find(self, records: Records, filler: Filler, search: Search, patience: float) -> Found:
-        loop, pause = asyncio.get_running_loop(), _FIRST_PAUSE
-        deadline = loop.time() + patience
+    async def _find(self, records: Records, filler: Filler, search: Search, timeout: float) -> Found:
+        loop = asyncio.get_running_loop()
+        pause = _FIRST_PAUSE
+        deadline = loop.time() + timeout
         while True:
             try:
                 saved, cursor = await PageSearch(records, filler, self._orders, search).run(deadline)
                 break
             except IndexNotReady as error:
-                if problem := filler.problem:
+                problem = filler.problem
+                if problem:
                     raise IndexNotReady(f"{error.message}, and has stopped at this: {problem}") from None
                 if loop.time() + pause >= deadline:
                     raise
@@ -139,15 +155,19 @@ class Queries:
                 if loop.time() + pause >= deadline:
                     raise
             await asyncio.sleep(pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            pause = min(2 * pause, _MAX_PAUSE)
         if search.only_counts:
             return Found((), len(saved), cursor)
-        matches = [Match(one.actor, one.state) if search.as_saved else _as_json(filler.indexes, one) for one in saved]
+        if search.as_saved:
+            matches = [Match(record.actor, record.state) for record in saved]
+        else:
+            matches = [_as_json(filler.indexes, record) for record in saved]
         return Found(matches, len(saved), cursor)
 
 
 async def _status(filler: Filler, request: ListIndexes) -> Sequence[IndexStatus]:
-    if lacked := await filler.look():
+    lacked = await filler.look()
+    if lacked:
         filler.wake()
     return [
         IndexStatus(
@@ -163,12 +183,15 @@ async def _status(filler: Filler, request: ListIndexes) -> Sequence[IndexStatus]
 
 def _as_json(indexes: Indexes, saved: SavedActor) -> Match:
     """Return a state with the fields of today's class, or as it was saved if it does not load."""
-    states, record, problem = indexes.states, saved.state, ""
+    states = indexes.states
+    record = saved.state
+    problem = ""
     try:
         record = states.dump(states.load(record))
     except SerializationError as error:
         problem = error.message
     text = show_state(record, None if problem else states)
-    if states.upgrades and isinstance(fields := parse_strictly(text or "null"), dict):
+    fields = parse_strictly(text or "null") if states.upgrades else None
+    if isinstance(fields, dict):
         text = write_json({name: value for name, value in fields.items() if name != UPGRADES})
     return Match(saved.actor, text.encode(), problem)

@@ -135,13 +135,15 @@ class Deliveries:
         self._doubts = _DOUBTS
         self._lag = 0.0
         # Drivers do not queue behind the others.
-        self._for_methods, self._for_drivers = Admission(1, _AT_ONCE), Admission(_AT_ONCE, _AT_ONCE)
+        self._for_methods = Admission(1, _AT_ONCE)
+        self._for_drivers = Admission(_AT_ONCE, _AT_ONCE)
         self._begun = 0  # attempts so far
         self._failing: set[int] = set()  # calls that would be parked if they did not repeat
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
-        self._store.on_recorded, self._store.is_soon = self._wakeup.set, self._is_soon
+        self._store.on_recorded = self._wakeup.set
+        self._store.is_soon = self._is_soon
         self._tasks.spawn(self._work(calls), "scheduled calls")
 
     async def close(self) -> None:
@@ -164,7 +166,8 @@ class Deliveries:
         empty_scans = 0
         while True:
             self._wakeup.clear()
-            begun, is_held = self._begun, self._last_held() is not None
+            begun = self._begun
+            is_held = self._last_held() is not None
             try:
                 if self._failing and loop.time() >= counted + _RECOUNT:
                     await self._recount()
@@ -172,7 +175,8 @@ class Deliveries:
                 if self._leads():
                     pause = await self._begin_due(calls)
                 else:
-                    pause, self._missed = _TURN, None
+                    pause = _TURN
+                    self._missed = None
             except OrbitError as error:  # the store cannot be read, perhaps for a while
                 _log.error("scheduled calls wait: %s", error)
                 pause = self._longest_pause
@@ -197,7 +201,8 @@ class Deliveries:
         """Begin the calls that are due. Return the seconds until the next one."""
         if self._missed is None and self._check_clock is not None:
             await self._check_clock()
-        now, moment = self._now(), asyncio.get_running_loop().time()
+        now = self._now()
+        moment = asyncio.get_running_loop().time()
         while self._quick and moment - next(iter(self._quick.values())) >= _SLOW + _LAGS * self._lag:
             del self._quick[next(iter(self._quick))]
         extra = (len(self._under_way) - len(self._quick)) // _SLOW_PER_EXTRA
@@ -208,10 +213,12 @@ class Deliveries:
         else:
             due = (await self._store.read(partial(self._new_drivers, held)))[: max(0, free)]
         if self._missed is None:
-            self._missed, self._doubts = now - _TAKEOVER_MS, _DOUBTS
+            self._missed = now - _TAKEOVER_MS
+            self._doubts = _DOUBTS
         missed = self._missed
         if sum(call.at_ms <= now for _, call in due) < free:
-            self._missed, self._doubts = now - _LAG_MS, _DOUBTS
+            self._missed = now - _LAG_MS
+            self._doubts = _DOUBTS
         for actor, call in due:
             if call.at_ms > now:
                 return min(self._longest_pause, (call.at_ms - now) / 1000)

@@ -95,7 +95,8 @@ class Subscribers:
         failures = 0
         has_begun = False
         while True:
-            self._inboxes[inbox := Inbox()] = False
+            inbox = Inbox()
+            self._inboxes[inbox] = False
             try:
                 async with aclosing(await self._open(topic, inbox, forwards, caller)) as attempt:
                     async for updates in attempt:
@@ -145,9 +146,11 @@ class Subscribers:
 
     def _check(self, topic: Topic) -> None:
         """Raise InvocationFailed if the type is known here, and has no such topic."""
-        if (actor_type := self._shared.catalog.types.get(topic.actor.addressable_type)) is None:
+        actor_type = self._shared.catalog.types.get(topic.actor.addressable_type)
+        if actor_type is None:
             return
-        method, problem = actor_type.method(topic.method) if topic.method else None, ""
+        method = actor_type.method(topic.method) if topic.method else None
+        problem = ""
         if actor_type.state is None:
             problem = "only an actor with a `state` or a collection has subscribers"
         elif method is not None and (method.gives_many or not method.is_read_only):
@@ -157,12 +160,16 @@ class Subscribers:
 
     async def _watch(self, cell: Cell, feed: Feed, topic: Topic, inbox: Inbox, caller: Hashable) -> Attempt:
         key = feed, topic.method, topic.arguments, caller
-        if (watch := self._watches.get(key)) is None or watch.task.done():
+        watch = self._watches.get(key)
+        if watch is None or watch.task.done():
             context = Context() if caller is None else copy_context()
             watch = self._watches[key] = _Watch(self._new_call, cell, feed, topic, context)
         watch.add(inbox)
         try:
-            while updates := await inbox.take():
+            while True:
+                updates = await inbox.take()
+                if not updates:
+                    return
                 yield updates
         finally:
             del watch.inboxes[inbox]
@@ -196,7 +203,8 @@ class _Watch:
     async def _run(self) -> None:
         for variable in (current_call, current_turn, current_scope):
             variable.set(None)
-        feed, ending = self._feed, self._feed.refusal()
+        feed = self._feed
+        ending = self._feed.refusal()
         feed.on_change[self._is_due.set] = None
         if feed.watching is None:
             feed.watching = asyncio.Semaphore(

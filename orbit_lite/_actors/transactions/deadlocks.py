@@ -33,9 +33,10 @@ __all__ = ["DeadlockDetector", "victim_of"]
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Seconds between checks of actors with waiting calls. An actor that runs the same call at two consecutive checks may
-#: be stuck. The interval between further searches doubles, up to `_MOST_LOOKS` checks.
+#: be stuck.
 _LOOK = 0.05
-_MOST_LOOKS = 20
+#: The interval between further searches doubles, up to so many checks.
+_MAX_LOOKS = 20
 #: Least seconds between checks for each call of the node, since a search passes over all of them.
 _PER_CALL = 2e-5
 #: Maximum waits that a search follows.
@@ -66,9 +67,14 @@ def asks(trail: Trail, *queries: int) -> bool:
 
 @dataclass(slots=True)
 class _Look:
-    """An observation of a busy actor: the call that ran, or the transaction that held it.
+    """An observation of a busy actor.
 
-    count: checks with the same result. next: the count at which we search. is_stuck: it may be in a cycle.
+    Attributes:
+        culprit: the call that ran, or the transaction that held the actor.
+        count: how many checks had the same result.
+        next: the count at which the next search begins.
+        is_searched: a search is under way.
+        is_stuck: the actor may be in a cycle.
     """
 
     culprit: object
@@ -80,10 +86,13 @@ class _Look:
 
 @dataclass(eq=False, repr=False)
 class DeadlockDetector:
-    """The searches of one node.
+    """The searches of one node. A subclass may follow further kinds of waits.
 
-    cells: its actors. others: None if there are no other nodes. wound: asks a transaction to yield. spawn: runs a task,
-    and logs its failure. A subclass may follow further kinds of waits.
+    Attributes:
+        cells: the node's actors.
+        others: None if there are no other nodes.
+        wound: asks a transaction to yield.
+        spawn: runs a task, and logs its failure.
     """
 
     node_id: NodeId
@@ -125,7 +134,7 @@ class DeadlockDetector:
             last.count += 1
             if last.count >= last.next and not last.is_searched and mailbox.has_plain_calls:
                 last.is_searched = True
-                last.next = last.count + min(last.count, _MOST_LOOKS)
+                last.next = last.count + min(last.count, _MAX_LOOKS)
                 self.spawn(self._search(actor, last), f"search for a cycle at {actor.reference}")
         if self._looks:
             self._look_later()
@@ -134,7 +143,7 @@ class DeadlockDetector:
         try:
             cycle = await self._behind(actor, Trail(actor.reference))
             if cycle is None:
-                if look.count >= _MOST_LOOKS:
+                if look.count >= _MAX_LOOKS:
                     look.is_stuck = bool(await self._behind(actor, self._query(actor.reference, _ANY_CYCLE)))
                 return
             victim = victim_of(cycle)
@@ -162,7 +171,8 @@ class DeadlockDetector:
         if actor.mailbox.holder is not None:
             return await self.follow_transaction(actor.mailbox.holder, trail)
         for call in actor.mailbox.running:
-            if (cycle := await self._after(call, trail)) is not None:
+            cycle = await self._after(call, trail)
+            if cycle is not None:
                 return cycle
         return None
 
@@ -187,9 +197,10 @@ class DeadlockDetector:
         """Follow each call that `_calls_of` returns, up to the first cycle."""
         for nested in self._calls_of(whom):
             is_of_task = nested.caller is whom and nested.parent is None
-            if (not is_of_task or asks(trail, ANY_WAIT, _ANY_CYCLE, VISIT)) and (
-                cycle := await self._follow(nested, trail)
-            ):
+            if is_of_task and not asks(trail, ANY_WAIT, _ANY_CYCLE, VISIT):
+                continue
+            cycle = await self._follow(nested, trail)
+            if cycle:
                 return cycle
         return None
 
@@ -218,14 +229,16 @@ class DeadlockDetector:
             trail = replace(trail, waits=(*trail.waits, wait))
             return None if actor is None else await self._behind(actor, trail)
         if call.stage is Stage.RUNNING and call.transaction is None:
-            if asks(trail, ANY_WAIT) and (actor := self.cells.get(call.reference)) and actor.mailbox.holder:
+            actor = self.cells.get(call.reference)
+            if asks(trail, ANY_WAIT) and actor is not None and actor.mailbox.holder:
                 return await self._behind(actor, trail)  # its own transaction
             return await self._after(call, trail)
         return None  # calls that a transaction's methods await belong to it, too
 
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
         """Follow a call that another node has sent here. Return the cycle, if there is one. Raises OrbitError."""
-        if (cycle := await self._after(call_id, trail)) is not None:
+        cycle = await self._after(call_id, trail)
+        if cycle is not None:
             self.end_victim(cycle)
         return cycle
 
@@ -233,13 +246,15 @@ class DeadlockDetector:
         """Follow what a transaction waits for. Raises OrbitError."""
         if transaction.coordinator != self.node_id:
             return None if self.others is None else await self.others.follow_transaction(transaction, trail)
-        if (cycle := await self._after(transaction, trail)) is not None:
+        cycle = await self._after(transaction, trail)
+        if cycle is not None:
             self.end_victim(cycle)
         return cycle
 
     def waits_here(self, call: ActorCall) -> bool:
         """Return whether a call waits on this node, unless perhaps for ever: then its time limit must end it."""
-        look = None if (actor := self.cells.get(call.reference)) is None else self._looks.get(actor)
+        actor = self.cells.get(call.reference)
+        look = None if actor is None else self._looks.get(actor)
         return call.is_waiting and not call.is_over and not (look is not None and look.is_stuck)
 
     def _query(self, goal: AddressableReference, number: int) -> Trail:

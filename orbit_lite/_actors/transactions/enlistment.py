@@ -48,7 +48,9 @@ async def transact_in(
     is_task = asyncio.current_task() is not call.task and not call.is_own_thread()
     first = call.begun.pop(id, None) if id is not None and call.begun else None
     last: OwnActor | None = None
-    must_yield, queued, clock = False, 0.0, host.loop.time
+    must_yield = False
+    queued = 0.0
+    clock = host.loop.time
 
     async def begin(since: int | None) -> Run | Outcome:
         nonlocal first, last, queued
@@ -98,7 +100,7 @@ async def transact_in(
             turn.aborted += (error,)
             if must_yield and error.__cause__ and isinstance(error.__cause__.__cause__, IndexNotReady):
                 must_yield = clock() + 3 * _FOR_INDEX < call.deadline  # else a timeout would hide the cause
-                await asyncio.sleep(_FOR_INDEX * must_yield)
+                await asyncio.sleep(_FOR_INDEX if must_yield else 0)
             error.retryable = must_yield  # one that ran out of time must not make the method run again
             if must_yield and id is not None and first is not None:
                 call.begun = {**(call.begun or {}), id: first}

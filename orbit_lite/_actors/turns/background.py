@@ -1,7 +1,7 @@
-"""BackgroundTasks: tasks, callbacks and threads that outlive their turn, and still use the state.
+"""Background tasks: tasks, callbacks and threads that outlive their turn, and still use the state.
 
-What a stray changes is committed in the next round of the event loop. That is impossible while a call has unsaved
-changes or a thread, or a transaction holds the actor, and wrong if the stray's own method has failed. Then it gets a
+What such a task changes is committed in the next round of the event loop. That is impossible while a call has unsaved
+changes or a thread, or a transaction holds the actor, and wrong if the task's own method has failed. Then it gets a
 frozen copy of the saved state, so a change raises where it is made. What the thread of a failed turn changes through a
 kept reference is undone when it has ended.
 
@@ -31,8 +31,12 @@ from orbit_lite.errors import (
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Seconds between two comparisons of the state, at first and at most, and in addition for each byte of it.
-_FIRST_PAUSE, _LONGEST_PAUSE, _PER_BYTE = 0.05, 1.0, 1e-5
+#: Seconds until the first comparison of the state. The pause doubles.
+_FIRST_PAUSE = 0.05
+#: Seconds between two comparisons at most.
+_MAX_PAUSE = 1.0
+#: Seconds that each byte of the state adds to a pause.
+_PER_BYTE = 1e-5
 
 
 class Suspect(enum.IntEnum):
@@ -45,9 +49,11 @@ class Suspect(enum.IntEnum):
 
 @dataclass(eq=False, repr=False, slots=True)
 class BackgroundTasks:
-    """The strays of one activation. is_touched: one has asked for the state since the last `save`.
+    """The background tasks of one activation.
 
-    ended: the ended turns that something still refers to. A WeakSet would cost each call three Python calls.
+    Attributes:
+        is_touched: one of them has asked for the state since the last `save`.
+        ended: the ended turns that something still refers to. A WeakSet would cost each call three Python calls.
     """
 
     _state: WorkingState
@@ -62,7 +68,7 @@ class BackgroundTasks:
     _replaced: tuple[object, bytes | None] | None = None
 
     def admit(self, *, is_enlisted: bool) -> bool:
-        """Return whether a stray may change the actor now. If so, the change is saved soon."""
+        """Return whether a background task may change the actor now. If so, the change is saved soon."""
         host = self._state.host
         if self.is_touched:
             return True
@@ -145,7 +151,8 @@ class BackgroundTasks:
         self._timer = self._state.host.loop.call_later(delay, self._look, pause, context=Context())
 
     def _look(self, pause: float) -> None:
-        host, self._timer = self._state.host, None
+        host = self._state.host
+        self._timer = None
         if not self._commits.is_alive:
             return
         if host.mailbox.is_idle:
@@ -161,9 +168,10 @@ class BackgroundTasks:
                 quote(str(host.reference)),
             )
         if self.ended or not host.mailbox.is_idle:
-            self._look_in(min(2 * pause, _LONGEST_PAUSE))
+            self._look_in(min(2 * pause, _MAX_PAUSE))
         else:
-            self._replaced, self._suspect = None, Suspect.NOBODY
+            self._replaced = None
+            self._suspect = Suspect.NOBODY
 
     def restore(self) -> None:
         """Return to the state of the last call that succeeded. Keep the object if possible: tasks may use it."""

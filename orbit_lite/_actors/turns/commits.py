@@ -9,7 +9,7 @@ from contextvars import Context
 from dataclasses import replace
 from typing import Any
 
-from orbit_lite._actors.indexes.fields import PATIENCE
+from orbit_lite._actors.indexes.fields import WAIT_SHARE
 from orbit_lite._actors.turns.hooks import Observer
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._runtime.futures import when_done
@@ -26,19 +26,31 @@ from orbit_lite.model._limits import LARGEST_ROWS
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Seconds between two attempts while a unique index is filled, at first and at most, and for which a hook waits.
-_FIRST_PAUSE, _LONGEST_PAUSE, _HOOK_PATIENCE = 0.05, 1.0, 5.0
+#: Seconds between the first two attempts while a unique index is filled. The pause doubles.
+_FIRST_PAUSE = 0.05
+#: Seconds between two such attempts at most.
+_MAX_PAUSE = 1.0
+#: Seconds for which a hook waits for the index. A method has its call's time limit.
+_HOOK_TIMEOUT = 5.0
 
 
 class Commits:
-    """is_alive: the activation lasts. last: the last commit, until it is durable. undecided: one that the store may yet
-    refuse for a unique key. observer: hears of each commit.
+    """The commits of one activation.
+
+    Attributes:
+        is_alive: the activation lasts.
+        last: the last commit, until it is durable.
+        undecided: a commit that the store may yet refuse for a unique key.
+        observer: hears of each commit.
     """
 
     __slots__ = ("_activation", "_host", "_records", "_state", "is_alive", "last", "observer", "undecided")
 
     def __init__(self, state: WorkingState, records: Records) -> None:
-        self._host, self._state, self._activation, self._records = state.host, state, state.activation, records
+        self._host = state.host
+        self._state = state
+        self._activation = state.activation
+        self._records = records
         self.is_alive = True
         self.last: asyncio.Future[None] | None = None
         self.undecided: asyncio.Future[None] | None = None
@@ -60,7 +72,9 @@ class Commits:
             self.undecided = None
             if commit.cancelled():  # the event loop ends
                 self.is_alive = False
-            elif (error := commit.exception()) is None or isinstance(error, CommitRefused):
+                return
+            error = commit.exception()
+            if error is None or isinstance(error, CommitRefused):
                 decide(None if error else change)
             else:
                 self._committed(commit)
@@ -71,19 +85,21 @@ class Commits:
 
     async def _once_ready(self, commit: Awaitable[None], change: Change, running: Sequence[Any]) -> None:
         """Wait for a commit, and repeat it while a unique index is being filled. The method runs only once."""
-        now, keys, pause = self._host.loop.time, self._activation.keys, _FIRST_PAUSE
-        left = [PATIENCE * (turn.call.deadline - now()) for turn in running if turn.method is not None]
-        deadline = now() + min(left, default=_HOOK_PATIENCE)
+        now = self._host.loop.time
+        keys = self._activation.keys
+        pause = _FIRST_PAUSE
+        left = [WAIT_SHARE * (turn.call.deadline - now()) for turn in running if turn.method is not None]
+        deadline = now() + min(left, default=_HOOK_TIMEOUT)
         while keys is not None:
             try:
                 return await commit
             except IndexNotReady as error:
                 keys.note_refusal()
                 problem = keys.filler.problem and f". Filling it has stopped at this: {keys.filler.problem}"
-                if now() + pause >= deadline or (problem and pause == _LONGEST_PAUSE) or not running:
+                if now() + pause >= deadline or (problem and pause == _MAX_PAUSE) or not running:
                     raise IndexNotReady(error.message + problem) from None
             await asyncio.sleep(pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            pause = min(2 * pause, _MAX_PAUSE)
             commit = self._records.commit(ChangeSet((replace(change, index_keys=keys.marked(change.index_keys)),)))
         return await commit
 
@@ -100,7 +116,8 @@ class Commits:
     def _committed(self, commit: asyncio.Future[None]) -> None:
         if self.last is commit:
             self.last = None
-        if (error := commit.exception()) is not None:
+        error = commit.exception()
+        if error is not None:
             if self._activation.keys is not None:
                 self._activation.keys.note_refusal()
             self.lose(f"a change was not saved: {error}")

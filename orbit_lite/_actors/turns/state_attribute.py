@@ -10,7 +10,8 @@ from orbit_lite._actors.turns.state_slot import ABSENT, StateSlot
 from orbit_lite._actors.turns.writers import Turns, current_turn
 
 #: For speed: Python 3.11 binds the method of an imported name anew for each call.
-_get_turn, _get_scope = current_turn.get, current_scope.get
+_get_turn = current_turn.get
+_get_scope = current_scope.get
 
 
 class StateAttribute(StateSlot):
@@ -21,10 +22,10 @@ class StateAttribute(StateSlot):
     @classmethod
     def of(cls, actor: type) -> StateAttribute:
         """Return the attribute of an actor class, and install it if the class has none yet."""
-        found = next((vars(base)["state"] for base in actor.__mro__ if "state" in vars(base)), ABSENT)
-        if not isinstance(found, cls):
-            actor.state = found = cls(found)  # type: ignore[attr-defined]
-        return found
+        attribute = next((vars(base)["state"] for base in actor.__mro__ if "state" in vars(base)), ABSENT)
+        if not isinstance(attribute, cls):
+            actor.state = attribute = cls(attribute)  # type: ignore[attr-defined]
+        return attribute
 
     def __get__(self, instance: Any, owner: type | None = None) -> Any:
         turn = _get_turn()
@@ -37,17 +38,20 @@ class StateAttribute(StateSlot):
         ):
             if instance is None:
                 return self._default(None, owner)
-            if (turns := turns_of(instance)) is not None and not turns.admit():
+            turns = turns_of(instance)
+            if turns is not None and not turns.admit():
                 return turns.background.frozen()
         return self.get(instance)
 
     def __set__(self, instance: Any, state: Any) -> None:
-        if (turns := turns_of(instance)) is not None and not turns.admit():
+        turns = turns_of(instance)
+        if turns is not None and not turns.admit():
             refuse_change()
         self.set(instance, state)
 
     def __delete__(self, instance: Any) -> None:
-        if (turns := turns_of(instance)) is not None and not turns.admit(is_deleting=True):
+        turns = turns_of(instance)
+        if turns is not None and not turns.admit(is_deleting=True):
             refuse_change()
         if turns is not None:
             turns.guards.before_deletion(turns)

@@ -110,7 +110,8 @@ class DurableTurn:
             if turns.commits.undecided is not None:
                 await self._decision(turn)
         except BaseException as error:
-            if (aborted := self._fail(turn, error)) is not error:
+            aborted = self._fail(turn, error)
+            if aborted is not error:
                 raise aborted from error
             raise
         turns.end(turn, KEEP)
@@ -135,7 +136,8 @@ class DurableTurn:
             answer, mark = await self._recall(call, method)
             if answer is None:
                 return await (self._keep_answer if is_inner else self.run)(call, method, work)
-        if (failure := failure_in(answer)) is None:
+        failure = failure_in(answer)
+        if failure is None:
             try:
                 return method.read_result(parse_result(answer), read_mark(mark)[1])
             except SerializationError as unread:
@@ -151,13 +153,17 @@ class DurableTurn:
 
     async def _recall(self, call: ActorCall, method: Method) -> tuple[str | None, str | None]:
         """Return the answer of an attempt that took effect, if any, and its mark. Raises IdempotencyKeyReused."""
-        if (key := key_mark(call.id)) is not None and call.is_reading:
+        key = key_mark(call.id)
+        if key is not None and call.is_reading:
             return None, None
-        records, actor, repeats = self.turns.records, self._activation.actor, self._repeats
+        records = self.turns.records
+        actor = self._activation.actor
+        repeats = self._repeats
         try:
             if call.attempt or repeats.may_be_unsaved(call.id):
                 await self.turns.commits.saved()  # then the records know the answers of all calls before this one
-            if not method.is_read_only and (note := repeats.missing_note(call.id)):
+            note = None if method.is_read_only else repeats.missing_note(call.id)
+            if note:
                 repeats.learn(note, await records.answer(actor, note))
                 if self._is_new(call, method):
                     return None, None
@@ -245,7 +251,8 @@ class DurableTurn:
 
     async def deactivate(self, call: ActorCall, *, has_hook: bool) -> None:
         """Commit what tasks have left, run the actor's last hook if it has one, and wait until all is durable."""
-        turns, activation = self.turns, self._activation
+        turns = self.turns
+        activation = self._activation
         try:
             self._state.codec.drop_snapshot()
             turns.background.save()
@@ -292,14 +299,17 @@ class DurableTurn:
 
     def _checked(self, turn: Turn) -> bytes | None:
         """Return the state that a turn has left so far. Raises OrbitError if the turn must not save it."""
-        turns, activation = self.turns, self._activation
+        turns = self.turns
+        activation = self._activation
         turns.commits.check_alive()
         turns.background.catch_up()
         if turn.failure:
             raise InvocationFailed.because(turn.failure)
-        if (rows := self._state.rows) is not None and turn.has_returned:
+        rows = self._state.rows
+        if rows is not None and turn.has_returned:
             rows.check(turn if turn.is_read_only else None)
-        if (usage := turn.usage) is not None and (usage.unawaited or usage.swapped):
+        usage = turn.usage
+        if usage is not None and (usage.unawaited or usage.swapped):
             usage.check(has_returned=turn.has_returned)
         if turn.is_read_only and turn.method is not None and self._state.codec.is_safe_from(turn.method):
             turn.is_pure = True
@@ -329,7 +339,8 @@ class DurableTurn:
             )
         if not self.turns.commits.is_alive and (turn.method is None or self._state.is_blank()):
             return  # an earlier commit has deleted the state
-        activation, state = self._activation, self._checked(turn)
+        activation = self._activation
+        state = self._checked(turn)
         if turn.is_read_only:
             return
         has_changed = state != activation.state or activation.has_written()
@@ -350,7 +361,8 @@ class DurableTurn:
 
     def _prepared(self, turn: Turn, change: Change) -> Change:
         """Return the change that prepares what the turn has done. Raises InvocationFailed, and drops that."""
-        activation, before = self._activation, self._activation.saved or b""
+        activation = self._activation
+        before = self._activation.saved or b""
         keys = activation.keys
         change = replace(change, version=change.read + 1)  # also if the operations have only read
         if keys is not None and change.state is not None:
@@ -365,7 +377,8 @@ class DurableTurn:
         """Return what the actor's calls did since the last change, with the answer of this one."""
         if call is None or not call.id:
             return self._activation.change()
-        answers, notes = {call.id: answer}, self._repeats.add(call.id)
+        answers = {call.id: answer}
+        notes = self._repeats.add(call.id)
         form = getattr(self._methods.get(call.method), "result", None)
         mark = None if notes else _mark_of(call.id)
         if mark or (form is not None and delivery_of(call.id) is None):

@@ -36,10 +36,13 @@ class Savepoint(NamedTuple):
 
 
 class WorkingState:
-    """Gives the host's new instance the state of the claimed record. Raises OrbitError if that does not load.
+    """The state of one instance. Creating it gives the instance the claimed state, or raises OrbitError.
 
-    activation: what has been committed. must_save: the next activation would begin with other defaults. rows: None
-    until a collection is used. deleted_rows: those that were not yet committed when the state was last deleted.
+    Attributes:
+        activation: what has been committed.
+        must_save: the next activation would begin with other defaults.
+        rows: None until a collection is used.
+        deleted_rows: the changes that were not yet committed when the state was last deleted.
     """
 
     __slots__ = ("_attribute", "_blank", "_type", "activation", "codec", "deleted_rows", "host", "must_save", "rows")
@@ -64,16 +67,20 @@ class WorkingState:
 
     def open_rows(self, declared: Sequence[str]) -> WorkingRows:
         """Return `rows`. declared: the spaces of the class's collections."""
-        with (buffer := self.activation.buffer).lock:
+        buffer = self.activation.buffer
+        with buffer.lock:
             saved = [name for name in buffer.names() if name.isidentifier()]  # the others are no collections
-            if (unknown := sorted({*saved} - {*declared})) and (empty := sorted({*declared} - {*saved})):
+            unknown = sorted({*saved} - {*declared})
+            empty = sorted({*declared} - {*saved}) if unknown else []
+            if empty:
                 _warn_of_rename(self.host.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
             self.rows = self.rows or WorkingRows(buffer, self.host, lambda: self.value)
         return self.rows
 
     def delete_rows(self) -> None:
         """Clear all collections, because the running method has deleted the state."""
-        with (buffer := self.activation.buffer).lock:
+        buffer = self.activation.buffer
+        with buffer.lock:
             self.deleted_rows = buffer.savepoint()
             for space in buffer.names():
                 (self.rows or buffer).write(space, SpaceChange(is_cleared=True))
@@ -85,8 +92,10 @@ class WorkingState:
         """
         if self.rows is not None:
             self.rows.flush()
-        if (state := self._attribute.get(self.host.instance, self)) is self:
-            if self.rows is not None and (names := self.activation.buffer.names()):
+        state = self._attribute.get(self.host.instance, self)
+        if state is self:
+            names = [] if self.rows is None else self.activation.buffer.names()
+            if names:
                 problem = f"it has written to `{names[0]}` after `del self.state`, which deletes the whole actor"
                 raise InvocationFailed.because(f"{problem}: assign a new `self.state`, or use `clear()` instead")
             return None
@@ -127,7 +136,8 @@ class WorkingState:
 
     def clear(self) -> None:
         """Give the instance a new state, for `on_deactivate` or the next call of the transaction that deletes it."""
-        self._attribute.set(self.host.instance, blank := self._type.new())
+        blank = self._type.new()
+        self._attribute.set(self.host.instance, blank)
         self._blank = self.bytes_of(blank)
 
     def is_blank(self) -> bool:
@@ -144,7 +154,9 @@ class WorkingState:
     def thaw(self) -> None:
         """Replace the parts of frozen copies that a task has put into the state."""
         with suppress(RecursionError):  # `written` refuses a state that contains itself
-            if (state := self.value) is not (thawed := thaw(state)):
+            state = self.value
+            thawed = thaw(state)
+            if thawed is not state:
                 self._attribute.set(self.host.instance, thawed)
 
     def saved_copy(self) -> Any:

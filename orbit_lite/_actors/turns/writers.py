@@ -31,11 +31,16 @@ if TYPE_CHECKING:
 
 
 class Turn:
-    """One run of a method, or of a hook if `method` is None. It begins at once; `Turns.end` must follow.
+    """One run of a method or hook. It begins at once; `Turns.end` must follow.
 
-    instance: the actor; None once the turn has ended. scope: the transaction in which the method was called. flaw: why
-    the turn must fail although its method returns. aborted: the errors of its transactions that had to yield.
-    is_pure: it cannot have changed the state or started a task. prepares: the two-phase commit that it is for.
+    Attributes:
+        method: None for a hook.
+        instance: the actor; None once the turn has ended.
+        scope: the transaction in which the method was called.
+        failure: why the turn must fail although its method returns; empty: it need not.
+        aborted: the errors of its transactions that had to yield.
+        is_pure: it cannot have changed the state or started a task.
+        prepares: the two-phase commit that it is for, if any.
     """
 
     __slots__ = (
@@ -101,13 +106,20 @@ class Guards(NamedTuple):
 class Turns:
     """The turns of one activation.
 
-    running: those in progress; several only if they read. enlistment: the transaction that one of them runs. thread:
-    the event loop's. attachment: a feature's own object, once it is used.
+    Attributes:
+        running: those in progress; several only if they read.
+        enlistment: the transaction that one of them runs.
+        background: the tasks and threads that have outlived theirs.
+        thread: that of the event loop.
+        attachment: what a feature keeps for the activation, once it is used.
     """
 
     def __init__(self, state: WorkingState, records: Records, guards: Guards) -> None:
         self.guards = guards
-        self.host, self.state, self.activation, self.records = state.host, state, state.activation, records
+        self.host = state.host
+        self.state = state
+        self.activation = state.activation
+        self.records = records
         self.thread = get_ident()
         self.running: list[Turn] = []
         self.commits = Commits(state, records)
@@ -122,7 +134,8 @@ class Turns:
         self.running.remove(turn)
         if self.state.rows is not None:
             self.state.rows.end(turn if turn.is_read_only else None, has_failed=event is FAIL)
-        turn.instance, turn.aborted = None, ()
+        turn.instance = None
+        turn.aborted = ()
         if turn.scope is not None and turn.call.transaction is not None:  # now, since its reply may have to wait
             turn.scope.end_method(has_returned=event is KEEP)
         if self.enlistment is not None and self.enlistment.turn is turn:
@@ -139,7 +152,8 @@ class Turns:
 
     async def change(self) -> None:
         """Wait until a turn or the enlistment ends."""
-        self._waiting.append(waiting := self.host.loop.create_future())
+        waiting = self.host.loop.create_future()
+        self._waiting.append(waiting)
         await waiting
 
     def wake(self) -> None:
@@ -167,13 +181,15 @@ class Turns:
     async def hold(self, call: ActorCall) -> None:
         """Hold back a call that the actor makes until the state that it may tell of is durable."""
         self.background.catch_up()
-        own = self.commits.undecided if current_turn.get() in self.running else None
-        if (commit := own or self.commits.last) is not None:
+        undecided = self.commits.undecided if current_turn.get() in self.running else None
+        commit = undecided or self.commits.last
+        if commit is not None:
             await call.wait_for(commit, Stage.HELD)
 
     def decide(self, change: Change | None) -> bool:
         """Build on what a transaction or an undecided commit has saved; None: roll it back. Return `is_alive`."""
-        activation, enlistment = self.activation, self.enlistment
+        activation = self.activation
+        enlistment = self.enlistment
         if change is None and activation.keys is not None:
             activation.keys.note_refusal()
         if not self.commits.is_alive:
