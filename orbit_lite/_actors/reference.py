@@ -257,19 +257,19 @@ class ActorAccess:
         queue_key: whose run it is, for the limits and turns of the workflow's `Queue`. priority: higher goes first.
         """
         target = target_of(workflow).placed(queue_key, priority, len(args))
-        name = None if id is None else workflows.handle.run_id(id)
+        name = None if id is None else workflows.messages.parse_run_id(id)
         arguments = arguments_for(target.method, args)
         own_runs = target.own_runs()
         if own_runs is not None:
             run = await own_runs.operations.starter.start(
-                target.method.name, name, arguments, key=target.keyed_id(name, arguments), placement=target.place
+                target.method.name, name, arguments, key=target.keyed_id(name, arguments), placement=target.placement
             )
             return workflows.handle.WorkflowRun(target, run.id)
         return workflows.handle.WorkflowRun(target, (await target.start(name, arguments))["id"])
 
     def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:
         """Return the handle of a run, as in `get_run(order.fulfil, "order-77")`. This does not call the actor."""
-        return workflows.handle.WorkflowRun(target_of(workflow), workflows.handle.run_id(id))
+        return workflows.handle.WorkflowRun(target_of(workflow), workflows.messages.parse_run_id(id))
 
     async def runs(
         self, workflow: Callable[..., Awaitable[_Result]], /, *, status: str | Sequence[str] | None = None
@@ -575,7 +575,7 @@ class ActorContext(ActorAccess):
         type: the value's, if that cannot be seen in it, as for a generic class.
         """
         self._runs().services.inbox.send(
-            workflows.primitives.signal(name, value, "" if run is None else workflows.handle.run_id(run), type)
+            workflows.primitives.signal(name, value, "" if run is None else workflows.messages.parse_run_id(run), type)
         )
 
     def start_over(self, *args: object) -> NoReturn:

@@ -178,7 +178,6 @@ SHELLS = {
     "orbit_lite._actors.workflows.execution.step_calls",
     "orbit_lite._actors.workflows.execution.tasks",
     "orbit_lite._actors.workflows.execution.waiting",
-    "orbit_lite._actors.workflows.messages",
     "orbit_lite._actors.workflows.telemetry",
     "orbit_lite._two_phase.conductor",
     "orbit_lite._two_phase.driver",

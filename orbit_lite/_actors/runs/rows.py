@@ -20,11 +20,11 @@ from orbit_lite._actors.runs.links import CLAIM, ChildRun, MadeCall, Parent, Tic
 from orbit_lite._actors.runs.states import (
     ENDED,
     OUTCOMES,
+    RUN_TRANSITIONS,
     RunEvent,
     RunState,
     StepKind,
     StepState,
-    next_run_state,
 )
 from orbit_lite._store.answers import without_holder
 from orbit_lite._values.changes.stamps import INPUT
@@ -160,8 +160,8 @@ class RunRow(Row):
     blocked_by: list[int] = field(default_factory=list)
 
     def advance(self, event: RunEvent) -> None:
-        """Go to the next state. Raises InternalError if the event cannot happen in this state."""
-        self.status = next_run_state(self.status, event)
+        """Go to the next state. Raises KeyError if the event cannot happen in this state."""
+        self.status = RUN_TRANSITIONS[self.status][event]
 
     @property
     def parents(self) -> list[Parent]:

@@ -1,15 +1,13 @@
 """The states of a run and of a step, and the events that change them.
 
 The values of the states are saved in rows and shown to users. An event that is missing from a table cannot happen in
-that state, and raises InternalError.
+that state.
 """
 
 from __future__ import annotations
 
 from enum import StrEnum, auto
 from typing import Final
-
-from orbit_lite.errors import InternalError
 
 # ---------------------------------------------------------------- runs
 
@@ -95,15 +93,6 @@ RUN_TRANSITIONS: Final[dict[RunState, dict[RunEvent, RunState]]] = {
     },
 }
 
-
-def next_run_state(state: RunState, event: RunEvent) -> RunState:
-    """Return the state of a run after an event. Raises InternalError."""
-    try:
-        return RUN_TRANSITIONS[state][event]
-    except KeyError:
-        raise InternalError(f"a run that is {state} cannot {event}") from None
-
-
 # ---------------------------------------------------------------- steps
 
 
@@ -184,11 +173,3 @@ STEP_TRANSITIONS: Final[dict[StepState | None, dict[StepEvent, StepState]]] = {
         StepEvent.REOPEN: StepState.STARTED,
     },
 }
-
-
-def next_step_state(state: StepState | None, event: StepEvent) -> StepState:
-    """Return the state of a step after an event. Raises InternalError."""
-    try:
-        return STEP_TRANSITIONS[state][event]
-    except KeyError:
-        raise InternalError(f"a step that is {state or 'new'} cannot {event}") from None

@@ -129,7 +129,8 @@ def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method
         if is_workflow(method.function):
             yield Method(owner, f"{name}$start", partial(_serve_start, name), "id, arguments, waits", 2, 3)
             for operation in ("status", "wait", "cancel", "resume", "retry", "terminate"):
-                serve, is_read_only = partial(_serve_caller, operation, name), operation in ("status", "wait")
+                serve = partial(_serve_caller, operation, name)
+                is_read_only = operation in ("status", "wait")
                 yield Method(owner, f"{name}${operation}", serve, "id, flag", 1, 2, is_read_only=is_read_only)
 
 

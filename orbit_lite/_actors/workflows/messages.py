@@ -20,13 +20,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, NamedTuple, cast
+from uuid import UUID
 
 from orbit_lite._actors.runs.links import ChildRun, Parent, Placement, Ticket
 from orbit_lite._actors.runs.rows import Retry, RunView, StepRow
-from orbit_lite._actors.workflows.handle import run_id as parse_run_id
-from orbit_lite._values.arguments import render_arguments
-from orbit_lite.errors import InvocationFailed, quote
+from orbit_lite._values.arguments import json_copy, render_arguments
+from orbit_lite.errors import InvocationFailed, ParseError, quote
 from orbit_lite.model import Json
+from orbit_lite.model._limits import LONGEST_RUN_ID
 
 
 class Action(StrEnum):
@@ -81,6 +82,26 @@ class RunRequest:
     is_repeat: bool = False
 
 
+def parse_run_id(run_id: object) -> str:
+    """Return the text of a run's id. Raises OrbitError."""
+    if isinstance(run_id, UUID) or type(run_id) is int:
+        run_id = str(run_id)
+    if not isinstance(run_id, str) or not run_id:
+        raise ParseError(f"a run's id is a UUID, an integer, or text that is not empty: got {quote(repr(run_id))}")
+    text = cast(str, json_copy(run_id, "a run's id"))
+    size = len(text.encode())
+    if size > LONGEST_RUN_ID:
+        raise ParseError(f"{size:,} bytes in a run's id are past the limit of {LONGEST_RUN_ID:,}")
+    return text
+
+
+def start_arguments(run_id: str | None, arguments: str, placement: Placement | None, *, waits: bool) -> tuple[Any, ...]:
+    """Return the arguments of `fulfil$start`. Release 0.2.0 reads a placement as `waits`, which does no harm."""
+    if placement:
+        return run_id, arguments, placement
+    return (run_id, arguments, True) if waits else (run_id, arguments)
+
+
 def parse_start(name: object, arguments: Any, option: object = False) -> Start:
     """Parse the arguments of `fulfil$start`. Raises OrbitError."""
     run_id, launcher = _split_launcher(name)
@@ -91,8 +112,21 @@ def parse_start(name: object, arguments: Any, option: object = False) -> Start:
     return Start(run_id, launcher, arguments, None, waits=bool(option))
 
 
+def caller_form(request: RunRequest) -> tuple[str, tuple[Json, ...]]:
+    """Return what follows the "$" in the name of a caller's method, and its arguments."""
+    if request.action in (Action.RETRY, Action.FORCE_RETRY):
+        return "retry", (request.run_id, request.action is Action.FORCE_RETRY)
+    return str(request.action), (request.run_id, True) if request.is_repeat else (request.run_id,)
+
+
+def operator_arguments(request: RunRequest) -> list[Json]:
+    """Return the arguments of WORKFLOW for a request, which then needs no name of a workflow."""
+    arguments: list[Json] = [str(request.action), request.run_id]
+    return [*arguments, True] if request.is_repeat else arguments
+
+
 def parse_run_request(operation: str, name: object, flag: object = False) -> RunRequest:
-    """Parse the arguments of another method that a workflow adds. Raises OrbitError."""
+    """The reverse of `caller_form`. Raises OrbitError."""
     run_id, launcher = _split_launcher(name)
     action = Action(operation)
     if action is Action.RETRY and flag is True:

@@ -15,22 +15,43 @@ from typing import Any, Final
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._actors.workflows.messages import Action, RunRequest, operator_arguments
 from orbit_lite.errors import Executed, OrbitError, RunNotFound, TimeoutError, quote
-from orbit_lite.model import ChangeSet
+from orbit_lite.model import AddressableReference, ChangeSet
 from orbit_lite.model.messages import WORKFLOW
 
-#: With an operation and a run's id, it names a scheduled call that never exists. An actor that stops a run in a
+#: With an action and a run's id, it names a scheduled call that never exists. An actor that stops a run in a
 #: transaction cancels that call: so the coordinator learns of it, on any node, and only if it is not rolled back.
 STOPPED: Final = "workflow stopped "
-#: Seconds for a stop to reach all descendants, by default, and before a failed question is repeated.
-_SPREADING, _PAUSE = 300.0, 0.5
+#: Seconds for a stop to reach all descendants, by default.
+_DEFAULT_TIMEOUT: Final = 300.0
+#: Seconds before a failed request is repeated.
+_RETRY_PAUSE: Final = 0.5
+
+#: Makes the request that stops a run, and returns the run's view. It takes `is_repeat`.
+Ask = Callable[..., Awaitable[Any]]
 
 
-async def stop_run(ask: Callable[..., Awaitable[Any]], timeout: float | None) -> None:
-    """Make a call that may stop a run, and repeat it with True until that has reached all descendants."""
-    deadline = asyncio.get_running_loop().time() + (timeout or _SPREADING)
-    if (view := await ask()).get("is_spreading"):
-        await _wait(partial(ask, True), view["id"], deadline)
+def stopped_name(action: Action, run_id: str) -> str:
+    """Return the name that a transaction cancels if it stops a run; see STOPPED."""
+    return f"{STOPPED}{action} {run_id}"
+
+
+def ask_by_node(system: ActorCaller, actor: AddressableReference, action: Action, run_id: str) -> Ask:
+    """Return the function that makes a request in the name of a node, for a run of any workflow."""
+
+    def ask(*, is_repeat: bool = False) -> Awaitable[Any]:
+        return system.invoke(actor, WORKFLOW, operator_arguments(RunRequest(action, run_id, is_repeat=is_repeat)))
+
+    return ask
+
+
+async def stop_run(ask: Ask, timeout: float | None) -> None:
+    """Make a request that may stop a run, and repeat it until the stop has reached all descendants."""
+    deadline = asyncio.get_running_loop().time() + (timeout or _DEFAULT_TIMEOUT)
+    view = await ask()
+    if view.get("is_spreading"):
+        await _wait(ask, view["id"], deadline)
 
 
 def waits_for(system: ActorCaller, committed: ChangeSet) -> list[Callable[[float], Awaitable[None]]]:
@@ -39,29 +60,36 @@ def waits_for(system: ActorCaller, committed: ChangeSet) -> list[Callable[[float
     for change in committed.changes:
         for name in change.cancelled:
             if name.startswith(STOPPED):
-                operation, id = name.removeprefix(STOPPED).split(" ", 1)
-                waits.append(partial(_wait, partial(system.invoke, change.actor, WORKFLOW, [operation, id, True]), id))
+                action, run_id = name.removeprefix(STOPPED).split(" ", 1)
+                waits.append(partial(_wait, ask_by_node(system, change.actor, Action(action), run_id), run_id))
     return waits
 
 
-async def _wait(ask: Callable[[], Awaitable[Any]], id: str, deadline: float) -> None:
-    """Raises TimeoutError, early enough for a caller to hear that the stop is saved."""
-    call, turn = current_call.get(), current_turn.get()
-    if call is not None and not call.is_over and (call.holds_actors or (turn and turn.instance is not None)):
-        call.afterwards += (partial(_wait, ask, id),)
+async def _wait(ask: Ask, run_id: str, deadline: float) -> None:
+    """Repeat a stop until it has spread. Raises TimeoutError, early enough for a caller to hear that it is saved."""
+    call = current_call.get()
+    turn = current_turn.get()
+    is_in_turn = turn is not None and turn.instance is not None
+    if call is not None and not call.is_over and (call.holds_actors or is_in_turn):
+        call.afterwards += (partial(_wait, ask, run_id),)
         return
-    failure, seconds = None, 0.9 * (deadline - asyncio.get_running_loop().time())
+    failure = None
+    seconds = 0.9 * (deadline - asyncio.get_running_loop().time())
     try:
         async with asyncio.timeout(seconds if seconds < math.inf else None):
             while True:
                 try:
-                    if not (await ask()).get("is_spreading"):
-                        return
+                    view = await ask(is_repeat=True)
                 except RunNotFound:  # it has ended and expired
                     return
                 except OrbitError as error:
                     failure = error
-                    await asyncio.sleep(_PAUSE)
+                    await asyncio.sleep(_RETRY_PAUSE)
+                else:
+                    if not view.get("is_spreading"):
+                        return
     except builtins.TimeoutError:
-        problem = f"all is saved and run {quote(id)!r} is being stopped, but that has not reached all its children yet"
+        problem = (
+            f"all is saved and run {quote(run_id)!r} is being stopped, but that has not reached all its children yet"
+        )
         raise TimeoutError(problem, executed=Executed.YES, retryable=False) from failure

@@ -17,7 +17,8 @@ from orbit_lite._actors.runs.reading import find_runs, latest_rows, saved_run
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.spaces import STEPS, steps_range
 from orbit_lite._actors.runs.states import ENDED
-from orbit_lite._actors.workflows.stops import stop_run
+from orbit_lite._actors.workflows.messages import Action
+from orbit_lite._actors.workflows.stops import ask_by_node, stop_run
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._part import Part
 from orbit_lite._runtime.internals import running_loop
@@ -132,7 +133,7 @@ class Runs(lite.RunsBase):
         run, name = await self._find(actor, id), f"run {quote(id)!r} of {quote(str(actor))}"
         if run.status in ENDED or not (cancel or run.status in ("paused", "queued") or run.waits_for_children):
             raise ClusterError(f"{name} is {run.status}, so it cannot be {'cancelled' if cancel else 'resumed'}")
-        await self._steer(actor, "cancel" if cancel else "resume", id)
+        await self._steer(actor, Action.CANCEL if cancel else Action.RESUME, id)
         return lite.ChangeRunResponse()
 
     async def repair_run(self, repair_run_request: lite.RepairRunRequest) -> lite.ChangeRunResponse:
@@ -141,15 +142,14 @@ class Runs(lite.RunsBase):
         asked = repair_run_request
         if (await self._find(_actor(asked), asked.id)).status == "completed":
             raise ClusterError(f"run {quote(asked.id)!r} has completed", code=Status.FAILED_PRECONDITION)
-        await self._steer(
-            _actor(asked), "terminate" if asked.terminate else "force" if asked.force else "retry", asked.id
-        )
+        retry = Action.FORCE_RETRY if asked.force else Action.RETRY
+        await self._steer(_actor(asked), Action.TERMINATE if asked.terminate else retry, asked.id)
         return lite.ChangeRunResponse()
 
-    async def _steer(self, actor: AddressableReference, operation: str, id: str) -> None:
-        what = "force a retry of" if operation == "force" else operation
+    async def _steer(self, actor: AddressableReference, action: Action, id: str) -> None:
+        what = "force a retry of" if action is Action.FORCE_RETRY else action
         _log_request(f"{what} run {quote(id)!r} of {quote(str(actor))}")
-        await stop_run(lambda *again: self._system.invoke(actor, WORKFLOW, [operation, id, *again]), None)
+        await stop_run(ask_by_node(self._system, actor, action, id), None)
 
     async def start_run(self, start_run_request: lite.StartRunRequest) -> lite.StartRunResponse:
         """Launch a run, as far as the rules for callers allow. Raises OrbitError."""

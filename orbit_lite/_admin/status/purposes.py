@@ -1,6 +1,6 @@
 """Tells operators what the scheduled calls of workflows are for.
 
-They all call the method WORKFLOW. Their first argument is an operation of `Runs.serve`.
+They all call the method WORKFLOW. Their first argument is an operation of `workflows.messages`.
 """
 
 from __future__ import annotations

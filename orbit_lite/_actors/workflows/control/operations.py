@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from typing import Any, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
@@ -29,7 +30,7 @@ from orbit_lite._actors.workflows.execution.execution import Origin
 from orbit_lite._actors.workflows.execution.executions import Executions
 from orbit_lite._actors.workflows.handle import start_id
 from orbit_lite._actors.workflows.messages import Action, RunRequest, Stop
-from orbit_lite._actors.workflows.stops import STOPPED
+from orbit_lite._actors.workflows.stops import stopped_name
 from orbit_lite._values.arguments import json_copy, render_arguments
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite.errors import (
@@ -58,9 +59,21 @@ class Operations:
         self._host = host
         self._executions = executions
         self.starter = Starter(host, services.queueing, executions)
-        self._dequeuing = Dequeuing(host, services.queueing, executions)
-        self.steering = Steering(services, executions, self.starter, self._dequeuing)
-        self._spreading = Spreading(host, services.stops, executions)
+
+    # Most activations need none of these parts.
+
+    @cached_property
+    def _dequeuing(self) -> Dequeuing:
+        return Dequeuing(self._host, self._services.queueing, self._executions)
+
+    @cached_property
+    def steering(self) -> Steering:
+        """What cancels, resumes and retries runs."""
+        return Steering(self._services, self._executions, self.starter, self._dequeuing)
+
+    @cached_property
+    def _spreading(self) -> Spreading:
+        return Spreading(self._host, self._services.stops, self._executions)
 
     # ------------------------------------------------------------ for callers
 
@@ -118,7 +131,7 @@ class Operations:
         """Return the answer to a stop. The run's descendants hear of the stop only once it is saved."""
         host = self._host
         if call.transaction is not None or scope_of(host.engine.system) is not None:
-            host.record(f"{STOPPED}{action} {run.id}")
+            host.record(stopped_name(action, run.id))
             return run.view()
         if is_own_call:
             return self._spreading.spread(call, Stop(run.id, action, came=host.arrival(call)), run.view())

@@ -13,7 +13,7 @@ from orbit_lite._actors.runs.links import ChildRun
 from orbit_lite._actors.runs.problems import has_failed_like
 from orbit_lite._actors.runs.reading import saved_run, saved_steps
 from orbit_lite._actors.runs.rows import Retry, RunRow, StepRow
-from orbit_lite._actors.runs.states import RunState, StepEvent, StepKind, StepState, next_step_state
+from orbit_lite._actors.runs.states import STEP_TRANSITIONS, RunState, StepEvent, StepKind, StepState
 from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._actors.workflows.replay.requests import LIMIT
 from orbit_lite._actors.workflows.replay.sizes import result_text
@@ -152,7 +152,7 @@ def _as_spare(row: StepRow, now: int, retry: Retry) -> StepRow | None:
 
 def reopen(row: StepRow, now: int, retry: Retry) -> StepRow:
     """Return the row of a request that begins anew, with all its retries or the whole of its time limit."""
-    status = next_step_state(row.status, StepEvent.REOPEN)
+    status = STEP_TRANSITIONS[row.status][StepEvent.REOPEN]
     reopened = replace(row, status=status, error="", problem="", is_applied=False, attempts=0)
     if row.is_work:
         reopened.due = 0

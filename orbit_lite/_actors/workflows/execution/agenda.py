@@ -81,12 +81,6 @@ class Agenda:
             return self.timers[0][2]
         return None
 
-    def pop_step(self, now: int) -> Request | None:
-        """Take the first step that is due."""
-        if self.steps and self.steps[0][0] <= now:
-            return heappop(self.steps)[2]
-        return None
-
     def take_out(self, step: Request) -> None:
         """Take a step, wherever it stands."""
         self.steps[:] = sorted(entry for entry in self.steps if entry[2] is not step)

@@ -74,13 +74,13 @@ class StepAttempt(ABC):
     _failed_at = 0
     _waits_for_child = False
 
-    def __init__(self, progress: Progress, request: Request, mark: int) -> None:
+    def __init__(self, progress: Progress, request: Request, step: Step, mark: int) -> None:
         self.request = request
         self._progress = progress
         self._ledger = progress.ledger
         self._host = progress.ledger.host
         self._mark = mark
-        self._step: Step = request.step
+        self._step = step
         self._number = 1 if request.row is None else request.row.attempts + 1
         #: The last row that the attempt has written.
         self._row: StepRow | None = None
@@ -107,7 +107,8 @@ class StepAttempt(ABC):
             if self._call.afterwards:
                 await self._finish_stops()
         finally:
-            self._close()
+            self.waits.close()
+            self._call.end()
 
     def _enter(self) -> None:
         """Set the context variables of the step's function."""
@@ -129,10 +130,6 @@ class StepAttempt(ABC):
         if holder.ticket or holder.parent:
             self.waits.lend = partial(keep_lending, host, holder)
         current_waits.set(self.waits)
-
-    def _close(self) -> None:
-        self.waits.close()
-        self._call.end()
 
     def report(self) -> None:
         """Tell the ledger how the attempt has ended, after `run`."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import Context
+from heapq import heappop
 from itertools import islice
 from typing import Final, cast
 
@@ -46,7 +47,7 @@ _SHOWN_CHILDREN: Final = 5
 
 _RUNNING: Final = RunState.RUNNING  # for speed
 
-_ATTEMPTS: Final[dict[Place, Callable[[Progress, Request, int], StepAttempt]]] = {
+_ATTEMPTS: Final[dict[Place, type[StepAttempt]]] = {
     Place.OUTSIDE: OutsideAttempt,
     Place.TURN: MethodAttempt,
     Place.TRANSACTION: TransactionAttempt,
@@ -149,19 +150,19 @@ class Driver:
     # ------------------------------------------------------------ steps
 
     def _begin_due_steps(self, now: int) -> None:
-        pending = self._ledger.replay.pending
-        step = self._agenda.pop_step(now)
-        while step is not None:
-            if step in pending and not self.progress.waiting.claims.hold_back(step):
+        steps = self._agenda.steps
+        while steps and steps[0][0] <= now:
+            _, _, step = heappop(steps)
+            if step in self._ledger.replay.pending and not self.progress.waiting.claims.hold_back(step):
                 self._begin_attempt(step)
-            step = self._agenda.pop_step(now)
 
     def _begin_attempt(self, request: Request) -> None:
         context = step_context(cast(Context, request.context))
         self._tasks.attempts[request] = self._tasks.spawn(self._attempt, context, request, self.progress.starts.mark())
 
     async def _attempt(self, request: Request, mark: int) -> None:
-        attempt = _ATTEMPTS[request.step.place](self.progress, request, mark)
+        step = request.step
+        attempt = _ATTEMPTS[step.place](self.progress, request, step, mark)
         await self._host.saved()  # a step begins only when its row and all earlier rows are durable
         self._under_way[attempt] = None
         try:

@@ -181,8 +181,13 @@ class Execution:
             if self.run is None:
                 while await host.turn(partial(self._load, rows), is_durable=self._origin is Origin.LOST):
                     pass
-            if self.run is not None:
-                await self._play_rounds(self.run, rows)
+            run = self.run
+            if run is not None:
+                ending = Ending(host, self._services.halting, run, self._leave)
+                child_watch = ChildWatch(self._services, self.notifications, run.problem if run.children else "")
+                while await self._play(run, rows, ending, child_watch):
+                    rows = []
+                    self.notifications.unread[CANCEL] = None
         finally:
             in_flight.remove(presence)
             self.tasks.stop()
@@ -224,65 +229,49 @@ class Execution:
             self._host.record(receipt_name(run, outcome))
         return True
 
-    async def _play_rounds(self, run: RunRow, rows: list[StepRow]) -> None:
-        """Run the workflow's code, and again each time that it starts over."""
-        ending = Ending(self._host, self._services.halting, run, self._leave)
-        child_watch = ChildWatch(self._services, self.notifications, run.problem if run.children else "")
-        may_have_begun_steps = self._origin is not Origin.NEW and run.status is RunState.RUNNING
-        while True:
-            next_number = _next_number(run, rows)
-            if run.losses >= _MAX_LOSSES and run.lost_at == next_number:
-                await ending.pause(f"it was lost {run.losses} times without a new step, and may be what ends its node")
-                return
-            try:
-                replay = await replayed(partial(new_replay, self._host, run, rows))
-            except OrbitError as error:
-                await ending.pause(error.message)
-                return
-            ledger = Ledger(self._host, self._services.receipts, run, replay, next_number)
-            progress = Progress(
-                self._services,
-                ledger,
-                notifications=self.notifications,
-                tasks=self.tasks,
-                ending=ending,
-                restart=self._restart,
-            )
-            if may_have_begun_steps:
-                progress.doubtful = {*replay.pending, *replay.held}
-            driver = Driver(progress, child_watch, self.under_way, self._leave, self._since)
-            self._driver = driver
-            try:
-                if not await self._play(driver, ending):
-                    return
-            finally:
-                self._since = driver.since
-                self._driver = None  # without this cycle, the execution is freed at once
-                replay.close()
-            rows = []
-            may_have_begun_steps = False
-            self.notifications.unread[CANCEL] = None
+    async def _play(self, run: RunRow, rows: list[StepRow], ending: Ending, child_watch: ChildWatch) -> bool:
+        """Run the workflow's code until the run waits, pauses or ends. Return True if it starts over instead."""
+        next_number = _next_number(run, rows)
+        if run.losses >= _MAX_LOSSES and run.lost_at == next_number:
+            await ending.pause(f"it was lost {run.losses} times without a new step, and may be what ends its node")
+            return False
+        try:
+            replay = await replayed(partial(new_replay, self._host, run, rows))
+        except OrbitError as error:
+            await ending.pause(error.message)
+            return False
 
-    async def _play(self, driver: Driver, ending: Ending) -> bool:
-        """Run one round of the code, until the run waits, pauses or ends. Return True if it starts over instead."""
-        ledger = driver.progress.ledger
-        replay = ledger.replay
-        if replay.comparison.differences and not replay.mismatch:
-            await keep_outcomes(ledger)
-        if not await driver.drive():
-            ending.log_task_errors(replay, has_ended=False)
-            return False
-        await driver.end_attempts()
-        ending.log_task_errors(replay, has_ended=not replay.mismatch)
-        if replay.mismatch:
-            await ending.pause_for_mismatch(replay, replay.mismatch)
-            return False
-        next_arguments = replay.next_arguments
-        if next_arguments is None:
-            await ending.finish(ledger)
-            return False
-        await ending.start_over(ledger, next_arguments)
-        return True
+        services = self._services
+        ledger = Ledger(self._host, services.receipts, run, replay, next_number)
+        progress = Progress(
+            services, ledger, notifications=self.notifications, tasks=self.tasks, ending=ending, restart=self._restart
+        )
+        if self._origin is not Origin.NEW and run.status is RunState.RUNNING:
+            progress.doubtful = {*replay.pending, *replay.held}
+        driver = Driver(progress, child_watch, self.under_way, self._leave, self._since)
+        self._driver = driver
+        try:
+            if replay.comparison.differences and replay.mismatch is None:
+                await keep_outcomes(ledger)
+            if not await driver.drive():
+                ending.log_task_errors(replay, has_ended=False)
+                return False
+            await driver.end_attempts()
+            ending.log_task_errors(replay, has_ended=replay.mismatch is None)
+            if replay.mismatch is not None:
+                await ending.pause_for_mismatch(replay, replay.mismatch)
+                return False
+            next_arguments = replay.next_arguments
+            if next_arguments is None:
+                await ending.finish(ledger)
+                return False
+            await ending.start_over(ledger, next_arguments)
+            self._origin = Origin.NEW  # the next round has no steps
+            return True
+        finally:
+            self._since = driver.since
+            self._driver = None  # without this cycle, the execution is freed at once
+            replay.close()
 
 
 def _next_number(run: RunRow, rows: Sequence[StepRow]) -> int:

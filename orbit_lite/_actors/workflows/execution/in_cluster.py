@@ -33,7 +33,7 @@ from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
 from orbit_lite._actors.workflows.execution.progress import Progress
 from orbit_lite._actors.workflows.execution.step_calls import ReceiptedStepCall
 from orbit_lite._actors.workflows.replay.failures import texts_of
-from orbit_lite._actors.workflows.replay.requests import Request
+from orbit_lite._actors.workflows.replay.requests import Request, Step
 from orbit_lite.errors import (
     AddressableNotFound,
     InvocationFailed,
@@ -258,6 +258,12 @@ class _Transacting(_ClusterAttempt):
     def _has_yielded(self) -> bool:
         return self._transaction is not None and self._transaction.has_yielded
 
+    async def _perform(self) -> None:
+        try:
+            await super()._perform()
+        finally:
+            self._transaction = None  # its `save` refers to this attempt
+
     async def _transact(self) -> None:
         async def step() -> None:
             self._runs += 1
@@ -288,10 +294,6 @@ class _Transacting(_ClusterAttempt):
                 self._limit.reschedule(None)  # the code has its result, so the step can no longer be late
                 return commit
         return self._host.records.commit(changes)
-
-    def _close(self) -> None:
-        self._transaction = None  # its `save` refers to this attempt
-        super()._close()
 
     def _outage_pause(self, error: BaseException) -> int:
         return super()._outage_pause(error) or (MIN_OUTAGE_PAUSE if self._is_outage(error) else 0)
@@ -344,8 +346,8 @@ class CallAttempt(_Transacting):
     #: The attempt's key in `RunHost.step_writers`.
     _token = ""
 
-    def __init__(self, progress: Progress, request: Request, mark: int) -> None:
-        super().__init__(progress, request, mark)
+    def __init__(self, progress: Progress, request: Request, step: Step, mark: int) -> None:
+        super().__init__(progress, request, step, mark)
         self._has_receipts = self._host.engine.has_receipts()
         if self._has_receipts:
             self._call_class = ReceiptedStepCall

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from hashlib import sha256
-from typing import Any, Final
+from typing import Final, cast
 
-from orbit_lite._actors.runs.links import CLAIM, ChildRun
+from orbit_lite._actors.runs.links import CLAIM, ChildRun, Placement
 from orbit_lite._actors.runs.rows import CHILD, RunRow, Signal, StepRow
-from orbit_lite._actors.runs.states import RunState, StepEvent, StepKind, next_step_state
+from orbit_lite._actors.runs.states import STEP_TRANSITIONS, RunState, StepEvent, StepKind
 from orbit_lite._actors.workflows.activation.children import start_child, stop_child, view_in
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.receipts import Receipts, receipt_name
@@ -34,6 +34,7 @@ _BYTES_PER_ROW: Final = 2_000
 _START: Final = StepEvent.START
 _COMPLETE: Final = StepEvent.COMPLETE
 _STEP: Final = StepKind.STEP
+_CHILD: Final = StepKind.CHILD
 _PATCH: Final = StepKind.PATCH
 
 #: A new row, and the row that it replaces.
@@ -96,10 +97,11 @@ class Ledger:
     def child_of(self, request: Request) -> ChildRun:
         """Return the run that a request starts."""
         target = request.child.target
-        placement: Any = target.place
+        placement = target.placement
         call = call_around(request)
         if call is not None:
-            placement = {**(placement or {}), "within": self.claim_id(call)}
+            placement = Placement() if placement is None else placement.copy()
+            placement["within"] = self.claim_id(call)
         return ChildRun(
             actor=actor_to_text(target.reference),
             method=target.method.name,
@@ -114,7 +116,7 @@ class Ledger:
     def row_for(self, request: Request, event: StepEvent) -> StepRow:
         """Return the run's next row, for a request after an event."""
         earlier = request.row
-        status = next_step_state(None if earlier is None else earlier.status, event)
+        status = STEP_TRANSITIONS[None if earlier is None else earlier.status][event]
         row = StepRow(request.kind, request.name, request.count, self.next_number, status, request.digest)
         self.next_number += 1
         row.began = request.began
@@ -185,7 +187,7 @@ class Ledger:
         """Make the outcome of an outside step."""
         if earlier is self._newest and earlier.number == self.next_number - 1 and not earlier.is_added:
             outcome = earlier
-            outcome.status = next_step_state(earlier.status, _COMPLETE)
+            outcome.status = STEP_TRANSITIONS[earlier.status][_COMPLETE]
             outcome.at = self.host.now()
         else:
             outcome = self.row_for(step, _COMPLETE)
@@ -277,7 +279,8 @@ class Ledger:
             elif request not in self.replay.pending:
                 changes.append(self._cancel(request))
             elif request.row is None or request.row.retry:
-                changes.append(self._start(request))
+                is_child = request.kind is _CHILD
+                changes.append(self._start_child(request) if is_child else self._renew_row(request, _START))
         if changes:
             self.host.rows.save_steps(self.run, changes)
 
@@ -294,11 +297,10 @@ class Ledger:
             self._receipts.open.pop(transaction, None)
             self._delayed = range(outcome.at, self.host.now())
 
-    def _start(self, request: Request) -> _RowChange:
+    def _start_child(self, request: Request) -> _RowChange:
         row, earlier = self._renew_row(request, _START)
-        if row.child is not None:
-            retry = None if earlier is None else earlier.retry
-            start_child(self.host, self.run, row.child, request.child.arguments, retry)
+        retry = None if earlier is None else earlier.retry
+        start_child(self.host, self.run, cast(ChildRun, row.child), request.child.arguments, retry)
         return row, earlier
 
     def _cancel(self, request: Request) -> _RowChange:

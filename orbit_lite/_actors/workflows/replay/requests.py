@@ -26,7 +26,7 @@ from orbit_lite.model import AddressableReference
 LIMIT: Final = "limit"
 
 
-class Place(enum.Enum):
+class Place(enum.StrEnum):
     """Where a step runs."""
 
     OUTSIDE = "beside the actor; a later turn saves its result"
