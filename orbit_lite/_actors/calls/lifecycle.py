@@ -349,8 +349,8 @@ class Lifecycle:
         finally:
             hook.end()
 
-    #: The code from which hooks are called, for those who read stacks.
-    HOOK_CODE = (_activate.__code__, _deactivate.__code__)
+    #: The functions that call hooks, for those who read stacks.
+    HOOK_RUNNERS = (_activate, _deactivate)
 
     def _deactivated(self) -> None:
         _log.debug("= %s deactivated", quote(str(self._cell.reference)))

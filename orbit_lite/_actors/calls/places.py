@@ -50,7 +50,7 @@ class Places(Generic[_T]):
         return max(0.0, due - now)
 
     def oldest(self) -> _T | None:
-        """Return the least recently used idle actor without a running step, which would run again."""
+        """Return the least recently used idle actor that has no work outside its turns, which would run again."""
         for _ in range(min(len(self.idle), _MOST_SPARED)):
             if not self.is_working(actor := next(iter(self.idle))):
                 return actor

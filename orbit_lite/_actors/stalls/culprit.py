@@ -15,6 +15,8 @@ from orbit_lite._runtime.internals import context_of_callback, run_handle
 
 _T = TypeVar("_T")
 
+_HOOKS = tuple(runner.__code__ for runner in Lifecycle.HOOK_RUNNERS)
+
 
 class Culprit(NamedTuple):
     """call: None if the code belongs to no actor. frames: those of the call or callback, the outermost first."""
@@ -38,10 +40,8 @@ def _call_of(frame: FrameType) -> ActorCall | None:
     """Return the call that a frame of the library runs. The frame may end at any time, and lose its variables."""
     code = frame.f_code
     call: ActorCall | None = None
-    if code is run_turn.__code__ or code in Lifecycle.HOOK_CODE:
-        call = _first(
-            frame, ActorCall, code.co_argcount if code in Lifecycle.HOOK_CODE else 0
-        )  # a hook makes its own call
+    if code is run_turn.__code__ or code in _HOOKS:
+        call = _first(frame, ActorCall, code.co_argcount if code in _HOOKS else 0)  # a hook makes its own call
     elif code is run_handle.__code__:  # a task that a method has started; uvloop has no such frame
         with suppress(KeyError, AttributeError):
             call = context_of_callback(frame).get(current_call)
