@@ -56,6 +56,7 @@ SEVERAL = {
     "_actors.Finder": ("Dispatcher", "OrbitClient"),
     "_actors.Joined": ("LocalRun", "RemoteRun"),
     "_actors.Run": ("LocalRun", "ClientRun"),
+    "_actors._HasCaller": ("Proxy", "ActorRef"),
     "_part.Drained": ("ActorsDrained", "DrainResult"),
     "_store.Log": ("LoneLog", "PostgresStore"),
     "_store.Snapshot": ("_SqliteSnapshot", "_PostgresSnapshot"),
