@@ -2,7 +2,8 @@
 
 A call comes from the node's own program or actors (`invoke`, `stream`), or from a peer or client (`handle`). All take
 one loop, `_dispatch`: find the actor, then run the call in its cell or forward it, and begin again if the actor has
-moved. `run_at_once` and `pass_on_at_once` are fast paths for what `handle` would do.
+moved. `run_at_once` and `pass_on_at_once` are fast paths for what `handle` would do. Copies of that loop, or of the
+decision about retries in `model._retries`, would drift apart in the rare cases that matter.
 """
 
 from __future__ import annotations

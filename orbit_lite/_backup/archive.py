@@ -11,7 +11,8 @@ them.
 
 A moment is a prefix of the log. A transaction takes effect with one entry, so no moment has half of one. An entry's
 time is the one that its leader gave it, but not outside the span in which the backup saw it appear. So a leader with a
-wrong clock moves an entry by one poll at most.
+wrong clock moves an entry by one poll at most. Any moment can be turned into an ordinary backup, so there is only one
+way to restore.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Makes the data directory of a cluster's first node, from a backup or from the store of a survivor.
 
-The log gets entries that end the old cluster's leases, node certificates and invitations. `Origin` has the rest.
+The log gets entries that end the old cluster's leases, node certificates and invitations. `Origin` has the rest. Since
+they are added to the old log, the ordinary rules of leases and certificates apply them, on every later member too.
 
 A cluster with its own CA keeps its id: node certificates name the founding, so old nodes are refused. Any other one
 needs a new id for that, as does one with several founders, who cannot draw a founding.

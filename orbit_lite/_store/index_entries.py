@@ -3,6 +3,9 @@
 Each change carries all of its actor's index keys, so no user code runs here, and a change by a class without indexes
 leaves no outdated entry. An actor's signature is the set of the indexes that it has. Signatures are the keys of one
 more index, so a few look-ups tell whether any actor of a type lacks an index. Reserved keys have hidden indexes, too.
+
+An index is ready exactly when no record lacks it. That needs no phases, and heals after a deploy that has mixed two
+versions of a class.
 """
 
 from __future__ import annotations

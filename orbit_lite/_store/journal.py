@@ -11,7 +11,12 @@ Entries are packed (version 4) once the log has confirmed that all members read 
 version that can express it, and the first commit that needs a newer one waits for such a confirmation.
 
 A commit that is larger than an entry travels in parts, one such commit at a time. The parts have no effect until a last
-entry names them. Commits of other actors pass one that waits for either reason.
+entry names them. Commits of other actors pass one that waits for either reason. No heartbeat and no other commit then
+waits behind one large message.
+
+An actor's first call takes two entries: one for its claim, and then one for its change. If the log has the directory
+too, the actor's new home can travel with the claim. With a single entry, the method would run before its node owns the
+actor: perhaps on two nodes at once, or on a stale state, and with effects that nothing undoes.
 """
 
 from __future__ import annotations

@@ -20,6 +20,8 @@ The first byte tells the kind of value, and kinds sort in this order:
 
 A member of an enum is its value, or its name if that value has no key. A key does not keep what equal values differ
 in: the sign of zero, the trailing zeros of a Decimal, or a time zone. A time with a zone is its instant.
+
+Since keys are plain bytes, SQLite and PostgreSQL order them alike, and need to know no types.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """How a change alters an actor's rows, and how they are read.
 
 Rows are stored under the id of their space. To clear a space or to delete its actor forgets the id, and to raise its
-floor hides the keys below. So neither touches a row: the tables delete that garbage later, in pieces.
+floor hides the keys below. So neither touches a row: the tables delete that garbage later, in pieces. The cost of a
+call therefore follows the rows that it names, not the size of its collections.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@
 twice: `{"$upgrades":{"notes":[…],"verbatim":true},"$upgrades":0,…`. A release that knows no notes sees only the second
 one. So it reads the state whatever its class is, and drops the notes when it changes the values that they describe.
 A stamp hides in the same way, under the first name of the fields or of that header: `{"price":"$STAMP","price":"1.5"}`.
+
+Release 0.2.0 reads such a record because Python's `json` keeps the last of two members with one name. It drops the
+stamp when it changes the values. Not every parser agrees: SQLite's `json_extract` returns the first member, which is
+the stamp or the notes instead of the value.
 """
 
 from __future__ import annotations

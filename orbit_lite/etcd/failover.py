@@ -4,6 +4,9 @@ All calls go to one member until it fails, then to the next. Each client begins 
 clients. A call is retried until its deadline if it certainly had no effect, or if a second execution does no harm.
 
 A name may stand for several members. Once every endpoint has failed, each address of such a name takes its turn.
+
+The pool's own retries and its balancer are of no use here. Only the text of an error says whether a write ran (see
+`errors`), a retry may need a new login, and no ejection of a member may delay the renewal of leases.
 """
 
 from __future__ import annotations

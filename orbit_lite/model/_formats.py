@@ -1,4 +1,8 @@
-"""The version of a stored format. Readers check it first, so that they never take a newer format for damage."""
+"""The version of a stored format. Readers check it first, so that they never take a newer format for damage.
+
+A newer version of an entry is written only once all members read it. A member with the setting `compatible_with` offers
+only the formats of that release, and so holds back all members.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Which callers wait for which log entry, and the results of recently applied entries."""
+"""Which callers wait for which log entry, and the results of recently applied entries.
+
+A follower recognises its own batch when it applies the entry. So it needs the leader's answer about the entry's index
+only to learn that the batch was lost.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
 """Lets a few pieces of accepted work at a time go to each actor. The others wait here, the oldest first.
 
 So mailboxes stay short for callers and cancellations, and few transactions compete. The bound is for each actor, which
-runs one call at a time anyway, and who waits here holds no actor. So it keeps nothing from running that could.
+runs one call at a time anyway, and who waits here holds no actor. So it keeps nothing from running that could. It also
+keeps the reruns of transactions from growing with the load. A bound for the whole node could deadlock runs that wait
+for each other.
 """
 
 from __future__ import annotations

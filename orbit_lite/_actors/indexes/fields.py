@@ -1,6 +1,7 @@
 """The indexes that a state's class declares, and the keys that a state has in them.
 
 The actor's node computes the keys, and each change carries them, so no user code runs when a change is applied.
+None may run there, because the replicas may have different user code.
 
 An index's name in the store has a digest of the field's type, its default and the number of upgrades. A class that
 differs in these has another index, which is filled before anyone relies on it. No name can stand for code, so:

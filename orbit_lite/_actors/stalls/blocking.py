@@ -2,7 +2,7 @@
 
 To everything else it is an `async def` method, so it has an ordinary turn. The one difference is that nothing can
 cancel a thread. So a call knows its jobs, and if it ends before them, its caller gets the error at once, while its
-actor stays busy and is rolled back only after them; see `Cell.run`.
+actor stays busy and is rolled back only after them; see `calls.serving`.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 Methods do not wait for the disk; their callers do. Outgoing calls and replies wait for earlier commits, and a reply
 also waits for its own, so nobody observes a state that is later lost. If a commit is lost anyway, the activation ends:
-the calls that depend on it fail, and the calls in the mailbox get a new activation.
+the calls that depend on it fail, and the calls in the mailbox get a new activation. A call that changes nothing writes
+nothing, unless its answer must be kept. It waits only for the changes that it has seen.
 
 One kind of commit may be refused in normal operation: one that takes a unique key. Nothing may build on it, so its call
 keeps the actor until the store has decided, and fails alone.

@@ -2,7 +2,8 @@
 
 The loop notes the time a few times a second. While it fails to, the thread reads the loop's stack. It reports a stall
 only if it finds the same work there twice in a row: a process that was paused has moved on by then, and an overloaded
-loop does other work.
+loop does other work. The thread sends its reports over connections of its own, because those of the node need the
+blocked loop.
 
 Code that keeps the GIL stops this thread, too. To others such a node is dead, and the stall is named at its end.
 """

@@ -2,7 +2,8 @@
 
 **The session keeps no settings.** Behind a pooler each transaction may run in another session of the server, which
 others use too; and a reload of the server's configuration changes a session at any time. So each statement is a
-transaction that first makes its own settings. Both travel together, in one round trip.
+transaction that first makes its own settings. Both travel together, in one round trip. Its answer also identifies the
+server, because a new one may have lost changes.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ It is words joined by "-". A word is a digest of four characters: of the actor t
 class's upgrades, followed by their number; or of a field and its type. A stamp that was cut ends with BLANK.
 
 A value without a whole stamp may have two readings. It gets that of an unchanged class, and `on_doubt` hears of it.
+
+A stamp lies beside the JSON wherever there is room: in a run's row, an event's cursor, the mark of an idempotency key,
+or an argument's note. So other languages and release 0.2.0 see the same JSON as without it. A state, an item, the
+result of a transaction, and an event whose stamp is too long for its cursor have it inside; see `_values.record`.
 """
 
 from __future__ import annotations

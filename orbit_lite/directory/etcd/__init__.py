@@ -9,5 +9,6 @@ hashes to. The owner of the partition knows the actor's host, in memory only. Fo
 3. A new owner grants nothing until each life has reported its actors, or has ended (`tables.Table`).
 4. A node reports only once it knows the new owner, and refuses grants of earlier ones from then on (`tables.Holdings`).
 
-docs/reference/etcd-keys.md describes the keys and values.
+`view`, `assignment` and `tables` decide. `session` talks to etcd, `partitions` serves other nodes, and `directory`
+serves this one, all through `ports`. docs/reference/etcd-keys.md describes the keys and values.
 """

@@ -1,7 +1,8 @@
 """A node on several cores: N event loops that exchange only bytes. A node with one shard never imports this package.
 
 Shard 0 is the `OrbitNode` itself, with Raft, the directory, the records and everything for operators. The other shards
-only run actors. Calls between shards are ordinary gRPC calls over Unix sockets, see `node.routes`.
+only run actors. Calls between shards are ordinary gRPC calls over Unix sockets, with the node's TLS if it has any. The
+directory knows only nodes, and `services.actors._routes` narrows its answers to shards.
 
     shard 0                                        each other shard
     supervisor   starts, replaces ──── slot ────►  shard     runs the actors

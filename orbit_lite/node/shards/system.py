@@ -1,6 +1,8 @@
 """The actor systems of a node with shards. The one of shard 0 speaks for all.
 
 So the code that ends actors when homes change, and the code that counts them, need not know of shards.
+
+A method of `ActorSystem` that must cover the whole node needs an override in `NodeActors`.
 """
 
 from __future__ import annotations

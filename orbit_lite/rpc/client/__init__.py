@@ -12,6 +12,21 @@
 
 `pool` does this for many endpoints. A `channel` has one connection at a time to one server. The pool reserves such
 channels for calls that must not wait behind others, above all Raft's messages.
+
+A call to a single endpoint skips the breaker and the limit until something fails. Servers shed load in
+`rpc.server.shedding`, and `rpc.wire.overload` says which calls neither side may refuse. A reserved channel has the
+pool's credentials, and by default its settings. It passes no breaker, and the pool drops its connection when the peer's
+certificate is revoked.
+
+A node calls other nodes through one pool for each shard. The thread that watches for stalls has its own, and so has the
+client for etcd, with etcd's credentials. A machine that joins makes its first calls outside the node's pool, because it
+has no credentials yet.
+
+Some callers retry by themselves:
+
+- Raft, announcements and other periodic work send again in their next round.
+- The node or client that began a call of an actor retries it, since the actor may live elsewhere by then.
+- `etcd.failover` retries a call to etcd on the next member.
 """
 
 from orbit_lite import _lazy

@@ -1,7 +1,7 @@
 """`orbit.lite.Actors`: one gRPC call for each call of an actor, from clients in any language and from other nodes.
 
-A call for an actor on another node is forwarded as raw bytes, and so is its result: we only read the names. The method
-runs in the gRPC handler, so the caller's deadline or cancellation ends it.
+A call for an actor on another node is forwarded as raw bytes, and so is its result: we only read the names. So only the
+actor's node needs its class. The method runs in the gRPC handler, so the caller's deadline or cancellation ends it.
 """
 
 from __future__ import annotations
