@@ -210,8 +210,9 @@ class Turns:
 
     def may_commit_alone(self) -> bool:
         """Return whether a read-only turn may commit now, and nothing would be committed with its change."""
-        is_free = self.enlistment is None and self.commits.undecided is None and self.host.admits_tasks()
-        return is_free and get_ident() == self.thread and not self.activation.has_changed
+        if self.enlistment is not None or self.commits.undecided is not None or self.host.mailbox.holder is not None:
+            return False
+        return self.host.is_exclusive() and get_ident() == self.thread and not self.activation.has_changed
 
     # ------------------------------------------------------------ who may change the state
 

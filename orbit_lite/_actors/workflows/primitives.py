@@ -106,7 +106,7 @@ def _check_name(name: object, what: str) -> str:
 def sleep(duration: Duration) -> Coroutine[Any, Any, None]:
     """See `ActorContext.sleep`."""
     replay = running_replay("sleep")
-    due = first_time(replay.progress.now, seconds_of(duration, "duration"), None, "")
+    due = first_time(replay.timeline.now, seconds_of(duration, "duration"), None, "")
     request = replay.maker.make(StepKind.SLEEP, "sleep")
     request.due = max(1, due)
     return _Requested(replay.maker, request, "sleep")
@@ -119,7 +119,7 @@ def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any,
     seconds = limit_of(timeout)
     due = 0
     if seconds is not None and seconds != math.inf:
-        due = first_time(replay.progress.now, max(0.0, seconds), None, "")
+        due = first_time(replay.timeline.now, max(0.0, seconds), None, "")
     request = replay.maker.make(StepKind.WAIT, _check_name(name, "signal"))
     request.due = due
     request.form = form
@@ -183,7 +183,8 @@ def step(
         args = (*function.args, *args)
         keywords = function.keywords | keywords
         function = function.func
-    is_async = _check_function(name, function)
+    is_async = type(function) is FunctionType and bool(function.__code__.co_flags & inspect.CO_COROUTINE)  # for speed
+    is_async = is_async or _check_function(name, function)
     if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
         raise Misuse(f"step {name!r}: `retries` is a whole number from 0, and `timeout` more than 0")
     if retry_if is not None:
@@ -221,8 +222,6 @@ def step(
 
 def _check_function(name: str, function: Any) -> bool:
     """Return whether a step's function is an `async def`. Raises Misuse if it is no function for a step."""
-    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:  # the quick way
-        return True
     if inspect.iscoroutinefunction(function):
         return True
     if callable(function) and not inspect.isasyncgenfunction(function) and not inspect.isgeneratorfunction(function):

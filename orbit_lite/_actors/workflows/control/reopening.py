@@ -45,7 +45,7 @@ def locate_failure(run: RunRow, rows: Sequence[StepRow], replay: Replay) -> None
         if error is not None:
             replay.mark_failure(run, error)
         elif all(row.status is StepState.COMPLETED for row in unasked):  # the corrected code cleans nothing up
-            run.failed_at = 1 + min((row.number for row in unasked), default=replay.progress.position)
+            run.failed_at = 1 + min((row.number for row in unasked), default=replay.timeline.position)
 
     point = run.failed_at - 1
     before = [row for row in rows if _asked_at(row) < point and row.kind is not StepKind.PATCH and not row.is_spare]

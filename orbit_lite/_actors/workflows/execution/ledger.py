@@ -133,7 +133,7 @@ class Ledger:
         if came in self._delayed:
             came = self._delayed.start - 1
         if any(other is not request for other in self.line):
-            came = min(came, self.replay.progress.now)
+            came = min(came, self.replay.timeline.now)
         engine = self.host.engine
         if engine.has_receipts():  # release 0.2.0 would replay the run differently
             row.came = max(came, row.began)

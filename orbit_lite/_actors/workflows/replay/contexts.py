@@ -13,7 +13,6 @@ from orbit_lite._actors.workflows.guards import current_workflow
 from orbit_lite._actors.workflows.replay.queued_calls import Body
 from orbit_lite._actors.workflows.replay.replay import current_replay
 from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
-from orbit_lite.errors import InternalError
 
 
 class _NoCalls:
@@ -25,8 +24,8 @@ class _NoCalls:
 
 def _call_workflow(declaration: object, body: Body) -> Awaitable[Any]:
     replay = current_replay()
-    if replay is None:
-        raise InternalError("the context of a workflow's code is used outside that code")
+    if replay is None:  # a thread or another event loop has got a copy of the code's context
+        raise outside_step("use threads or other event loops")
     return replay.calls.call(declaration, body)
 
 

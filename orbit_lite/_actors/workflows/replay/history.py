@@ -38,7 +38,7 @@ from orbit_lite._actors.workflows.replay.mismatches import (
 from orbit_lite._actors.workflows.replay.old_rows import OldRows, estimate_positions, may_lack_rows
 from orbit_lite._actors.workflows.replay.requests import LIMIT, Request, RequestId, id_of
 from orbit_lite._actors.workflows.replay.tasks.branches import is_nested
-from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 # Each row of a replay needs these, and Python 3.11 is slow to look up a member of an enum.
 _SLEEP: Final = StepKind.SLEEP
@@ -113,11 +113,11 @@ class History:
         rows: its steps, in the order of their numbers.
         findings: what earlier replays have found out. This replay adds to them.
         program: the `program_digest` of the code.
-        progress: where the code stands.
+        timeline: where the code stands.
     """
 
     def __init__(
-        self, run: RunRow, rows: Sequence[StepRow], findings: Findings, program: str, progress: Progress
+        self, run: RunRow, rows: Sequence[StepRow], findings: Findings, program: str, timeline: Timeline
     ) -> None:
         self.findings = findings
         self.program = program
@@ -138,7 +138,7 @@ class History:
         #: The steps that have not taken a spare row only because of their data, each with that row.
         self.passed_spares: Matches = {}
 
-        self._progress = progress
+        self._timeline = timeline
         #: `resume` or `cancel` has accepted other data under this program.
         self._is_accepted = run.accepted == program or any(row.kind is _CANCEL for row in rows)
         #: A copy, since the indexes rely on it, and later findings must not change them.
@@ -167,7 +167,7 @@ class History:
         self._old_rows: OldRows | None = None
         if old_rows:
             estimate_positions(old_rows, outcomes)
-            self._old_rows = OldRows(old_rows, self.unasked, self.required, progress, was_warned=run.was_warned)
+            self._old_rows = OldRows(old_rows, self.unasked, self.required, timeline, was_warned=run.was_warned)
         if rows:
             self._index_steps(was_retried=bool(run.retried))
 
@@ -251,7 +251,7 @@ class History:
         while self._expected:
             row = self._expected[0]
             id = id_of(row)
-            if id in self.required or (id in self.unasked and row.after >= self._progress.position):
+            if id in self.required or (id in self.unasked and row.after >= self._timeline.position):
                 return row
             self._expected.popleft()
         return None
@@ -408,7 +408,7 @@ class History:
         """Return the first rows that can still be taken. A timer cannot once the code has gone past it."""
         while rows:
             row = rows[0]
-            is_passed = row.kind is _SLEEP and row.after < self._progress.position
+            is_passed = row.kind is _SLEEP and row.after < self._timeline.position
             if id_of(row) in self.unasked and not is_passed:
                 break
             rows.popleft()
@@ -424,7 +424,7 @@ class History:
         if request.name in self.findings.reordered:
             return False
         if row.is_spare:
-            if self._progress.position <= self.frontier:
+            if self._timeline.position <= self.frontier:
                 return True  # an earlier execution has taken it, or this step would have a row
             self.passed_spares[request] = row
             return False

@@ -15,7 +15,7 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.replay.requests import LIMIT, Request
 from orbit_lite._actors.workflows.replay.tasks.branches import Branch
 from orbit_lite._actors.workflows.replay.tasks.loop import WorkflowLoop, place_in_code
-from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 from orbit_lite.model._limits import MOST_STEPS
 
 
@@ -34,18 +34,18 @@ class RequestMaker:
 
     Args:
         loop: runs the code.
-        progress: where the code stands.
+        timeline: where the code stands.
         notes_visits: fill `visits`, which only a trial needs.
     """
 
-    def __init__(self, loop: WorkflowLoop, progress: Progress, *, notes_visits: bool) -> None:
+    def __init__(self, loop: WorkflowLoop, timeline: Timeline, *, notes_visits: bool) -> None:
         self.visits: list[Visit] = []
         #: The code is being dropped, so each request raises `Suspended`.
         self.is_closed = False
         #: The last request. The replay forgets it with each outcome, since an exception may drop it without a mistake.
         self.newest: Request | None = None
         self._loop = loop
-        self._progress = progress
+        self._timeline = timeline
         self._notes_visits = notes_visits
         #: How many requests it has made of each kind and name.
         self._counts: dict[tuple[StepKind, str], int] = {}
@@ -74,7 +74,7 @@ class RequestMaker:
         branch = loop.branch
         branch.requests += 1
         future: asyncio.Future[Any] = asyncio.Future(loop=loop)
-        request = Request(kind, name, count, future, self._progress.now, branch, branch, branch.requests)
+        request = Request(kind, name, count, future, self._timeline.now, branch, branch, branch.requests)
         if loop.counts_depth:
             request.depth = loop.depth
         self.newest = request
@@ -84,7 +84,7 @@ class RequestMaker:
 
     def note_visit(self, branch: Branch, request: Request | None = None) -> None:
         """Note where a branch makes a request, or else a task."""
-        position = self._progress.position
+        position = self._timeline.position
         self._loop.onsets.note_request(position)
         if self._notes_visits:
             self.visits.append(Visit(branch.name, place_in_code(), position, request))
@@ -105,7 +105,7 @@ class RequestMaker:
         request.branch = branch.name
         request.anchor = branch.anchor
         request.task = branch.label
-        request.after = self._progress.position
+        request.after = self._timeline.position
         self._submitted.append(request)
         return request.future
 

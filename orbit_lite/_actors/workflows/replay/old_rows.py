@@ -21,7 +21,7 @@ from orbit_lite._actors.workflows.replay.mismatches import (
     unclear_place,
 )
 from orbit_lite._actors.workflows.replay.requests import LIMIT, Request, RequestId, id_of
-from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 #: The kind, the name and the digest, in which equal requests agree.
 _Likeness = tuple[StepKind, str, str]
@@ -46,7 +46,7 @@ class OldRows:
         old_rows: all old rows of the run.
         unasked: see `History`, which keeps it up to date.
         required: likewise. This class adds the timers that must not be missing.
-        progress: where the code stands.
+        timeline: where the code stands.
         was_warned: the run has paused for OTHER_PYTHON before.
     """
 
@@ -55,7 +55,7 @@ class OldRows:
         old_rows: list[StepRow],
         unasked: dict[RequestId, StepRow],
         required: dict[RequestId, StepRow],
-        progress: Progress,
+        timeline: Timeline,
         *,
         was_warned: bool,
     ) -> None:
@@ -63,7 +63,7 @@ class OldRows:
         self.mismatch: Mismatch | None = None
         self._unasked = unasked
         self._required = required
-        self._progress = progress
+        self._timeline = timeline
         self._was_warned = was_warned
         #: The timers that have a due time, by their name and duration.
         self._timers = {
@@ -130,7 +130,7 @@ class OldRows:
         last = self._last.pop(likeness, request)
         if row is not None:
             self._last[likeness] = request
-            if self._progress.has_added or row.began != request.began:
+            if self._timeline.has_added or row.began != request.began:
                 self._disturbed.add(likeness)
         if last.maker is request.maker:
             return

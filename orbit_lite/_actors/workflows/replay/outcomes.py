@@ -20,7 +20,7 @@ from orbit_lite._actors.workflows.replay.history import History
 from orbit_lite._actors.workflows.replay.mismatches import Mismatch
 from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite._actors.workflows.replay.tasks.onsets import Onsets
-from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 from orbit_lite._values.arguments import parse_result
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite.errors import OrbitError
@@ -37,7 +37,7 @@ Outcome = tuple[int, StepRow, Request | None]
 class Outcomes:
     """The outcomes that the code of one replay has yet to get."""
 
-    def __init__(self, rows: Sequence[StepRow], history: History, progress: Progress) -> None:
+    def __init__(self, rows: Sequence[StepRow], history: History, timeline: Timeline) -> None:
         #: A heap of the outcomes of requests that are not added.
         self.regular: list[Outcome] = []
         #: A heap of the outcomes of added requests.
@@ -45,7 +45,7 @@ class Outcomes:
         #: The rows that cancel the run, in order.
         self.cancels = deque([row for row in rows if row.kind is StepKind.CANCEL])
         self._history = history
-        self._progress = progress
+        self._timeline = timeline
 
     def add(self, request: Request, row: StepRow) -> None:
         """Add the outcome of a request."""
@@ -65,7 +65,7 @@ class Outcomes:
         if not (is_behind or self.added or self.cancels):
             return heappop(self.regular) if self.regular else None
 
-        position = self._progress.position
+        position = self._timeline.position
         regular = self.regular[0][1] if self.regular else None
         expected = self._history.next_expected() if is_behind else None
         is_overdue = expected is not None and expected.after <= position
@@ -101,15 +101,15 @@ class Results:
         module: the name of the module of the workflow's method.
         program: the `program_digest` of the code.
         onsets: gets each exception.
-        progress: where the code stands.
+        timeline: where the code stands.
     """
 
-    def __init__(self, run: RunRow, module: str, program: str, onsets: Onsets, progress: Progress) -> None:
+    def __init__(self, run: RunRow, module: str, program: str, onsets: Onsets, timeline: Timeline) -> None:
         self._run = run
         self._module = module
         self._program = program
         self._onsets = onsets
-        self._progress = progress
+        self._timeline = timeline
         #: Exceptions that the code has got, each with the original that the step has raised.
         self._causes: deque[tuple[BaseException, BaseException]] = deque(maxlen=_MAX_CAUSES)
 
@@ -137,7 +137,7 @@ class Results:
         except ClassMoved as moved:
             return Mismatch(f"the {request} has raised {moved}")
         request.future.set_exception(error)
-        self._onsets.note(error, self._progress.position)
+        self._onsets.note(error, self._timeline.position)
         if request.cause is not None:
             self._causes.append((error, request.cause))
         return None

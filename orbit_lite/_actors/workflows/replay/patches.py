@@ -11,7 +11,7 @@ from orbit_lite._actors.workflows.replay.making import RequestMaker
 from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite._actors.workflows.replay.tasks.branches import Branch
 from orbit_lite._actors.workflows.replay.tasks.loop import place_in_code
-from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 
 class Patches:
@@ -21,19 +21,19 @@ class Patches:
         rows: the rows from which trials begin. Each new patch is added, so that they get the same answers.
         fresh: gets the request of each new patch, which the replay's owner saves.
         maker: makes that request.
-        progress: where the code stands.
+        timeline: where the code stands.
         frontier: the last position from which the run has gone on; see `History`.
     """
 
     def __init__(
-        self, rows: list[StepRow], fresh: list[Request], maker: RequestMaker, progress: Progress, frontier: int
+        self, rows: list[StepRow], fresh: list[Request], maker: RequestMaker, timeline: Timeline, frontier: int
     ) -> None:
         #: By name, the position from which on each patch applies.
         self.starts = {row.name: row.after for row in rows if row.kind is StepKind.PATCH}
         self._rows = rows
         self._fresh = fresh
         self._maker = maker
-        self._progress = progress
+        self._timeline = timeline
         self._frontier = frontier
         #: Like `Branch.patches`, for the branches that have not met a patch themselves.
         self._last: dict[str, tuple[object, bool]] = {}
@@ -45,7 +45,7 @@ class Patches:
             self._add(name)
         place, answer = branch.patches.get(name) or self._last.get(name, (here, False))
         if place == here:  # other places follow the first, so that a step can move from one to another
-            answer = self._progress.position >= self.starts[name]
+            answer = self._timeline.position >= self.starts[name]
         branch.patches[name] = (place, answer)
         self._last[name] = (place, answer)
         return answer
@@ -53,7 +53,7 @@ class Patches:
     def _add(self, name: str) -> None:
         request = self._maker.make(StepKind.PATCH, name)
         self._maker.note_used(request)
-        has_passed = self._progress.position <= self._frontier
+        has_passed = self._timeline.position <= self._frontier
         request.after = self._frontier + 1 if has_passed else 0
         self.starts[name] = request.after
         self._fresh.append(request)

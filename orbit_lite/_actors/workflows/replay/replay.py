@@ -21,7 +21,6 @@ What becomes of a request depends on the row that `History` finds for it:
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
 from functools import partial
@@ -43,8 +42,9 @@ from orbit_lite._actors.workflows.replay.queued_calls import OwnCalls
 from orbit_lite._actors.workflows.replay.requests import LIMIT, Request, id_of, named
 from orbit_lite._actors.workflows.replay.tasks.loop import WorkflowLoop
 from orbit_lite._actors.workflows.replay.tasks.onsets import chain_of
-from orbit_lite._actors.workflows.replay.tasks.progress import Cause, Progress
+from orbit_lite._actors.workflows.replay.tasks.timeline import Cause, Timeline
 from orbit_lite._actors.workflows.replay.uuids import Uuids
+from orbit_lite._runtime.internals import running_loop
 from orbit_lite._values.arguments import parse_arguments
 from orbit_lite._values.methods import Method
 
@@ -56,26 +56,18 @@ class StartOver(BaseException):
     """Unwinds the code of a run that begins again. Its argument is the text of the run's next arguments."""
 
 
-class _Running(threading.local):
-    """The replay whose code runs on this thread. In a context variable it would be in a cycle with its own tasks."""
-
-    replay: Replay | None = None
-
-
-_running: Final = _Running()
-
-
 def current_replay() -> Replay | None:
     """Return the replay to which the running code belongs, if that is a workflow's own code."""
-    return _running.replay
+    loop = running_loop()
+    return loop.owner if isinstance(loop, WorkflowLoop) and isinstance(loop.owner, Replay) else None
 
 
 def running_replay(method: str) -> Replay:
     """Return the `current_replay` for a method of `ActorContext` that needs one. Raises Misuse."""
-    replay = _running.replay
-    if replay is None:
+    loop = running_loop()  # for speed, without a call of `current_replay`
+    if not isinstance(loop, WorkflowLoop) or not isinstance(loop.owner, Replay):
         raise Misuse(f"`self.context.{method}` works only in a method with @workflow, and not inside one of its steps")
-    return replay
+    return loop.owner
 
 
 class Replay:
@@ -152,21 +144,22 @@ class Replay:
         #: A mistake in the code, with which the run fails.
         self.misuse: Misuse | None = None
 
-        progress = Progress(now=run.began, latest=max(run.began, run.retried), is_live=not rows)
-        history = History(run, rows, findings, program, progress)
+        timeline = Timeline(now=run.began, latest=max(run.began, run.retried), is_live=not rows)
+        history = History(run, rows, findings, program, timeline)
         # The loop's other methods refuse.
-        loop = WorkflowLoop(progress, context, counts_depth=history.has_old_rows, has_order=run.has_order)  # type: ignore[abstract]
-        self.progress = progress
+        loop = WorkflowLoop(timeline, context, counts_depth=history.has_old_rows, has_order=run.has_order)  # type: ignore[abstract]
+        self.timeline = timeline
         self.history = history
         self.loop = loop
+        loop.owner = self
         self.comparison = Comparison(history)
         self.additions = Additions()
-        self.maker = RequestMaker(loop, progress, notes_visits=is_trial)
-        self.patches = Patches(self._rows, self.fresh, self.maker, progress, history.frontier)
-        self.uuids = Uuids(run, rows, progress)
+        self.maker = RequestMaker(loop, timeline, notes_visits=is_trial)
+        self.patches = Patches(self._rows, self.fresh, self.maker, timeline, history.frontier)
+        self.uuids = Uuids(run, rows, timeline)
         self.calls = OwnCalls(method, methods, loop, self.maker, self.patches, may_queue=may_queue)
-        self.results = Results(run, method.function.__module__, program, loop.onsets, progress)
-        self._outcomes = Outcomes(rows, history, progress)
+        self.results = Results(run, method.function.__module__, program, loop.onsets, timeline)
+        self._outcomes = Outcomes(rows, history, timeline)
 
         code = call_with(method, (instance, *arguments), run.defaults)
         #: The task of the workflow's method.
@@ -188,7 +181,10 @@ class Replay:
 
     def advance(self) -> bool:
         """Give the code the next outcome. Return False if there is none for it."""
-        outcome = None if self.has_stopped else self._outcomes.take(self.pending, self.is_behind)
+        outcomes = self._outcomes
+        outcome = None
+        if (outcomes.regular or outcomes.added or outcomes.cancels) and not self.has_stopped:
+            outcome = outcomes.take(self.pending, self.is_behind)
         if outcome is None:
             if self.is_behind:
                 self._try_to_arrive()
@@ -196,18 +192,18 @@ class Replay:
         _, row, request = outcome
         is_awaited = request is None or not request.future.done()
 
-        progress = self.progress
-        progress.is_live = not self.is_behind
-        progress.latest = max(progress.latest, row.at)
+        timeline = self.timeline
+        timeline.is_live = not self.is_behind
+        timeline.latest = max(timeline.latest, row.at)
         if row.is_added:
-            progress.position = max(progress.position, row.after)
-            progress.has_added = True
+            timeline.position = max(timeline.position, row.after)
+            timeline.has_added = True
         else:
-            progress.position = max(progress.position, row.number + 1)
+            timeline.position = max(timeline.position, row.number + 1)
             if is_awaited:
-                progress.now = max(progress.now, row.at)
+                timeline.now = max(timeline.now, row.at)
         if row.came:
-            progress.cause = Cause(row.came, progress.position, progress.position, row.by_structure)
+            timeline.cause = Cause(row.came, timeline.position, timeline.position, row.by_structure)
 
         if request is None:
             self.is_cancelled = True
@@ -223,8 +219,8 @@ class Replay:
 
     def suppose(self, request: Request, result: object) -> None:
         """In a trial, answer an added request."""
-        self.progress.position = max(self.progress.position, request.after)
-        self.progress.has_added = True
+        self.timeline.position = max(self.timeline.position, request.after)
+        self.timeline.has_added = True
         request.future.set_result(result)
         self._run_code()
 
@@ -233,11 +229,7 @@ class Replay:
     def _run_code(self) -> None:
         """Run the code until all its tasks wait, and take up the requests that it has made."""
         self.maker.newest = None
-        _running.replay = self
-        try:
-            is_at_rest = self.loop.run_ready()
-        finally:
-            _running.replay = None
+        is_at_rest = self.loop.run_ready()
 
         requests = self.maker.take_submitted()
         if self.history.has_rows:
@@ -277,7 +269,7 @@ class Replay:
                 request.uuids = self.uuids.unsaved
                 self.uuids.unsaved = {}
             if request.due:
-                request.due += self._start_of_timer(request) - self.progress.now
+                request.due += self._start_of_timer(request) - self.timeline.now
         else:
             waiting = self._resume(request, row)
         waiting[request] = None
@@ -289,9 +281,9 @@ class Replay:
     def _start_of_timer(self, request: Request) -> int:
         """Return the time from which a timer without a row counts. An added limit must not be up at once."""
         is_limit = request.target == LIMIT or request.kind is StepKind.WAIT
-        if is_limit and self.progress.position <= self.history.frontier:
+        if is_limit and self.timeline.position <= self.history.frontier:
             return self._clock()
-        return self.progress.latest
+        return self.timeline.latest
 
     def _resume(self, request: Request, row: StepRow) -> dict[Request, None]:
         """Give a request its row, which is no outcome. Return where it waits."""
@@ -304,7 +296,7 @@ class Replay:
 
         if row.status is StepState.CANCELLED:
             return self._losers
-        has_moved_forward = row.after > self.progress.position and (row.branch or row.began > self.progress.now)
+        has_moved_forward = row.after > self.timeline.position and (row.branch or row.began > self.timeline.now)
         if has_moved_forward:
             request.after = row.after
         elif self.is_behind and not row.is_added:
@@ -313,8 +305,8 @@ class Replay:
 
     def _note_cancelled(self, request: Request, _: object) -> None:
         """Note that the future of a request has ended without an outcome."""
-        cause = self.progress.cause
-        request.cancelled_at = self.progress.now if cause is None else cause.came
+        cause = self.timeline.cause
+        request.cancelled_at = self.timeline.now if cause is None else cause.came
         request.on_end = None
         for waiting in (self.pending, self.held, self._losers):
             waiting.pop(request, None)
@@ -417,7 +409,7 @@ class Replay:
     def mark_failure(self, run: RunRow, error: BaseException) -> None:
         """Put into a run's row where the failure began that has ended the code with an exception."""
         errors = chain_of(error)
-        run.failed_at = 1 + self.loop.onsets.onset_of(errors, self.progress.position)
+        run.failed_at = 1 + self.loop.onsets.onset_of(errors, self.timeline.position)
         run.has_timed_out = any(isinstance(link, TimeoutError) for link in errors)
 
     def close(self) -> None:
@@ -426,9 +418,5 @@ class Replay:
         for request in (*self.pending, *self.held, *self._losers):  # without these cycles, all is freed at once
             request.future.cancel()
             request.on_end = None
-        outer = _running.replay  # the garbage collector may end an owner in the middle of other code
-        _running.replay = self
-        try:
-            self.loop.unwind()
-        finally:
-            _running.replay = outer
+        self.loop.unwind()
+        self.loop.owner = None

@@ -13,17 +13,17 @@ from uuid import UUID
 
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.workflows.replay.tasks.branches import lineage
-from orbit_lite._actors.workflows.replay.tasks.progress import Progress
+from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 
 class Uuids:
     """The uuids of one replay. All its dicts are by the name of a branch."""
 
-    def __init__(self, run: RunRow, rows: Sequence[StepRow], progress: Progress) -> None:
+    def __init__(self, run: RunRow, rows: Sequence[StepRow], timeline: Timeline) -> None:
         #: What the next new row has to say, in the form of `StepRow.uuids`. The replay takes it from here.
         self.unsaved: dict[str, list[int]] = {}
         self._run = run
-        self._progress = progress
+        self._timeline = timeline
         #: The position of each uuid that the code has made.
         self._positions: dict[str, list[int]] = {}
         #: The highest count that a row has saved, with its position.
@@ -43,11 +43,11 @@ class Uuids:
     def make(self, branch: str) -> UUID:
         """Return the next uuid of a branch."""
         positions = self._positions.setdefault(branch, [])
-        positions.append(self._progress.position)
+        positions.append(self._timeline.position)
         count = len(positions)
         saved_count = self._saved[branch][0] if branch in self._saved else 0
         if count > saved_count:
-            self.unsaved[branch] = [count, self._progress.position]
+            self.unsaved[branch] = [count, self._timeline.position]
         seed = f"{self._run.uid} {self._run.created} {self._run.first}/{branch}/{count}"
         return UUID(bytes=sha256(seed.encode()).digest()[:16], version=4)
 

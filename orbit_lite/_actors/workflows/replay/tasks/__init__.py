@@ -1,6 +1,6 @@
 """Makes asyncio repeatable: given the same outcomes in the same order, a workflow's tasks do the same.
 
-    progress   where the code stands; this is the only time that it has
+    timeline   where the code stands; this is the only time that it has
     loop       the event loop
     branches   names for tasks and futures, which are the same on every Python
     task       a task, and a cancellation that comes late for it

@@ -26,8 +26,8 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.replay.tasks.branches import Branch, Future, InOrder
 from orbit_lite._actors.workflows.replay.tasks.ending import Ending
 from orbit_lite._actors.workflows.replay.tasks.onsets import Onsets
-from orbit_lite._actors.workflows.replay.tasks.progress import Progress
 from orbit_lite._actors.workflows.replay.tasks.task import Task
+from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 from orbit_lite._runtime.internals import (
     CustomLoop,
     asyncio_caller,
@@ -77,7 +77,7 @@ class WorkflowLoop(CustomLoop):
     """The loop of one replay. It runs only inside `run_ready`.
 
     Args:
-        progress: has its time.
+        timeline: has its time.
         context: for the workflow's code.
         counts_depth: `depth` is needed, since the run has rows of release 0.2.0.
         has_order: the run's `RunRow.has_order`.
@@ -88,13 +88,15 @@ class WorkflowLoop(CustomLoop):
     _start_timer: Callable[[int, bool], asyncio.Future[Any]]
     _note_fork: Callable[[Branch], None]
 
-    def __init__(self, progress: Progress, context: Context, *, counts_depth: bool, has_order: bool) -> None:
+    def __init__(self, timeline: Timeline, context: Context, *, counts_depth: bool, has_order: bool) -> None:
         convert_wait_sets(WorkflowLoop)
+        #: The loop does not use it. The running code finds its replay here, since it knows only its loop.
+        self.owner: object = None
         #: The tasks that have not ended.
         self.tasks: dict[Task, None] = {}
         self.onsets = Onsets()
         self.counts_depth = counts_depth
-        self._progress = progress
+        self._timeline = timeline
         self._context = context
         self._has_order = has_order
         self._root = Branch()
@@ -128,7 +130,7 @@ class WorkflowLoop(CustomLoop):
         self._note_fork = note_fork
         number = id(self) >> 4
         context = self._context.copy()
-        main = Task(code, number, self._root, self._progress, self._deferring, parent=None, loop=self, context=context)
+        main = Task(code, number, self._root, self._timeline, self._deferring, parent=None, loop=self, context=context)
         self._main = main
         self._watch(main)
         return main
@@ -179,7 +181,7 @@ class WorkflowLoop(CustomLoop):
         if self._ending is not None:
             self._ending.changed[task] = None
         if has_unseen_exception(task) and task is not self._main:
-            self._failures.append(_Failure(task, self._progress.is_live))
+            self._failures.append(_Failure(task, self._timeline.is_live))
 
     def unseen_errors(self, *, only_new: bool) -> Iterator[BaseException]:
         """Yield the exceptions of callbacks, and of tasks that nobody has awaited.
@@ -227,7 +229,7 @@ class WorkflowLoop(CustomLoop):
                     continue
                 if self._main.done() and self._end_some():
                     continue
-                self._progress.cause = None
+                self._timeline.cause = None
                 return True
             handle = self._ready.popleft()
             try:
@@ -246,7 +248,7 @@ class WorkflowLoop(CustomLoop):
             if not cancellations or task.done() or task.defers(cancellations[0].cause):
                 continue
             task.deferred = ()
-            self._progress.cause = cancellations[0].cause
+            self._timeline.cause = cancellations[0].cause
             self.onsets.note_cancel(cancellations[0].cause.position)
             for cancellation in cancellations:
                 task.cancel(cancellation.message)
@@ -335,7 +337,7 @@ class WorkflowLoop(CustomLoop):
             timer.cancel()
 
     def time(self) -> float:
-        return self._progress.now / 1000
+        return self._timeline.now / 1000
 
     def create_future(self) -> asyncio.Future[Any]:
         future = Future(loop=self)
@@ -348,8 +350,8 @@ class WorkflowLoop(CustomLoop):
         options.pop("eager_start", None)
         self._task_count += 1
         branch = self._branch_for(coro, asyncio_caller(sys._getframe(1)))
-        number = (self._progress.now << 16) + self._task_count  # asyncio has one set of the tasks of all runs
-        task = Task(coro, number, branch, self._progress, self._deferring, parent=self.task, loop=self, **options)
+        number = (self._timeline.now << 16) + self._task_count  # asyncio has one set of the tasks of all runs
+        task = Task(coro, number, branch, self._timeline, self._deferring, parent=self.task, loop=self, **options)
         if self.counts_depth:
             task.depth = self.depth
         self._watch(task)
@@ -397,7 +399,7 @@ class WorkflowLoop(CustomLoop):
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Note the exception of a callback. What the garbage collector reports is noted already, or on purpose."""
         if "handle" in context:
-            self._failures.append(_Failure(context["exception"], self._progress.is_live))
+            self._failures.append(_Failure(context["exception"], self._timeline.is_live))
 
 
 def _refuse_io(*_: object, **__: object) -> NoReturn:

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from orbit_lite._actors.workflows.replay.tasks.branches import Branch
 from orbit_lite._actors.workflows.replay.tasks.cleanup import cleanup_blocks
-from orbit_lite._actors.workflows.replay.tasks.progress import Cause, Progress
+from orbit_lite._actors.workflows.replay.tasks.timeline import Cause, Timeline
 from orbit_lite._runtime.internals import awaited_by, gathered_by
 
 #: A time and a position.
@@ -42,7 +42,7 @@ class Task(asyncio.Task[Any]):
         coro: as for asyncio's tasks, like `options`.
         number: its hash, so that a set of tasks has one order in all replays.
         branch: the branch to which it belongs.
-        progress: where the code stands.
+        timeline: where the code stands.
         deferring: the loop's tasks whose deferred cancellation may be due. The task adds itself.
         parent: the task that has started it.
     """
@@ -67,7 +67,7 @@ class Task(asyncio.Task[Any]):
         coro: Coroutine[Any, Any, Any],
         number: int,
         branch: Branch,
-        progress: Progress,
+        timeline: Timeline,
         deferring: dict[Task, None],
         *,
         parent: Task | None,
@@ -80,7 +80,7 @@ class Task(asyncio.Task[Any]):
         #: Its parent has started it while cleaning up.
         self.is_helper: bool = parent is not None and parent.is_cleaning_up
         self._number = number
-        self._progress = progress
+        self._timeline = timeline
         self._deferring = deferring
         #: When it last ran.
         self._woken: _Moment = (0, 0)
@@ -99,14 +99,14 @@ class Task(asyncio.Task[Any]):
 
     def note_waking(self) -> None:
         """Note that it is about to run."""
-        progress = self._progress
+        timeline = self._timeline
         if not self.born:
-            self.born = progress.now
+            self.born = timeline.now
         else:
             blocks = cleanup_blocks(self.get_coro())
             if blocks or self._cleanup:
                 self._cleanup = {block: self._cleanup.get(block, self._woken) for block in blocks}
-        self._woken = (progress.now, progress.position)
+        self._woken = (timeline.now, timeline.position)
         if self.deferred:
             self._deferring[self] = None
 
@@ -121,7 +121,7 @@ class Task(asyncio.Task[Any]):
 
     def cancel(self, msg: Any = None) -> bool:
         """Defer a cancellation that is late for this task."""
-        cause = self._progress.cause
+        cause = self._timeline.cause
         if cause is not None and not self.done():
             deferred = Deferred(cause._replace(before=math.inf), msg, self.cancelling())
             if self.defers(cause):

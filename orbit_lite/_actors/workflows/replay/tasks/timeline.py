@@ -23,7 +23,7 @@ class Cause(NamedTuple):
 
 
 @dataclass(slots=True)
-class Progress:
+class Timeline:
     """The time and the position of one replay."""
 
     #: The time that the code sees: when the run began, and then that of the last outcome.
