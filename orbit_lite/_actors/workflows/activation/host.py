@@ -4,7 +4,8 @@ Each run has one scheduled call, unless it waits for ever. So a run that is not 
 
     running     `recover`, in a few seconds. If it finds the run's execution at work, it schedules itself again.
                 Otherwise the execution is lost, and it begins another. So a step needs no scheduled call of its own.
-    queued      `wake`, in a few seconds, to see that the queue knows the run. Then a mark: see `queues.audit`.
+    queued      `wake`, in a few seconds, to see that the queue knows the run. If the wait is long, the call is then
+                moved to a time that never comes; see `queues.audit`.
     waiting     `wake`, when the run's time is up
     paused      `resume`, which is parked, so that operators can count such runs without reading any others
     ended       `expire`. A failed run has a second call, by which operators count such runs.
@@ -195,19 +196,26 @@ class RunHost:
         """Schedule a call of WORKFLOW; see `messages`. It replaces the call of the same name."""
         self.record(LaterCall(name, to or self.reference, WORKFLOW, render_arguments(arguments), due))
 
-    def record(self, call: LaterCall | str) -> None:
-        """Schedule a call, or cancel the call of this name."""
+    def record(self, call: LaterCall) -> None:
+        """Schedule any call."""
         if self.is_writing_without_turn:
             self.turns.activation.record(call)
         else:
             self.turns.schedule(call)
+
+    def unschedule(self, name: str) -> None:
+        """Cancel the scheduled call of this name, if there is one."""
+        if self.is_writing_without_turn:
+            self.turns.activation.record(name)
+        else:
+            self.turns.schedule(name)
 
     def schedule_wake(self, run_id: str, due: int) -> None:
         """Have a run woken at a time, or never if that is 0."""
         if due:
             self.schedule(run_call_name(run_id), due, "wake", run_id)
         else:
-            self.record(run_call_name(run_id))
+            self.unschedule(run_call_name(run_id))
 
     def schedule_expiry(self, run_id: str, due: int) -> None:
         """Have an ended run deleted."""

@@ -73,7 +73,7 @@ class Inbox:
             host.schedule(_CALL_NAME, host.now() + _CALL_DELAY, "inbox")
             self._empty_soon()
         else:
-            host.turns.schedule(_CALL_NAME)
+            host.unschedule(_CALL_NAME)
 
     def close(self) -> None:
         """Tell no more runs. This ends a reference cycle, so that the activation is freed at once."""

@@ -113,7 +113,7 @@ class Stops:
     async def _exchange(self, stop: Stop, _: ActorCall) -> None:
         await self._apply(stop)
         if self.pending[stop.run_id] is stop:
-            self._host.record(_NAME + stop.run_id)
+            self._host.unschedule(_NAME + stop.run_id)
 
     def close(self) -> None:
         """Drop the callbacks. This ends a reference cycle, so that the activation is freed at once."""

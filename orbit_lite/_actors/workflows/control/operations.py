@@ -131,7 +131,7 @@ class Operations:
         """Return the answer to a stop. The run's descendants hear of the stop only once it is saved."""
         host = self._host
         if call.transaction is not None or scope_of(host.engine.system) is not None:
-            host.record(stopped_name(action, run.id))
+            host.unschedule(stopped_name(action, run.id))
             return run.view()
         if is_own_call:
             return self._spreading.spread(call, Stop(run.id, action, came=host.arrival(call)), run.view())
@@ -251,7 +251,7 @@ class Operations:
             return
         run = await self._host.rows.run(run_id)
         if run is None:  # its actor was deleted
-            self._host.record(FAILED_RUN + run_id)
+            self._host.unschedule(FAILED_RUN + run_id)
         elif run.status is RunState.QUEUED:
             await self._dequeuing.check(run)
         elif run.status is RunState.PAUSED or run.is_claim:
@@ -269,7 +269,7 @@ class Operations:
             host.schedule_expiry(run.id, run.due)
             return
         if run.status is RunState.FAILED:
-            host.record(FAILED_RUN + run.id)
+            host.unschedule(FAILED_RUN + run.id)
         if isinstance(host.turns.state.value, NoState) and await host.rows.is_all_gone():
             del host.cell.instance.state
 

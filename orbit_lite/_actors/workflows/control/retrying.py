@@ -63,7 +63,7 @@ class Retrying:
         run.failed_at = 0
         is_queued = await self._queueing.enter(run)
         host.rows.add(run)
-        host.record(FAILED_RUN + run.id)
+        host.unschedule(FAILED_RUN + run.id)
         if not is_queued:
             self._executions.wake(run.id)
 

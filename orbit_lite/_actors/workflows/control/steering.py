@@ -88,7 +88,7 @@ class Steering:
     async def _terminate(self, run: RunRow) -> None:
         how = "terminated" + await stop_children(self._host, run, Action.TERMINATE)
         if run.status is RunState.FAILED:
-            self._host.record(FAILED_RUN + run.id)
+            self._host.unschedule(FAILED_RUN + run.id)
             self._host.rows.add(run)  # it is open for a moment, so that it can end again
             how += f" after it had failed: {run.problem}"
         elif run.status in ENDED:

@@ -3,8 +3,11 @@
 An attempt begins only when its row and all earlier rows are durable. `outside` and `in_cluster` run its function, and
 `progress` tells how its result is saved.
 
-An exception is the step's own failure, which is saved and may be retried. Or it is the failure of the actor or the
-node: then the execution ends, nothing is saved, and the next execution makes the same attempt again.
+An exception means one of three things:
+
+    the step has failed             That is saved, and counts as an attempt. A retry may follow.
+    the cluster could not serve it  The step is put off for a while, and that counts as no attempt.
+    its actor or node has failed    The execution ends, and saves nothing. The next execution makes the same attempt.
 """
 
 from __future__ import annotations
@@ -59,7 +62,7 @@ class StepAttempt(ABC):
     """The base of the kinds of attempts. `run` needs a task of its own.
 
     Args:
-        mark: the step's `ChildStarts.mark`.
+        mark: says which children the run had started when the step fell due. The step waits for their starts.
     """
 
     #: What the step waits for in other actors, once `run` has begun.
@@ -116,6 +119,7 @@ class StepAttempt(ABC):
         request = self.request
         run = self._ledger.run
         call = self._call_class(host.engine.system, host.reference, run.method)
+        # The key is the same in all attempts. The ids of their calls differ, also from those before a retry of the run.
         spent = 0 if request.row is None else request.row.spent
         call.source = self._ledger.name_of(request), self._number + spent
         call.attempt = Attempt.AGAIN if request in self._progress.doubtful else Attempt.FIRST
@@ -194,7 +198,7 @@ class StepAttempt(ABC):
     async def _let_run_look(self) -> bool:
         """Wait until the run has looked for its cancellation and other events. Return whether the step may begin.
 
-        A run takes events only between two outcomes, so a line of its steps must leave a gap.
+        A run takes events only between two outcomes, so its steps must leave a gap between them.
         """
         while not self._host.engine.is_draining:
             if not self._progress.waiting.has_unread_cancel:
@@ -229,7 +233,9 @@ class StepAttempt(ABC):
         row = self._ledger.row_for(request, event)
         if self._row is None:
             self._ledger.reserve(request)
-        else:  # a method has had its effect, so it stays ahead of the outcomes that came meanwhile and may cancel it
+        else:
+            # A method keeps the number that it got when it began. Otherwise a timeout that has come meanwhile would
+            # reach the code first, and cancel a step that has had its effect.
             row.number = self._row.number
         row.attempts = self._number
         row.stamp = "" if request.form is None else request.form.stamp()
@@ -264,6 +270,7 @@ class StepAttempt(ABC):
         if not self._progress.is_pending(request):
             return True
         request.cause = error
+        # A retry would repeat an effect: a call that cannot be saved, a transaction of the method, or the whole step.
         is_applied = calls is None or self._row is not None or isinstance(error, _Unsaved)
         if not is_applied and not calls and await self._let_earlier_event_pass():
             return False

@@ -174,7 +174,10 @@ class Driver:
         self._notifications.notify()
 
     async def _finish_passed_step(self, stop: Stop) -> None:
-        """Repeat an interrupted step that a cancellation has passed, since it may be half done. Then stop the run."""
+        """Repeat the step that held the actor when a cancellation was saved, and then let the cancellation take effect.
+
+        A crash has interrupted that step, so it may be half done.
+        """
         inherited = self._stops.inherited
         passed = [(due, step) for due, _, step in self._agenda.steps if self._ledger.key_of(step) == stop.passed]
         for due, step in passed:

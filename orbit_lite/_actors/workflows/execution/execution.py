@@ -87,7 +87,9 @@ class _Presence(ActorCall):
 
 
 class Execution:
-    """It begins at once, and its first turn follows the running turn. So it sees whether that has taken effect.
+    """One run in memory.
+
+    A turn creates it, and that turn may still be rolled back. So the execution reads the run only after that turn.
 
     Args:
         listed: the executions of the actor, by their runs' ids. The caller adds this execution, which removes itself.
@@ -226,7 +228,7 @@ class Execution:
         earlier = {(row.kind, row.name, row.count): row for row in rows}
         for outcome in outcomes[:_MAX_RECEIPTS_PER_TURN]:
             self._host.rows.save_step(run, outcome, earlier.get((outcome.kind, outcome.name, outcome.count)))
-            self._host.record(receipt_name(run, outcome))
+            self._host.unschedule(receipt_name(run, outcome))
         return True
 
     async def _play(self, run: RunRow, rows: list[StepRow], ending: Ending, child_watch: ChildWatch) -> bool:

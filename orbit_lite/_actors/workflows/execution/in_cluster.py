@@ -6,7 +6,8 @@
 
 Whatever goes wrong, that row says whether the step has taken effect.
 
-Each attempt first waits in a line for its actors, and holds no lock there; see `backlog`.
+Each attempt first waits for a slot of its actors, and holds no lock meanwhile; see `backlog`. Within one attempt, the
+function may get several tries, because a transaction that must yield to an older one runs again.
 """
 
 from __future__ import annotations
@@ -71,12 +72,12 @@ class _ClusterAttempt(StepAttempt):
     _holds_actors = True
     _slots: Slots
     #: The actor for whose slot the step waits.
-    _in_line_for: AddressableReference | None = None
+    _waits_for_slot_of: AddressableReference | None = None
     #: The node had no room for the step.
     _is_put_off = False
     _waits_for_stop = False
-    #: How often the step's function has begun. A transaction that must yield runs again.
-    _runs = 0
+    #: How often the step's function has begun in this attempt.
+    _tries = 0
 
     @abstractmethod
     async def _run_admitted(self) -> None:
@@ -101,14 +102,14 @@ class _ClusterAttempt(StepAttempt):
 
     async def _admit(self) -> bool:
         """Wait for the next slot, and return whether the step may begin. Raises OverloadedError."""
-        self._in_line_for = self._slots.wanted or self._slots.own
+        self._waits_for_slot_of = self._slots.wanted or self._slots.own
         try:
             await self._slots.enter()
         except OverloadedError:
             self._is_put_off = True
             raise
         finally:
-            self._in_line_for = None
+            self._waits_for_slot_of = None
         return await self._let_run_look()
 
     def _leave_callees(self) -> None:
@@ -132,8 +133,8 @@ class _ClusterAttempt(StepAttempt):
     def problem(self) -> str:
         if self._waits_for_stop:
             return f"the {self.request} has stopped a run, and waits until that has reached all its children"
-        if self._in_line_for is not None:
-            return f"the {self.request} waits in the backlog of {quote(str(self._in_line_for))}"
+        if self._waits_for_slot_of is not None:
+            return f"the {self.request} waits in the backlog of {quote(str(self._waits_for_slot_of))}"
         return super().problem
 
     @property
@@ -154,7 +155,7 @@ class _InTurn(_ClusterAttempt):
 
     async def _run_admitted(self) -> None:
         host = self._host
-        if self._runs:
+        if self._tries:
             self._slot_timer = host.loop.call_later(_MAX_SLOT_WAIT, self._slots.leave_callees)
         has_given_way = await host.turn(partial(self._take_turn, may_give_way=True), is_step=True)
         if has_given_way and await self._let_run_look():
@@ -164,7 +165,7 @@ class _InTurn(_ClusterAttempt):
         """Run the step, unless an event goes first. Return True if the step then wants another turn."""
         if self._slot_timer is not None:
             self._slot_timer.cancel()
-        if not self._runs:
+        if not self._tries:
             waiting = self._progress.waiting
             if waiting.has_unread_cancel:  # it was ahead in the mailbox
                 return False
@@ -203,7 +204,7 @@ class MethodAttempt(_InTurn):
         earlier_calls = await super()._made_calls() or []
         host.step_in_turn = self._ledger.key_of(self.request)
         try:
-            self._runs += 1
+            self._tries += 1
             step_limit.set(self._limit)
             if self._limit.when() is None:
                 self._start_limit()
@@ -227,7 +228,7 @@ class MethodAttempt(_InTurn):
 
         Such a transaction commits this row, and with it that the method must not run again.
         """
-        self._row = None  # an earlier run of this turn was rolled back
+        self._row = None  # an earlier try of this turn was rolled back
         row = self._outcome(StepEvent.FAIL)
         row.problem, row.error = _INTERRUPTED
         row.calls = calls
@@ -241,17 +242,17 @@ class MethodAttempt(_InTurn):
 class _Transacting(_ClusterAttempt):
     """Runs the step's function as a transaction, whose commit has the step's row."""
 
-    #: The latest run of the transaction.
+    #: The latest try of the transaction.
     _transaction: LocalRun | None = None
-    #: The number of the last run that has got a new time limit.
-    _last_fresh_run = 0
+    #: The number of the try with which the time limit has last begun. A transaction that yields gets a new limit.
+    _limit_began_at = 0
 
     @abstractmethod
     async def _add_outcome(self, transaction: LocalRun, result: str) -> None:
         """Make the step's outcome a part of its transaction."""
 
     def _prepare(self, transaction: LocalRun) -> None:
-        """Set up a run of the transaction, before the step's function."""
+        """Set up a try of the transaction, before the step's function."""
         transaction.save = partial(self._commit, transaction.outside)
 
     @property
@@ -266,15 +267,15 @@ class _Transacting(_ClusterAttempt):
 
     async def _transact(self) -> None:
         async def step() -> None:
-            self._runs += 1
+            self._tries += 1
             step_limit.set(self._limit)
             if self._limit.when() is None or (self._has_yielded and not self._limit.expired()):
-                self._last_fresh_run = self._runs
+                self._limit_began_at = self._tries
                 self._start_limit()
             transaction = cast(LocalRun, cast(Scope, current_scope.get()).run)
             self._transaction = transaction
             self._prepare(transaction)
-            # An earlier run may have taken a place in the line, behind which other outcomes wait.
+            # An earlier try may have taken a place in the ledger's line, behind which other outcomes wait.
             self._ledger.settle(self.request, None)
             self._progress.notifications.notify()
             self._row = None
@@ -302,8 +303,11 @@ class _Transacting(_ClusterAttempt):
         """Return whether the cluster could not serve the transaction."""
         has_timeout = self._step.timeout is not None
         if self._limit.expired():
-            # A `timeout` ends a lasting outage, but not the failover after a run that was undone.
-            return 1 < self._last_fresh_run < self._runs if has_timeout else self._runs > 1
+            # Several tries under one limit mean that the cluster, and not the function, has used up the time.
+            if not has_timeout:
+                return self._tries > 1
+            # A step's own `timeout` ends even an outage, unless the limit had begun anew after the step has yielded.
+            return 1 < self._limit_began_at < self._tries
         if isinstance(error, TransactionInDoubt):
             return True
         if isinstance(error, AddressableNotFound):
@@ -369,15 +373,16 @@ class CallAttempt(_Transacting):
         if self._has_receipts and not mailbox.is_idle and mailbox.holder != transaction.attempt:
             self._add_receipt(transaction, result)
             return
-        # A call locks the run's actor for the transaction. Only JSON travels in a call, so it names the function.
+        # A transaction locks an actor by calling it. A call cannot carry a function, so it carries the function's key.
         host.step_writers[self._token] = lambda: self._write(self._result_row(result))
         await host.engine.system.invoke(host.reference, WORKFLOW, ["save", self._token], timeout=_TRANSACTION_TIMEOUT)
 
     def _add_receipt(self, transaction: LocalRun, result: str) -> None:
         receipts = self._progress.services.receipts
         run = self._ledger.run
+        # If the limit ended the attempt during this commit, nothing would keep a retry from running beside the commit.
         if not self._limit.expired():
-            self._limit.reschedule(None)  # no lock makes anybody wait for this commit, so its end must be seen
+            self._limit.reschedule(None)
         self._receipt = transaction.attempt.id
         self._row = self._result_row(result)
         receipts.open[self._receipt] = run.uid

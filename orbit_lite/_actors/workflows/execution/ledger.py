@@ -293,7 +293,7 @@ class Ledger:
     def _drop_receipt(self, request: Request, outcome: StepRow) -> None:
         transaction = self._receipted.pop(request, None)
         if transaction is not None:
-            self.host.record(receipt_name(self.run, outcome))
+            self.host.unschedule(receipt_name(self.run, outcome))
             self._receipts.open.pop(transaction, None)
             self._delayed = range(outcome.at, self.host.now())
 

@@ -1,21 +1,24 @@
 """Saves the outcomes of steps, so that a crash repeats as little as it can.
 
-Each step has two rows, and the second replaces the first. A step begins only when its "started" row is durable. Its
-outcome is then saved in one of two places, and the place is its guarantee:
+A step's row is written twice. The step begins only when the row is durable as "started". Its outcome is then saved in
+one of two places, and the place is its guarantee:
 
     In the step's own commit, if its effect is a change of actors: a method, a transaction, a call of another actor.
-        The effect and the outcome are durable together, or not at all. If the node dies before that commit, nothing
-        has happened, and the step runs again. So it takes effect exactly once. If the run's actor is busy, the commit
-        has the row in the form of a receipt; see `activation.receipts`.
+        The changes and the outcome are durable together, or not at all. If the node dies before that commit, no actor
+        has changed, and the step runs again. So it changes its actors exactly once; what else its function does, it
+        does again. `in_cluster` has the details, among them a method that has committed a transaction of its own.
 
     In the actor's next commit, if the effect is outside the cluster, or the step has failed.
         If the node dies between the effect and that commit, the row still says "started". The next execution runs the
         step again, with the same `step_key()`, and counts no failed attempt. So it runs at least once.
 
-One rule holds for both: the code gets a result as soon as only a fault can lose it. It runs until it waits again, and
-the rows of its new requests, or its end, travel with the outcome. So five steps take six commits. Code cannot be wound
-back, so after such a fault the execution ends, and another one replays the saved rows. The code itself has no effects,
-and none of its new requests has begun.
+One rule holds for both: the code gets a result as soon as only a fault, such as a crash or a lost lease, can keep that
+result from being saved. The code runs until it waits again, and the rows of its new requests, or its end, travel with
+the outcome. So five steps take six entries of the log. Code cannot be wound back, so after such a fault the execution
+ends, and another one replays the saved rows. The code itself has no effects, and none of its new requests has begun.
+
+By the same rule, the code waits for a commit that may be refused without any fault, for example over a unique key. It
+also waits while another outcome or a stop may have to come first.
 """
 
 from __future__ import annotations
@@ -208,7 +211,7 @@ class Progress:
                 ledger.write_rows()
         elif not (replay.mismatch or replay.pending or replay.fresh or replay.dropped or replay.next_arguments):
             self._ending.write_end(ledger)
-        ledger.reserve(request)
+        ledger.reserve(request)  # until the commit is decided, no other outcome may reach the code
 
     def _restart_if_lost(self, commit: asyncio.Future[None]) -> None:
         if commit.cancelled():  # the event loop ends
