@@ -118,7 +118,7 @@ class Dispatcher:
         self.stats = CallStats()
         self._shared = shared
         # For speed, since each call needs them.
-        self._types = shared.catalog.types
+        self._find_type = shared.find_type
         self._cells = shared.cells
         self._in_flight = shared.in_flight
         self._ownership = shared.ownership
@@ -575,18 +575,18 @@ class Dispatcher:
             return
         name = f"{reference.addressable_type}.{method}"
         if name not in self.stats.methods:  # peers may call any name, and each counted name takes memory
-            actor_type = self._types.get(reference.addressable_type)
+            actor_type = self._find_type(reference.addressable_type)
             if actor_type is None or method not in actor_type.methods:
                 name = OTHER_METHOD
         self.stats.method(name).failed(kind, monotonic() - began)
 
     def _time_limit(self, reference: AddressableReference) -> float:
-        actor_type = self._types.get(reference.addressable_type)
+        actor_type = self._find_type(reference.addressable_type)
         return self.config.invocation_timeout if actor_type is None else actor_type.invocation_timeout(self.config)
 
     def _is_durable(self, reference: AddressableReference) -> bool | None:
         """Return whether the actor keeps state; None if its type is not known here."""
-        actor_type = self._types.get(reference.addressable_type)
+        actor_type = self._find_type(reference.addressable_type)
         return None if actor_type is None else actor_type.state is not None
 
     def _check_repeat(self, call: ActorCall) -> None:

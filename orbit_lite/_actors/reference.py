@@ -437,7 +437,7 @@ class ActorContext(ActorAccess):
             target, actor_type = to._reference, to._actor_type
         else:
             raise Misuse(f"to= takes what `self.context.actor(…)` returns, not {type(to).__name__}")
-        hosted = None if self._cell is None else self._cell.shared.catalog.types.get(target.addressable_type)
+        hosted = None if self._cell is None else self._cell.shared.find_type(target.addressable_type)
         if actor_type is None or (hosted is not None and hosted.cls is actor_type.cls):
             actor_type = hosted
         check_names(target, method)

@@ -42,6 +42,9 @@ from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.ports import OtherCoordinators
+
+# `ActorContext` would load it at its first use, in a run's own code. An error of that import would fail the run.
+from orbit_lite._actors.workflows import primitives  # noqa: F401
 from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._actors.workflows.control.delays import is_delayed
 from orbit_lite._actors.workflows.control.hosting import Workflows, note_programs
@@ -160,7 +163,7 @@ class ActorSystem(Dispatcher):
         _host_queues(registry)
         note_programs(catalog, registry._workflows)
         hooks = Hooks(
-            makers={QUEUE_TYPE: partial(QueueActor, batcher)},
+            makers={QueueActor: partial(QueueActor, batcher)},
             make_context=context_for,
             serve_system_method=self._workflows.serve,
             system_methods=SYSTEM_METHODS,
@@ -175,6 +178,7 @@ class ActorSystem(Dispatcher):
             node_id=node_id,
             caller=self,
             catalog=catalog,
+            find_type=registry.get,
             config=config,
             cells=cells,
             in_flight=in_flight,

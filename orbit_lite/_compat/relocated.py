@@ -186,8 +186,13 @@ MOVED_NAMES = {
     },
     "actors.mailbox": {"orbit_lite._actors.call": "Call=ActorCall"},
     "actors.plain": {"orbit_lite._values.base": "placed", "orbit_lite._values.changes.unknown": "UNKNOWN"},
-    "actors.ports": {"orbit_lite._compat.actors": "Hosts", "orbit_lite.model": "Homes"},
+    "actors.ports": {
+        "orbit_lite._actors.transactions.ports": "OtherCoordinators",
+        "orbit_lite._compat.actors": "Hosts",
+        "orbit_lite.model": "Homes",
+    },
     "actors.proxy": {"orbit_lite._actors.workflows.targets": "target_of"},
+    "actors.registry": {"orbit_lite._actors.definition": "check_names"},
     "actors.routing": {
         "orbit_lite._actors.definition": "check_names",
         "orbit_lite.model._limits": "MAX_KEY=LONGEST_KEY MAX_NAME=LONGEST_NAME",

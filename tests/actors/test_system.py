@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from orbit_lite._actors.calls.routing import refuse_repeat
+from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite.actors import ActorConfig, ActorsDrained, ActorSystem, actor
 from orbit_lite.directory import Placement
 from orbit_lite.errors import (
@@ -960,3 +961,30 @@ async def test_a_task_of_ours_that_breaks_is_logged(host: Host, caplog: pytest.L
     await asyncio.wait([task])
     await settle()
     assert [record.message for record in caplog.records if record.levelno == logging.ERROR] == ["the task failed"]
+
+
+async def test_calls_find_their_types_by_the_registrys_own_get(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    @actor("Late")
+    class Late:
+        async def answer(self) -> int:
+            return 42
+
+    def get(registry: ActorRegistry, name: str) -> object:
+        if missing:
+            registry.register(missing.pop())
+        return usual(registry, name)
+
+    missing, usual = [Late], ActorRegistry.get
+    monkeypatch.setattr(ActorRegistry, "get", get)
+    assert await host().ref("Late", "1").invoke("answer") == 42
+
+
+async def test_a_class_of_the_user_may_have_the_name_of_the_queues_type(host: Host) -> None:
+    @actor("orbit.Queue")
+    class Own:
+        value = 42
+
+        async def answer(self) -> int:
+            return self.value
+
+    assert await host(Own).ref("orbit.Queue", "1").invoke("answer") == 42

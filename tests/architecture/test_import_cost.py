@@ -30,6 +30,28 @@ async def test_a_part_loads_few_of_our_modules_and_no_other_part(name, most, for
     assert sum(module.startswith(".") for module in loaded) <= most
 
 
+async def test_a_run_imports_nothing_in_its_own_code_where_an_error_would_fail_it():
+    program = """
+import asyncio, sys
+from orbit_lite import actor, workflow
+from orbit_lite.testing import MemoryNode
+@actor("Order")
+class Order:
+    @workflow
+    async def ship(self) -> list[str]:
+        await self.context.step("label", str, [self.context.uuid(), self.context.now(), self.context.patched("new")])
+        await self.context.wait("paid", timeout=0)
+        return sorted(name for name in sys.modules.keys() - loaded if name.startswith("orbit_lite._actors"))
+async def main():
+    async with MemoryNode(actors=[Order]) as node:
+        loaded.update(sys.modules)
+        print("imported:", *await node.actor(Order, "1").ship())
+loaded = set()
+asyncio.run(main())
+"""
+    assert await run_programs([program]) == [["imported:"]]
+
+
 async def test_a_call_with_messages_of_another_library_loads_no_betterproto():
     program = """
 import asyncio, sys, orbit_lite

@@ -39,8 +39,8 @@ __all__ = ["Cell", "Surroundings"]
 class Hooks(NamedTuple):
     """How the higher floors take part in the work of cells, which know nothing of them. `ActorSystem` wires them."""
 
-    #: By type, replaces its `make` for actors that need parts of this system: a registry may serve several.
-    makers: Mapping[str, Callable[[], object]]
+    #: By class, replaces its type's `make` for actors that need parts of this system: a registry may serve several.
+    makers: Mapping[type, Callable[[], object]]
     #: Returns the `context` of a cell's new instance.
     make_context: Callable[[Cell], object]
     #: Serves a call of one of `Cell.system_methods`, in place of `serving.run_saved`.
@@ -69,6 +69,8 @@ class Surroundings:
     #: The actor system: it makes calls and runs transactions, and is the `owner` of the calls that it serves.
     caller: ActorCaller
     catalog: Catalog
+    #: Returns the hosted type of a name. It is `ActorRegistry.get`, which a program may override.
+    find_type: Callable[[str], ActorDefinition | None]
     config: ActorConfig
     #: The active actors. Only `Population` changes it.
     cells: dict[AddressableReference, Cell]

@@ -132,7 +132,7 @@ class Lifecycle:
     def _make(self, claimed: Life | None) -> None:
         cell = self._cell
         shared = self._shared
-        make = shared.hooks.makers.get(self._type.name) or self._type.make
+        make = shared.hooks.makers.get(self._type.cls) or self._type.make
         cell.instance = make()
         cell.instance.context = shared.hooks.make_context(cell)
         if claimed is None or self._type.state is None or shared.records is None:

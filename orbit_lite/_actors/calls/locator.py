@@ -45,7 +45,7 @@ class Locator:
         another node, since this one may be cut off from the others.
         """
         check_names(call.reference, call.method)
-        if (actor_type := self._shared.catalog.types.get(call.reference.addressable_type)) is not None:
+        if (actor_type := self._shared.find_type(call.reference.addressable_type)) is not None:
             call.reference = actor_type.canonical(call.reference, call.method)
         known = self._ownership.known_home(call.reference)
         home = known or self._ownership.next_home(call.reference)

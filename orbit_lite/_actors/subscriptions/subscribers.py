@@ -146,7 +146,7 @@ class Subscribers:
 
     def _check(self, topic: Topic) -> None:
         """Raise InvocationFailed if the type is known here, and has no such topic."""
-        actor_type = self._shared.catalog.types.get(topic.actor.addressable_type)
+        actor_type = self._shared.find_type(topic.actor.addressable_type)
         if actor_type is None:
             return
         method = actor_type.method(topic.method) if topic.method else None

@@ -13,14 +13,10 @@ import pytest
 
 from orbit_lite import TimeoutError as OrbitTimeout
 from orbit_lite._actors.calls import serving
-from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._actors.runs.spaces import RUNS
-from orbit_lite._actors.turns.commits import Commits
 from orbit_lite._actors.workflows.replay.replay import running_replay
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.sqlite.tables import SqliteTables
 from orbit_lite.fast import FAST
-from orbit_lite.model._rows import SpaceChange
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -81,27 +77,6 @@ async def test_five_steps_of_any_kind_take_six_entries(node, counts, kinds):
     counts.clear()
     await node.run(flow)
     assert counts["entries"] == 6
-
-
-@virtual_time
-async def test_a_receipt_is_exchanged_in_the_commit_that_ends_its_run(node, monkeypatch):
-    async def flow(me):
-        await me.context.step("call", me.context.actor(node.Job, "2").call, node.script(lambda _: asyncio.sleep(2)))
-
-    def add(commits, change):
-        if any(name.startswith("workflow receipt") for name in change.cancelled):
-            exchanges.append(
-                [RunRow.read(row).status for row in change.spaces.get(RUNS, SpaceChange({})).rows.values()]
-            )
-        return usual(commits, change)
-
-    exchanges, usual = [], Commits.add
-    monkeypatch.setattr(Commits, "add", add)
-    run = await node.start(flow)
-    await asyncio.sleep(1)
-    await node.call(lambda _: asyncio.sleep(5))  # the run's actor is busy when the step commits
-    await run.result()
-    assert exchanges == [["completed"]]
 
 
 @virtual_time

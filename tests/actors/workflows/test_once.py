@@ -9,6 +9,7 @@ from typing import NamedTuple
 import pytest
 
 from orbit_lite import IdempotencyKeyReused, InvocationFailed, OrbitNode, actor, step_key
+from orbit_lite._actors.runs.reading import saved_run, saved_steps
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -76,6 +77,46 @@ async def test_a_call_that_its_run_has_not_saved_outlasts_a_long_outage(node, is
         await run.cancel()
     assert (await run.result(), len(keys)) == (1, 1)
     assert [one.call.name for one in await node.records.recorded(node.job._reference)] == [f"workflow {run.id}"]
+
+
+@virtual_time
+async def test_a_run_that_is_terminated_while_its_actor_is_busy_keeps_the_row_of_its_call(node):
+    flow, keys = slow_charge(node)
+    run = await node.start(flow)
+    await asyncio.sleep(1)
+    busy = asyncio.create_task(node.call(lambda _: asyncio.sleep(10)))
+    await asyncio.sleep(3)
+    await run.terminate()
+    await asyncio.gather(busy, asyncio.sleep(20))
+    saved = await saved_run(node.records, run.actor, run.id)
+    assert [row.status async for row in saved_steps(node.records, run.actor, saved)] == ["completed"]
+    assert (saved.status, len(keys)) == ("cancelled", 1)
+
+
+@virtual_time
+async def test_calls_that_end_while_their_actor_is_busy_clean_up_after_a_siblings_failure(node):
+    async def fail():
+        await asyncio.sleep(3)
+        raise OSError
+
+    async def branch(me, seconds):
+        try:
+            await me.context.step("call", me.context.actor(node.Account, str(seconds)).add, 1, seconds)
+        finally:
+            await me.context.step("clean", cleaned.append, seconds)
+
+    async def flow(me):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(branch(me, 2))
+            group.create_task(branch(me, 5))
+            group.create_task(me.context.step("fail", fail))
+
+    cleaned = []
+    run = await node.start(flow)
+    await asyncio.sleep(1)
+    await node.call(lambda _: asyncio.sleep(10))
+    await asyncio.sleep(60)
+    assert (await run.status(), sorted(cleaned)) == ("failed", [2, 5])
 
 
 @pytest.mark.parametrize("store", ["memory", *(pytest.param(one, marks=pytest.mark.slow) for one in ("raft", "pg"))])

@@ -2,8 +2,8 @@
 
 To wait for that actor would hold the callee, for which the actor may be waiting in turn. So the commit carries the row
 as a receipt: a scheduled call of the run's actor, the only thing that can be saved without a new version of the actor.
-The run's next commit exchanges the receipt for the row. The actor's epoch guards a receipt, so each activation finds
-all receipts of earlier activations.
+Once the actor is free, a turn exchanges the receipt for the row, and only then does the step end. The actor's epoch
+guards a receipt, so each activation finds all receipts of earlier activations.
 """
 
 from __future__ import annotations

@@ -107,8 +107,8 @@ class StepAttempt(ABC):
                 raise
             await self._fail(error)
         else:
-            if self._call.afterwards:
-                await self._finish_stops()
+            if self._holds_actors:
+                await self._after_commit()
         finally:
             self.waits.close()
             self._call.end()
@@ -149,8 +149,8 @@ class StepAttempt(ABC):
     def _is_own(self, error: BaseException) -> bool:
         """Return whether an exception of `_perform` is the step's, and not that of its actor or node."""
 
-    async def _finish_stops(self) -> None:  # noqa: B027  # only steps with actors put that off
-        """Wait until the stops that the step has saved have reached all descendants."""
+    async def _after_commit(self) -> None:  # noqa: B027  # only steps with actors have a commit of their own
+        """Do what must follow the step's commit, before the step counts as ended."""
 
     def _outage_pause(self, error: BaseException) -> int:
         """Return the least milliseconds until the next attempt if the cluster could not serve this one; else 0."""

@@ -244,7 +244,7 @@ class Execution:
             return False
 
         services = self._services
-        ledger = Ledger(self._host, services.receipts, run, replay, next_number)
+        ledger = Ledger(self._host, run, replay, next_number)
         progress = Progress(
             services, ledger, notifications=self.notifications, tasks=self.tasks, ending=ending, restart=self._restart
         )

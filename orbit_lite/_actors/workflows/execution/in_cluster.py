@@ -28,6 +28,7 @@ from orbit_lite._actors.runs.states import StepEvent
 from orbit_lite._actors.threads import step_limit
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.scope import Scope, current_scope
+from orbit_lite._actors.workflows.activation.receipts import receipt_name
 from orbit_lite._actors.workflows.activation.slots import Slots
 from orbit_lite._actors.workflows.execution.attempt import MIN_OUTAGE_PAUSE, StepAttempt
 from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
@@ -120,10 +121,11 @@ class _ClusterAttempt(StepAttempt):
         row.result = result
         return row
 
-    async def _finish_stops(self) -> None:
+    async def _after_commit(self) -> None:
+        """Wait until the stops that the step has saved have reached all descendants."""
         self._call.holds_actors = False
-        self._waits_for_stop = True
         for wait in self._call.afterwards:
+            self._waits_for_stop = True
             await wait(math.inf)
 
     def _outage_pause(self, error: BaseException) -> int:
@@ -210,7 +212,7 @@ class MethodAttempt(_InTurn):
                 self._start_limit()
             self._write_interrupted(earlier_calls)
             self._identify(call)
-            self._made = MadeCalls(host.cell.shared.catalog, host.records, earlier_calls)
+            self._made = MadeCalls(host.cell.shared.find_type, host.records, earlier_calls)
             call.intercept = self._made.make
             result = self._step.call()
             if inspect.isawaitable(result):
@@ -401,8 +403,16 @@ class CallAttempt(_Transacting):
         self._forget_receipt()
         return await super()._write_failure(error, call)
 
-    def report(self) -> None:
+    async def _after_commit(self) -> None:
+        # The exchange cannot wait for the run's next commit: after a termination there is none, and then a retry of
+        # the run would not know that the call has taken effect.
         if self._receipt:
-            self._ledger.settle_receipt(self.request, cast(StepRow, self._row), self._receipt)
-        else:
-            super().report()
+            await self._host.save(self._exchange_receipt)
+        await super()._after_commit()
+
+    def _exchange_receipt(self) -> None:
+        run = self._ledger.run
+        row = cast(StepRow, self._row)
+        self._host.rows.save_step(run, row, self.request.row)
+        self._host.unschedule(receipt_name(run, row))
+        self._forget_receipt()

@@ -16,7 +16,6 @@ from orbit_lite._actors.runs.rows import CHILD, RunRow, Signal, StepRow
 from orbit_lite._actors.runs.states import STEP_TRANSITIONS, RunState, StepEvent, StepKind
 from orbit_lite._actors.workflows.activation.children import start_child, stop_child, view_in
 from orbit_lite._actors.workflows.activation.host import RunHost
-from orbit_lite._actors.workflows.activation.receipts import Receipts, receipt_name
 from orbit_lite._actors.workflows.handle import failure_of
 from orbit_lite._actors.workflows.messages import Action
 from orbit_lite._actors.workflows.replay.failures import texts_of
@@ -49,12 +48,11 @@ def key_for(name: str) -> str:
 class Ledger:
     """The rows of one replay's requests. next_number: that of the run's next row."""
 
-    def __init__(self, host: RunHost, receipts: Receipts, run: RunRow, replay: Replay, next_number: int) -> None:
+    def __init__(self, host: RunHost, run: RunRow, replay: Replay, next_number: int) -> None:
         self.host = host
         self.run = run
         self.replay = replay
         self.next_number = next_number
-        self._receipts = receipts
         #: The outcomes that have their numbers, and that the code has not got. The row is None until its commit is
         #: decided. The request is None for the run's cancellation.
         self.line: dict[Request | None, StepRow | None] = OrderedDict()
@@ -64,8 +62,6 @@ class Ledger:
         self.unsaved: list[Request] = []
         #: A wait or sleep that needs no row for as long as it is the only request.
         self.lone: Request | None = None
-        #: The unsaved outcomes that have a receipt, each with the id of the transaction that has committed it.
-        self._receipted: dict[Request, str] = {}
         #: The first row of the newest request. To overwrite that row costs less than to replace it.
         self._newest: StepRow | None = None
         #: The times at which the last outcome had come, and the run could not go on from it yet.
@@ -156,13 +152,6 @@ class Ledger:
         if row is not None:
             request.row = row
             request.due = row.due
-
-    def settle_receipt(self, request: Request, row: StepRow, transaction: str) -> None:
-        """Note an outcome that a transaction has committed as a receipt. `write_rows` exchanges that for the row."""
-        self.line[request] = row
-        request.outcome = row
-        self.unsaved.append(request)
-        self._receipted[request] = transaction
 
     def confirm(self, request: Request) -> None:
         """Free the place of an outcome that the code has got before its commit. It counts as delivered only now."""
@@ -268,8 +257,6 @@ class Ledger:
         for request in requests:
             if request.outcome is not None:
                 changes.append((request.outcome, request.row))
-                if self._receipted:
-                    self._drop_receipt(request, request.outcome)
                 request.outcome = None
                 request.row = None
             elif request.has_outcome:
@@ -289,13 +276,6 @@ class Ledger:
         if self.lone is not None and self.lone.row is None and self.lone in self.replay.pending:
             self.host.rows.save_step(self.run, *self._renew_row(self.lone, _START))
         self.lone = None
-
-    def _drop_receipt(self, request: Request, outcome: StepRow) -> None:
-        transaction = self._receipted.pop(request, None)
-        if transaction is not None:
-            self.host.unschedule(receipt_name(self.run, outcome))
-            self._receipts.open.pop(transaction, None)
-            self._delayed = range(outcome.at, self.host.now())
 
     def _start_child(self, request: Request) -> _RowChange:
         row, earlier = self._renew_row(request, _START)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.definition import Catalog
+from orbit_lite._actors.definition import ActorDefinition
 from orbit_lite._actors.idempotency import call_digest
 from orbit_lite._actors.proxy import proxied_type
 from orbit_lite._actors.runs.links import MadeCall
@@ -44,8 +44,10 @@ class _Sent:
 class MadeCalls:
     """The calls of one attempt. earlier: the calls of the attempts before it."""
 
-    def __init__(self, catalog: Catalog, records: Records, earlier: list[MadeCall]) -> None:
-        self._catalog = catalog
+    def __init__(
+        self, find_type: Callable[[str], ActorDefinition | None], records: Records, earlier: list[MadeCall]
+    ) -> None:
+        self._find_type = find_type
         self._records = records
         self._began = self._records.now()
         self._earlier = earlier
@@ -55,7 +57,7 @@ class MadeCalls:
     async def make(self, call: ActorCall, send: Callable[[], Awaitable[Json]]) -> Json:
         """Return the result that an earlier attempt has got, or else make the call. Raises Misuse."""
         name = call.reference.addressable_type
-        actor_type = self._catalog.types.get(name) or proxied_type(name)  # other nodes may host the class
+        actor_type = self._find_type(name) or proxied_type(name)  # other nodes may host the class
         method = None if actor_type is None else actor_type.methods.get(call.method)
         if (method is not None and method.is_read_only) or call.method.endswith(("$status", "$wait")):
             return await send()
