@@ -148,7 +148,8 @@ class WorkingRows:
 
     def look(self) -> None:
         """Log changes to kept values and drop the unused ones, unless a turn will."""
-        if self._host is not None and self._host.mailbox.is_idle:
+        host = self._host
+        if host is not None and host.instance is not None and host.mailbox.is_idle:  # the mailbox outlives the instance
             with self.buffer.lock:
                 self._sweep()
 

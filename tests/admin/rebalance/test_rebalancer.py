@@ -115,7 +115,7 @@ class Cluster:
 
 @pytest.fixture
 async def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Cluster]:
-    monkeypatch.setattr("orbit_lite._actors.system._MOVE_PATIENCE", 60.0)  # slow moves count, too
+    monkeypatch.setattr("orbit_lite._actors.system._MOVE_TIMEOUT", 60.0)  # slow moves count, too
     async with AsyncExitStack() as stack:
         yield Cluster(tmp_path, stack)
 
