@@ -164,7 +164,7 @@ class Line:
     async def _first(self, group: Group[Ticket]) -> Ticket:
         """Return the first ticket of a group that has one."""
         row = await self._table.first(group)
-        assert row is not None  # noqa: S101
+        assert row is not None  # noqa: S101  # the group has a ticket
         return row.value
 
     # ------------------------------------------------------------ limits

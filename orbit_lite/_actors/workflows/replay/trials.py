@@ -53,7 +53,7 @@ class _Unknown:
         self._classes = classes
         self._use_count = 0
 
-    @property  # type: ignore[misc]
+    @property  # type: ignore[misc]  # read-only, unlike `object.__class__`
     def __class__(self) -> Any:
         """`isinstance` and `match` ask for this."""
         return self._choose((self._name, type), [*self._classes, _Unknown])
@@ -71,7 +71,7 @@ class _Unknown:
         return self
 
     __bool__ = __eq__ = __lt__ = __le__ = __gt__ = __ge__ = __contains__ = _decide
-    __hash__ = None  # type: ignore[assignment]
+    __hash__ = None  # type: ignore[assignment]  # Python's way to refuse `hash`
     __getitem__ = __call__
     __iter__ = None
 

@@ -303,6 +303,7 @@ class WorkflowLoop(CustomLoop):
         return True
 
     # ------------------------------------------------------------ what asyncio asks of a loop
+    # These take asyncio's arguments, but with simpler types than its stubs have. So mypy must ignore the overrides.
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
         owner = getattr(callback, "__self__", None)
