@@ -28,6 +28,7 @@ from hypothesis.internal.conjecture import providers
 from orbit_lite.fast import FAST
 from orbit_lite.security._signing.tools import can_sign, sign
 from orbit_lite.security.certificates import Subject
+from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 from orbit_lite.testing.processes.cluster import reserve
 
@@ -301,6 +302,15 @@ def postgres() -> Iterator[LocalPostgres]:
 def database_url(postgres: LocalPostgres) -> str:
     """The `state` for a cluster with a schema of its own."""
     return f"{postgres.url}?schema=test_{uuid.uuid4().hex}"
+
+
+@pytest.fixture
+async def etcd_url(tmp_path):
+    if find_etcd() is None:
+        pytest.skip("etcd is not installed")
+    (tmp_path / "etcd").mkdir()
+    async with LocalEtcd(tmp_path / "etcd") as server:
+        yield server.url
 
 
 @pytest.fixture(scope="module")

@@ -66,7 +66,8 @@ class NodeProcess:
     async def start(self) -> None:
         """Start the process, or start it again at the same address. Return when the node serves. Raises OrbitError."""
         command = (sys.executable, "-m", "orbit_lite", "serve", "--no-config", "--json", "--die-with-parent")
-        environ = {name: value for name, value in os.environ.items() if not name.startswith(("ORBIT_", "ETCD"))}
+        foreign = ("ORBIT_", "ETCD", "PG")  # the user's settings are for other clusters and servers
+        environ = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
         try:
             with self._log.open("ab") as log:
                 self._process = process = await asyncio.create_subprocess_exec(

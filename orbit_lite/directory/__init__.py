@@ -3,8 +3,9 @@
     announced/    without consensus: nodes announce themselves, and each computes the same home for an actor
     replicated/   with consensus: the members agree on everything in the Raft log
     etcd/         the members and the owners of partitions are keys in etcd, and the owners keep the homes in memory
+    _postgres/    the same keys in PostgreSQL
 
-Each also knows who hosts which types of actors. The last two give an actor one home at a time. In the first, two nodes
+Each also knows who hosts which types of actors. All but the first give an actor one home at a time. There, two nodes
 may disagree for a moment while a node joins or leaves.
 
 `Wiring` chooses one when the node is created. Calls, actors and transactions see only the port `Directory`, and never

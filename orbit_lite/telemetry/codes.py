@@ -135,7 +135,7 @@ CODES: dict[str, Explanation] = {
     "ORB-1307": Explanation(
         "PlacementUnavailable",
         "The cluster could not agree where the actor lives, because no majority of its members can be reached. With "
-        "a directory on etcd: etcd or the node that the message names does not answer. Nothing ran.",
+        "`--directory`: that server, or the node that the message names, does not answer. Nothing ran.",
         "`orbit-lite doctor` says which members do not answer, and why.",
         "Start the missing nodes again with their data directories, or repair the network between them. Calls that "
         "wait go on by themselves.",

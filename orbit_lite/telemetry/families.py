@@ -50,10 +50,10 @@ HELP: Mapping[str, str] = {
     "orbit_raft_snapshot_save_duration_seconds": "Time to save a snapshot.",
     "orbit_raft_peer_round_trip_time_seconds": "Time until another member answers this node.",
     "orbit_backup_complete_timestamp_seconds": "Latest moment that the backup in `folder` can restore, in Unix time.",
-    # the directory on etcd
-    "orbit_directory_has_lease": "1 while etcd confirms this node, so that it may run actors.",
+    # the directory on etcd or PostgreSQL
+    "orbit_directory_has_lease": "1 while the directory confirms this node, so that it may run actors.",
     "orbit_directory_leases_lost_total": "Times that this node had to end all its actors.",
-    "orbit_directory_members": "Nodes that have a key in etcd.",
+    "orbit_directory_members": "Nodes that have a key in the directory.",
     "orbit_directory_partitions": "Partitions that this node owns. Those that it rebuilds start no actors.",
     "orbit_directory_ownerless_partitions": "Partitions of the cluster that no member owns. They start no actors.",
     "orbit_directory_placements": "Actors in the partitions that this node owns.",

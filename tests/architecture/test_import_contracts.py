@@ -186,6 +186,8 @@ SHELLS = {
     "orbit_lite._two_phase.participants",
     "orbit_lite.directory.announced.directory",
     "orbit_lite.directory.cold_start",
+    "orbit_lite.directory._postgres.store",
+    "orbit_lite.directory._postgres.tables",
     "orbit_lite.directory.etcd.directory",
     "orbit_lite.directory.etcd.partitions",
     "orbit_lite.directory.etcd.service",

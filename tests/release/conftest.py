@@ -2,7 +2,6 @@ import tarfile
 
 import pytest
 
-from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 from releases import EARLIER, NoHistory, unpack
 
 
@@ -30,12 +29,3 @@ def files_of(tmp_path):
         return tmp_path / commit
 
     return files_of
-
-
-@pytest.fixture
-async def etcd_url(tmp_path):
-    if find_etcd() is None:
-        pytest.skip("etcd is not installed")
-    (tmp_path / "etcd").mkdir()
-    async with LocalEtcd(tmp_path / "etcd") as server:
-        yield server.url

@@ -65,6 +65,7 @@ class Connection:
         check: runs first on each new connection; raises OrbitError if the database must not be used.
         timeout: seconds of silence after which the connection counts as broken.
         on_server: learns, in the event loop, which server has run each statement.
+        redial: the pauses between failed attempts to connect.
     """
 
     address: Address
@@ -72,6 +73,7 @@ class Connection:
     check: Callable[[Run], None]
     timeout: float
     on_server: Callable[[Server], None] = lambda _: None
+    redial: Backoff = _REDIAL
 
     def __post_init__(self) -> None:
         #: Why the last statement failed; None: it did not.
@@ -167,7 +169,7 @@ class Connection:
         try:
             context = tls_context(address)
         except (OSError, ValueError) as error:
-            raise ConfigurationError(f"state: cannot read the certificates: {error}") from error
+            raise ConfigurationError(f"cannot read the certificates for the database: {error}") from error
         insists = address.sslcert or address.sslrootcert or address.sslnegotiation == "direct"
         if insists or address.sslmode not in ("allow", "prefer"):
             return self._dial(position, context, needs_tls=True)
@@ -191,11 +193,11 @@ class Connection:
         try:
             password = read_password(address, host, port)
         except (OSError, ValueError) as error:
-            raise ConfigurationError(f"state: cannot read the password: {error}") from error
+            raise ConfigurationError(f"cannot read the password for the database: {error}") from error
         target, patience = (address.hostaddr and address.hostaddr[position]) or host, address.connect_timeout
         if target.startswith("/"):
             if not hasattr(socket, "AF_UNIX"):  # Windows
-                raise ConfigurationError("state: this system has no Unix sockets: name the database's host")
+                raise ConfigurationError("this system has no Unix sockets: name the database's host")
             sock = self._socket = socket.socket(socket.AF_UNIX)
             sock.settimeout(patience or _CONNECT)
             sock.connect(f"{target}/.s.PGSQL.{port}")
@@ -241,7 +243,7 @@ class Connection:
         self.failure = problem
         self._hosts.append(self._hosts.pop(0))
         if self._failures:
-            self._next_dial = time.monotonic() + _REDIAL.after(self._failures, random.random())
+            self._next_dial = time.monotonic() + self.redial.after(self._failures, random.random())
         self._failures += 1
 
     def _disconnect(self) -> None:

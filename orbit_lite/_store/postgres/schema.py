@@ -166,7 +166,7 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
     if not run(f"SELECT 1 FROM pg_namespace WHERE nspname = '{schema}'"):
         run("CREATE SCHEMA IF NOT EXISTS $schema")
     tables = run(f"SELECT tablename FROM pg_tables WHERE schemaname = '{schema}' ORDER BY 1")
-    if others := [name for (name,) in tables if name not in _OURS]:
+    if others := [name for (name,) in tables if name not in _OURS and not name.startswith("orbit_directory_")]:
         _log.warning(
             "schema %s has tables of another application, such as %s, whose migrations may drop the state of actors. "
             "Nodes get a schema of their own if `state` has no ?schema=",

@@ -162,7 +162,7 @@ def _print_status(report: NodeReport) -> None:
 
 
 def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
-    """Yield the row about the directory, if it is in etcd."""
+    """Yield the row about the directory, if it is in etcd or PostgreSQL."""
     family = "orbit_directory_"
     counts = {
         sample.labels.get("state", sample.name.removeprefix(family)): f"{sample.value:,.0f}"
@@ -170,7 +170,7 @@ def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
         if sample.name.startswith(family) and isinstance(sample.value, float)
     }
     if counts.keys() >= {"members", "serving", "placements", "rebuilding"}:
-        text = "etcd, {members} members; serves {serving} partitions with {placements} actors, rebuilds {rebuilding}"
+        text = "{members} members; serves {serving} partitions with {placements} actors, rebuilds {rebuilding}"
         if counts.get("ownerless_partitions", "0") != "0":
             text += "; {ownerless_partitions} partitions have no owner"
         yield "directory", text.format_map(counts)

@@ -63,7 +63,9 @@ _OPTIONS = (
     click.option(
         "-s", "--seed-nodes", multiple=True, metavar="ID@URL,...", help="Nodes to which this one announces itself."
     ),
-    click.option("--directory", metavar="URL", help="Find the other nodes through etcd: etcd://HOST:PORT,HOST:PORT."),
+    click.option(
+        "--directory", metavar="URL", help="Find the other nodes through postgresql://… or etcd://HOST:PORT,HOST:PORT."
+    ),
     click.option("--cluster-id", metavar="ID", help="Name of the cluster. Nodes of other clusters are refused."),
     click.option(
         "--actors",

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
@@ -21,7 +22,7 @@ from orbit_lite._text import path_of
 from orbit_lite.cli.options import Duration, WholeNumber, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json
 from orbit_lite.cli.problems import FAILED, TERMINATED
-from orbit_lite.errors import IoError, ParseError, quote
+from orbit_lite.errors import ConfigurationError, IoError, ParseError, quote
 
 __all__ = ["demo"]
 
@@ -52,10 +53,11 @@ _amount_option = partial(click.option, callback=_cents, metavar="AMOUNT")
 @click.option("--shards", type=WholeNumber(1, _MOST_SHARDS), default=1, show_default=True, help="Shards per node.")
 @click.option(
     "--directory",
-    type=click.Choice(["raft", "etcd"]),
+    type=click.Choice(["raft", "postgresql", "etcd"]),
     default="raft",
     show_default=True,
-    help="How the nodes find each other and the accounts. etcd starts an etcd, which must be installed.",
+    help="How the nodes find each other and the accounts. The demo starts postgresql or etcd, which must be installed. "
+    "PostgreSQL keeps the accounts, too.",
 )
 @_amount_option("--opening", default="1000.00", show_default=True, help="Opening balance of each account.")
 @_amount_option("--limit", help="Refuse transfers that would lift an account above this balance.")
@@ -117,12 +119,9 @@ def demo(
         settings = {"ORBIT_SHARDS": str(shards)}
         async with AsyncExitStack() as stack:
             folder = Path(stack.enter_context(TemporaryDirectory(prefix="orbit-demo-", ignore_cleanup_errors=True)))
-            if directory == "etcd":
-                from orbit_lite.testing.etcd import LocalEtcd
-
-                etcd = await stack.enter_async_context(LocalEtcd(folder / "etcd"))
-                progress.say(f"The directory is at {etcd.url}")
-                settings["ORBIT_DIRECTORY"] = etcd.url
+            if directory != "raft":
+                settings |= await _start_server(directory, folder, stack)
+                progress.say(f"The directory is at {settings['ORBIT_DIRECTORY']}")
             cluster = Cluster(nodes, "orbit_lite.cli.demo.bank", folder, log_level=log_level, settings=settings)
             await stack.enter_async_context(cluster)
             leader = await cluster.leader()
@@ -148,6 +147,21 @@ def demo(
         return run(perform())
     except asyncio.CancelledError:
         return TERMINATED
+
+
+async def _start_server(kind: str, folder: Path, stack: AsyncExitStack) -> dict[str, str]:
+    """Start etcd or PostgreSQL until the stack closes. Return the variables that lead the nodes to it."""
+    if kind == "etcd":
+        from orbit_lite.testing.etcd import LocalEtcd
+
+        etcd = await stack.enter_async_context(LocalEtcd(folder / "etcd"))
+        return {"ORBIT_DIRECTORY": etcd.url}
+    if find_spec("pg8000") is None:
+        raise ConfigurationError("--directory postgresql needs a driver: pip install 'orbit-lite[postgres]'")
+    from orbit_lite.testing.postgres import LocalPostgres
+
+    database = stack.enter_context(LocalPostgres())  # not in a thread: a cancellation would leave the server running
+    return {"ORBIT_DIRECTORY": database.url, "ORBIT_STATE": database.url}
 
 
 def _tell_how_to_ask(node: NodeProcess, accounts: Sequence[str], file: Path | None) -> None:

@@ -1,4 +1,6 @@
-"""The directory on etcd, for clusters of more nodes than one Raft group carries.
+"""The directory on etcd or PostgreSQL, for clusters without disks, or of more nodes than one Raft group carries.
+
+This package says "etcd" for either server. It sees only the port `Store`, which `directory._postgres` implements, too.
 
 etcd holds the members and the owners of 64 partitions, never actors. An actor belongs to the partition that its name
 hashes to. The owner of the partition knows the actor's host, in memory only. Four rules keep each actor on one node:

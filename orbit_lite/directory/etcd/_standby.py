@@ -1,6 +1,6 @@
 """Renews the lease of a cluster's only member while its event loop stands still, as at a `breakpoint()`.
 
-A thread does what `Session` would: it keeps the lease in etcd alive, and reads the node's key. So it is as safe. It
+A thread does what `Session` would: it renews the lease in the store, and reads the node's key. So it is as safe. It
 stops once another node registers, since that one can take the actors over.
 """
 
@@ -9,22 +9,21 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
-from contextlib import suppress
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from time import monotonic
 
 from orbit_lite.directory.etcd.keys import MEMBERS
+from orbit_lite.directory.etcd.ports import Store
 from orbit_lite.directory.etcd.session import PATIENCE, Session
 from orbit_lite.errors import OrbitError
-from orbit_lite.etcd import Etcd, EtcdConfig
-from orbit_lite.etcd.methods import RENEW
-from orbit_proto.etcdserverpb import LeaseRequest
 
 #: Share of the lease between two looks.
 _LOOK = 1 / 12
 
 
-async def stand_by(session: Session, config: EtcdConfig, prefix: str) -> None:
-    """Keep the thread until cancelled. prefix: that of the cluster's keys."""
+async def stand_by(session: Session, connect: Callable[[], AbstractAsyncContextManager[Store]]) -> None:
+    """Keep the thread until cancelled. connect: opens another connection to the store, in the thread's own loop."""
     lease, patience, stop = session.lease, session.lease_duration * PATIENCE, threading.Event()
     offset = asyncio.get_running_loop().time() - monotonic()
     renewed = 0, -math.inf  # a life, and until when it may run actors
@@ -41,11 +40,12 @@ async def stand_by(session: Session, config: EtcdConfig, prefix: str) -> None:
 
     async def renew(life: int, revision: int, seen: int) -> None:
         nonlocal renewed
-        async with Etcd(config, timeout=patience) as etcd:
-            await etcd._failover.call(RENEW, LeaseRequest(life), None)
-            asked, members = now(), await etcd.get_prefix(prefix + MEMBERS, limit=2)
-            is_alone = [(key.lease, key.mod_revision) for key in members.values()] == [(life, revision)]
-            if is_alone and members.revision >= seen and has_lease():
+        async with connect() as store, aclosing(store.follow()) as changes:
+            await store.renew(life)
+            asked = now()
+            entries, listed_revision = await anext(changes)
+            members = [(entry.lease, entry.revision) for entry in entries if entry.key.startswith(MEMBERS)]
+            if members == [(life, revision)] and listed_revision >= seen and has_lease():
                 renewed = life, asked + lease._length
 
     def watch() -> None:

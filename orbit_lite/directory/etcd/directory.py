@@ -40,14 +40,14 @@ _COLLECTING = 0.0005
 
 
 class EtcdDirectory:
-    """Directory on etcd.
+    """Directory on etcd or PostgreSQL.
 
     Args:
-        store: the cluster's keys in etcd.
+        store: the cluster's keys.
         connect: returns the directory of the node at a URL. Serve `partitions` to the other nodes.
         host: this node.
         incarnation: number of this start of the node, larger than all before.
-        lease_duration: seconds for which the node may run actors without word from etcd.
+        lease_duration: seconds for which the node may run actors without word from the store.
         placement: chooses a host for an actor, and pins actors to nodes.
     """
 
@@ -95,7 +95,7 @@ class EtcdDirectory:
         """Begin to register this node. Returns at once; see `permit`."""
         info = self._host.info
         self._node_id, self._most_holdings = info.id, most_holdings(info)
-        self.spawn(self.session.follow(), "follow etcd")
+        self.spawn(self.session.follow(), "follow the keys")
         self.spawn(self.session.coordinate(), "assign partitions")
         self.spawn(self._sweep(), "sweep the directory")
         self._staying = self.spawn(self.session.stay(), "directory registration")
@@ -111,7 +111,7 @@ class EtcdDirectory:
             async with asyncio.timeout(timeout):
                 await self.session.leave()
         except (OrbitError, builtins.TimeoutError) as error:
-            reason = str(error) or f"etcd did not confirm it within {timeout:g} s"
+            reason = str(error) or f"the directory did not confirm it within {timeout:g} s"
             _log.warning("%s could not be deregistered; its lease expires by itself: %s", self._node_id, reason)
 
     async def stop(self, timeout: float = 2.0) -> None:
@@ -156,7 +156,7 @@ class EtcdDirectory:
                 node=member.info,
                 reachable=False,
                 last_seen=now - since,
-                last_error="" if member.info.status is NodeStatus.STOPPED else "its lease in etcd has ended",
+                last_error="" if member.info.status is NodeStatus.STOPPED else "its lease has ended",
             )
             for member, since in self._view.departed.values()
         ]
@@ -192,9 +192,9 @@ class EtcdDirectory:
         try:
             newest = await self._reading.ask("members")
         except OrbitError as error:
-            raise PlacementUnavailable(f"the members cannot be read from etcd: {error}") from error
+            raise PlacementUnavailable(f"the members cannot be read: {error}") from error
         if not await self.session.wait_for(lambda: self._view.revision >= newest):
-            raise PlacementUnavailable("the members cannot be read from etcd: the watch lags behind")
+            raise PlacementUnavailable("the members cannot be read: the watch lags behind")
 
     # ------------------------------------------------------------ actors
 

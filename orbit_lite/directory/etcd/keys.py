@@ -104,12 +104,12 @@ class Entry:
             return None
         try:
             document = parse_json(_limited(self.value))
-            check_format(f"the value of {quote(self.key)!r} in etcd", document.get("format", 1), _FORMAT)
+            check_format(f"the value of {quote(self.key)!r} in the directory", document.get("format", 1), _FORMAT)
             return _owners(document) if self.key == OWNERS else self._member(document)
         except ConfigurationError as error:
             return error
         except (ParseError, ValueError, TypeError, LookupError, AttributeError, RecursionError) as error:
-            return ParseError(f"the value of {quote(self.key)!r} in etcd is invalid: {quote(repr(error))}")
+            return ParseError(f"the value of {quote(self.key)!r} in the directory is invalid: {quote(repr(error))}")
 
     def _member(self, document: Any) -> Member:
         info = info_from_json(document)

@@ -76,7 +76,10 @@ class Peer(Protocol):
 
 
 class Store(Protocol):
-    """The keys of one cluster in etcd. Calls are linearizable, have a time limit, and raise OrbitError."""
+    """The keys of one cluster, in etcd or PostgreSQL. tests/directory/etcd/test_store.py is the contract.
+
+    Calls are linearizable, have a time limit, and raise OrbitError.
+    """
 
     def follow(self) -> AsyncGenerator[tuple[Sequence[Entry], int], None]:
         """Yield all keys, then each batch of changes, with the revision that they lead to.

@@ -32,8 +32,9 @@ __all__ = ["PATIENCE", "Session"]
 
 _log = logging.getLogger("orbit_lite.directory")
 
-# Shares of the lease. The actors of a dead node move after _TTL + 1 + _RENEWAL leases at most.
-_TTL = 1 / 2
+# Shares of the lease. The actors of a dead node move after TTL + 1 + _RENEWAL leases at most.
+#: The time for which the store keeps a node's key after a renewal.
+TTL = 1 / 2
 _RENEWAL = 1 / 6
 _GRACE = 1 / 10
 #: Least time between two assignments, so that a wave of changes causes few.
@@ -69,7 +70,7 @@ class Session:
         #: The lives that were members when this node lost its lease. One of them may have ejected it.
         self.survivors: tuple[int, ...] = ()
         #: Why the last renewal failed; empty: it did not.
-        self.problem = "this node has not registered in etcd yet"
+        self.problem = "this node has not registered yet"
         #: Why etcd refuses this node's assignment of partitions, for example because it is full; empty: it does not.
         self.assignment_problem = ""
         self.failure: NodeSuperseded | None = None
@@ -134,7 +135,7 @@ class Session:
                             self._took(entries, self.view.apply(entries, loop.time()))
             except (OrbitError, builtins.TimeoutError) as error:
                 self._watch_problem = _cause(error)
-                _log.debug("= the watch on etcd has ended: %s", error)
+                _log.debug("= the watch on the directory has ended: %s", error)
             finally:
                 self._watching = None
             failures = failures + 1 if loop.time() - began < self.lease_duration else 1
@@ -148,7 +149,7 @@ class Session:
             if isinstance(entry.content, OrbitError):
                 _log.warning("%s", entry.content, extra={"code": entry.content.orb_code})
         if self.holdings.life in self.view.suspects:
-            self._end_life("its key in etcd was deleted or replaced")
+            self._end_life("its key in the directory was deleted or replaced")
         self._notify(gone)
 
     def _list_again(self) -> None:
@@ -183,7 +184,7 @@ class Session:
                     return
                 if failures > 1 and not self._host.waits and began - warned > 4 * self.lease_duration:
                     warned = began
-                    _log.warning("the registration in etcd failed, and is retried: %s", error)
+                    _log.warning("the registration in the directory failed, and is retried: %s", error)
             else:
                 failures = 0
                 following = min(began + self.lease_duration * _RENEWAL, self.view.blind_until or math.inf)
@@ -199,18 +200,18 @@ class Session:
             await self._begin_life()
         life = self.holdings.life
         if not await self.store.renew(life):
-            raise self._end_life("its lease in etcd has expired, or was revoked")
+            raise self._end_life("its lease has expired, or was revoked")
         await self._await_watch()
         asked, watching, seen = loop.time(), self._watching, view.revision
         entry, revision = await self.store.read(member_key(self._host.info.id))
         if revision < seen:
             self._list_again()
-            raise ClusterError(f"etcd went back from revision {seen} to {revision}: it was restored")
+            raise ClusterError(f"the directory went back from revision {seen} to {revision}: it was restored")
         await self._write(life, entry)
         if not await self.wait_for(lambda: view.revision >= self._revision):
             self._list_again()
         if self._watching is not watching or life != self.holdings.life:
-            raise ClusterError("the watch on etcd or the lease ended during a renewal")
+            raise ClusterError("the watch on the directory or the lease ended during a renewal")
         if is_new := self.lease.permit() is None:
             try:
                 self._check_storage()  # again: another node may have registered at the same time
@@ -227,13 +228,13 @@ class Session:
 
     async def _await_watch(self) -> None:
         if not await self.wait_for(lambda: self._watching is not None):
-            raise ClusterError(f"the members cannot be read from etcd: {self._watch_problem or 'it does not answer'}")
+            raise ClusterError(f"the members cannot be read: {self._watch_problem or 'it does not answer'}")
 
     async def _begin_life(self) -> None:
         await asyncio.sleep(self.lease.vacant_from - asyncio.get_running_loop().time())
         await self._await_watch()
         self._check_storage()
-        self.holdings = Holdings(await self.store.grant(math.ceil(self.lease_duration * _TTL)), self.view)
+        self.holdings = Holdings(await self.store.grant(math.ceil(self.lease_duration * TTL)), self.view)
 
     def _check_storage(self) -> None:
         """Raise OrbitError if a member keeps durable state elsewhere, or a key has a format that is too new.
@@ -262,7 +263,7 @@ class Session:
         if not self._revision:
             self._succeed(entry)
         elif entry is None or (entry.lease, entry.revision) != (life, self._revision):
-            raise self._end_life("its key in etcd was deleted or replaced")
+            raise self._end_life("its key in the directory was deleted or replaced")
         info = self._host.info
         if info.status is NodeStatus.STOPPED:  # only `leave` says that, when the actors have ended
             info = dataclasses.replace(info, status=NodeStatus.DRAINING)
@@ -272,7 +273,7 @@ class Session:
         self._unconfirmed.add(value)
         written = await self.store.swap(member_key(info.id), 0 if entry is None else entry.revision, value, life)
         if written is None:
-            raise ClusterError("the key of this node in etcd changed during a renewal")
+            raise ClusterError("the key of this node changed during a renewal")
         if life == self.holdings.life:
             self._revision, self._unconfirmed = written, set()
 
@@ -308,9 +309,9 @@ class Session:
     def _lease_lost(self, left: float) -> None:
         self.leases_lost += 1
         self.survivors = tuple(self.view.live)
-        self.problem = self.problem or "etcd did not confirm this node's registration in time"
+        self.problem = self.problem or "the directory did not confirm this node's registration in time"
         self._drop_life()
-        _log.error("the lease of %s in etcd is over, and its actors end: %s", self._host.info.id, self.problem)
+        _log.error("the lease of %s is over, and its actors end: %s", self._host.info.id, self.problem)
         self._lost(left)
 
     async def leave(self) -> None:

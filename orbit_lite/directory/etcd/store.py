@@ -7,7 +7,9 @@ from urllib.parse import quote as percent_encoded
 
 from orbit_lite.directory.etcd.keys import Entry
 from orbit_lite.errors import LeaseExpired
-from orbit_lite.etcd import Delete, Etcd, Get, Key, KeyValue, Lease, Put
+from orbit_lite.etcd import Delete, Etcd, Get, Key, KeyValue, Put
+from orbit_lite.etcd.methods import RENEW
+from orbit_proto.etcdserverpb import LeaseRequest
 
 __all__ = ["EtcdStore"]
 
@@ -18,7 +20,6 @@ class EtcdStore:
     def __init__(self, etcd: Etcd, cluster_id: str) -> None:
         self.prefix = f"{etcd.config.prefix.rstrip('/') or '/orbit-lite'}/{percent_encoded(cluster_id, safe='')}/"
         self._etcd = etcd
-        self._lease: Lease | None = None
 
     def _entry(self, key: str, kv: KeyValue | None, revision: int) -> Entry:
         key = key.removeprefix(self.prefix)
@@ -51,17 +52,14 @@ class EtcdStore:
         return result.revision if result else None
 
     async def grant(self, seconds: int) -> int:
-        self._lease = await self._etcd.grant(seconds)
-        return self._lease.id
+        return (await self._etcd.grant(seconds)).id
 
     async def renew(self, lease: int) -> bool:
-        if self._lease is None or self._lease.id != lease:
-            return False
         try:
-            await self._lease.renew()
+            renewed = await self._etcd._failover.call(RENEW, LeaseRequest(lease), None)
         except LeaseExpired:
             return False
-        return True
+        return renewed.ttl > 0
 
     async def delete(self, key: str, lease: int) -> None:
         key = self.prefix + key

@@ -67,7 +67,7 @@ class Table:
             return f"{names}{' and others' if len(silent) > _NAMED else ''} did not report which actors they run"
         if self.missing:
             return "nodes that fell silent may run their actors for one more lease"
-        return "the cluster waits one lease after it has found etcd, since nodes that etcd has lost may still run"
+        return "the cluster waits one lease after it has found its directory, since nodes that it lacks may still run"
 
     def locate(self, actor: str, asker: int) -> Answer:
         """Return the host of an actor in these partitions. Raises ParseError for a malformed name.

@@ -23,6 +23,7 @@ from orbit_lite.model import Directory, NodeInfo
 from orbit_lite.model._formats import allowed_version, past_release
 from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node._local import ROWS_TAG, LocalNode
+from orbit_lite.node.cluster._directory_server import place_of
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership, Storage
 from orbit_lite.node.parts import Part
@@ -101,7 +102,7 @@ class PostgresStorage(Storage):
         if not self._membership.agrees_on_homes and len(self._membership.directory.members()) > 1:
             raise ConfigurationError(
                 "several nodes with durable actors must agree on where each one lives, which seed nodes do not: "
-                "use --directory etcd://…, or --new-cluster and --join",
+                "give --directory the same URL as --state, or use --new-cluster and --join",
                 executed=Executed.NO,
             )
         return await self._store.propose(machine, data, version=version)
@@ -193,13 +194,11 @@ class SchemaLease:
     """
 
     def __init__(self, node: LocalNode, directory: Directory, url: str, database: Database) -> None:
-        from orbit_lite.etcd import EtcdConfig  # noqa: PLC0415  (only for nodes that use etcd)
-
         self.is_joined = False
         self._node = node
         self._directory = directory
         self._database = database
-        self._name = f"cluster {node.config.cluster_id!a} on {EtcdConfig.parse(url).url}"
+        self._name = f"cluster {node.config.cluster_id!a} on {place_of(url)}"
         self._ttl = node.config.lease_duration * _TTL
         self._seen: set[int] = set()
 
@@ -224,7 +223,7 @@ class SchemaLease:
         if len(self._seen) > _PROOF:
             raise ConfigurationError(
                 f"{use}, such as {quote(holder)}. This node is in {self._name}, and would run the same actors again: "
-                "give it their --directory and --cluster-id, or another --state. To change etcd, stop all nodes first"
+                "give it their --directory and --cluster-id, or another --state. To change it, stop all nodes first"
             )
         raise StateUnavailable(f"{use}, or was until a moment ago")
 

@@ -1,4 +1,4 @@
-"""A node's membership in a cluster whose directory is in etcd."""
+"""A node's membership in a cluster whose directory is in etcd or PostgreSQL."""
 
 from __future__ import annotations
 
@@ -16,12 +16,11 @@ from orbit_lite.directory.etcd._standby import stand_by
 from orbit_lite.directory.etcd.directory import EtcdDirectory
 from orbit_lite.directory.etcd.service import DirectoryPeerClient, DirectoryPeerService
 from orbit_lite.directory.etcd.session import PATIENCE
-from orbit_lite.directory.etcd.store import EtcdStore
 from orbit_lite.directory.replicated._service import StuckService
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
-from orbit_lite.etcd import Etcd
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode
+from orbit_lite.node.cluster._directory_server import connect, connected_store, place_of
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
@@ -52,13 +51,14 @@ class EtcdMembership(Membership):
         lease = failover_of(config)
         self._node = node
         self._identity = identity
-        self._etcd = Etcd(url, timeout=lease * PATIENCE)
-        self._claim = None if raft is None else _RaftClaim(node, raft, self._etcd.config.url)
+        self._place = place_of(url)
+        self._server = connect(url, config)
+        self._connect_again = partial(connected_store, url, config)
+        self._claim = None if raft is None else _RaftClaim(node, raft, self._place)
         self._was_ready = False
         self.refuse_to_run = node.refuse_to_run
-        self._store = EtcdStore(self._etcd, config.cluster_id)
         directory = self.directory = EtcdDirectory(
-            self._store,
+            self._server.store,
             partial(DirectoryPeerClient, node.pool, max(lease, config.lease_duration) * PATIENCE),
             self,
             incarnation=node.incarnation,
@@ -67,7 +67,7 @@ class EtcdMembership(Membership):
         )
         self.set_seeds(config.seed_nodes)
         self.foundation = (
-            Part("etcd", close=self._etcd.close),
+            Part("etcd", close=self._server.close),
             Part(
                 "directory",
                 services=[
@@ -93,7 +93,7 @@ class EtcdMembership(Membership):
         cold_start = "" if self._was_ready else directory.cold_start
         waits = (directory.stalled or cold_start) if has_lease else session.problem
         self._was_ready |= has_lease and not waits
-        problem = waits and f"the directory at {self._etcd.config.url} does not serve this node: {waits}"
+        problem = waits and f"the directory at {self._place} does not serve this node: {waits}"
         return replace(facts, superseded=str(session.failure or ""), has_lease=has_lease, directory=problem)
 
     @property
@@ -115,19 +115,16 @@ class EtcdMembership(Membership):
         self.directory.seeds = {**self._node.config.partners, **seeds}
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Refuse a node that hosts actors without etcd: its actors could run in the cluster, too."""
+        """Refuse a node that hosts actors without `directory`: its actors could run in the cluster, too."""
         if announcement.node.capabilities.addressable_types:
             raise ClusterError(
-                f"the members of this cluster register in etcd: start {announcement.node.id} with "
-                f"--directory {self._etcd.config.url}"
+                f"the members of this cluster register in a directory: start {announcement.node.id} with "
+                f"--directory {self._place}"
             )
 
     async def examine(self) -> Sequence[Contact]:
         """Return how this node reaches each endpoint of etcd."""
-        return [
-            Contact(node_id="etcd", address=status.endpoint, error="; ".join(status.problems), version=status.version)
-            for status in await self._etcd.status()
-        ]
+        return await self._server.examine()
 
     def _start(self) -> None:
         registry = self._node.actors.registry
@@ -135,7 +132,7 @@ class EtcdMembership(Membership):
             if actor_type is not None and actor_type.state is not None and self._identity() is None:
                 raise ConfigurationError(f"{actor_type.name} has a durable `state`, but {NO_STORAGE}")
         self.directory.start()
-        self.directory.spawn(stand_by(self.directory.session, self._etcd.config, self._store.prefix), "stand by")
+        self.directory.spawn(stand_by(self.directory.session, self._connect_again), "stand by")
         if self._claim is not None:
             self.directory.spawn(self._claim.take(), "replace the directory of Raft")
 
@@ -182,7 +179,7 @@ class _RaftClaim:
     """Keeps the members of one Raft group from using two directories at once, which would run actors twice.
 
     The node registers in Raft's directory, too, without actor types. It waits until no member uses that directory, and
-    then names etcd there. From then on a node that starts without `directory` refuses to run.
+    then names its own directory there. From then on a node that starts without `directory` refuses to run.
     """
 
     def __init__(self, node: LocalNode, raft: ReplicatedState, url: str) -> None:

@@ -114,7 +114,7 @@ class ReplicatedMembership(Membership):
         for other, url in directories_of(self._machine) if change.record.incarnation >= node.incarnation else ():
             if url:
                 self.directory.announce(replace(node.info, status=NodeStatus.STOPPED))
-                node.refuse_to_run(ConfigurationError(f"{other} keeps the directory in etcd: add --directory {url}"))
+                node.refuse_to_run(ConfigurationError(f"{other} has its directory elsewhere: add --directory {url}"))
 
     async def _start(self) -> None:
         self._machine.listen(self._check_directory)

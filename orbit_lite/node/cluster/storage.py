@@ -30,7 +30,7 @@ __all__ = ["NO_STORAGE", "Memory", "MemoryStorage", "RaftStorage"]
 _log = logging.getLogger("orbit_lite.node")
 
 NO_STORAGE = (
-    "etcd keeps only the directory, and this node has no place for states and transactions. Give all nodes "
+    "`directory` keeps no state, and this node has no place for states and transactions. Give all nodes "
     "--state postgresql://…, or start the first one with --new-cluster and the others with --join"
 )
 

@@ -137,8 +137,8 @@ class NodeConfig(Config):
     """Nodes that this one contacts first, with their endpoints; one running node is enough."""
 
     directory: str | None = setting(None, DIRECTORY, key="cluster.directory")
-    """The etcd that stores cluster membership, as `etcd://HOST:PORT,HOST:PORT`; the same on all nodes. None = the Raft
-    log, or announcements without one."""
+    """The server through which the nodes find each other, as `postgresql://USER@HOST/DATABASE` or
+    `etcd://HOST:PORT,HOST:PORT`; the same on all nodes. None = the Raft log, or announcements without one."""
 
     partners: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.partners")
     """Nodes of other clusters, with their endpoints, that take part in transactions with this one; see `placement`."""
@@ -155,20 +155,20 @@ class NodeConfig(Config):
     """Time between two announcements to one node."""
 
     failover_timeout: float | None = seconds(None, 1.0, 3600.0, none="auto", key="cluster.failover_timeout")
-    """The lease of a node with Raft or etcd. A shorter one means a quicker failover, but shorter pauses of a node end
-    its actors. With Raft, a silent node's actors move after this time; a node that sees delays takes up to four times
-    as long, within `lease_duration`. With etcd they move after 1.7 times this. None = 2 s with Raft and 4 s with etcd,
-    or `lease_duration` if you set that."""
+    """The lease of a node with Raft or `directory`. A shorter one means a quicker failover, but shorter pauses of a
+    node end its actors. With Raft, a silent node's actors move after this time; a node that sees delays takes up to
+    four times as long, within `lease_duration`. With `directory` they move after 1.7 times this. None = 2 s with Raft
+    and 4 s with `directory`, or `lease_duration` if you set that."""
 
     lease_duration: float = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
     """How long the cluster trusts a node that it does not hear from, where `failover_timeout` does not apply: without
-    Raft and etcd, for a voter that the majority needs, and while a voter runs an earlier release. At least twice
+    Raft and `directory`, for a voter that the majority needs, and while a voter runs an earlier release. At least twice
     `announce_interval`."""
 
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
     """Nodes that start together. In its first 10 s a node places no actor until this many have joined, so that the
-    first node does not get all actors. Members of Raft wait for each other without this, for 2 s. The directory on etcd
-    ignores it, and waits one lease."""
+    first node does not get all actors. Members of Raft wait for each other without this, for 2 s. Nodes with
+    `directory` ignore it, and wait one lease."""
 
     rebalance_rate: float | None = number(10.0, 0.01, 100_000.0, none="off", key="cluster.rebalance_rate")
     """Actors a second that this node moves to nodes that have joined; None = only `orbit-lite rebalance` moves them."""

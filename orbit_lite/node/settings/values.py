@@ -129,13 +129,18 @@ def _read_placement(value: object) -> dict[str, NodeId]:
 
 #: Instead of a port: the usual one, or the next that is free.
 AUTO = "auto"
+#: How the URL of a PostgreSQL database begins.
+DATABASE_SCHEMES = ("postgresql://", "postgres://")
 
 
 def _read_directory(value: object) -> SecretUrl:
+    if isinstance(value, str) and value.startswith(DATABASE_SCHEMES):
+        return _read_database(value)
+    if not isinstance(value, str) or not value.startswith(("etcd://", "etcds://")):
+        raise ValueError("a URL such as postgresql://USER@HOST/DATABASE, or etcd://a:2379,b:2379")
+
     from orbit_lite.etcd import EtcdConfig  # noqa: PLC0415  (only for nodes that use it)
 
-    if not isinstance(value, str) or not value.startswith(("etcd://", "etcds://")):
-        raise ValueError("a URL such as etcd://a:2379,b:2379")
     try:
         EtcdConfig.parse(value)
     except ConfigurationError as error:

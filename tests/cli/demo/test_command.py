@@ -21,8 +21,14 @@ Start = Callable[..., Any]
 @pytest.mark.smoke
 @pytest.mark.slow
 @pytest.mark.timeout(300)  # it waits for what happens, not for a time
-@pytest.mark.parametrize("directory", ["raft", pytest.param("etcd", marks=pytest.mark.crash)])
-def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(orbit: Orbit, tmp_path: Path, directory: str) -> None:
+@pytest.mark.parametrize(
+    "directory", ["raft", *(pytest.param(server, marks=pytest.mark.crash) for server in ("etcd", "postgresql"))]
+)
+def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(
+    orbit: Orbit, tmp_path: Path, directory: str, request: pytest.FixtureRequest
+) -> None:
+    if directory == "postgresql":
+        request.getfixturevalue("postgres")  # skips without it
     if directory == "etcd" and shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")
     dice, cents = random.Random(7), Counter[str]()

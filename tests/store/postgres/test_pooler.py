@@ -11,7 +11,7 @@ import subprocess
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, closing, suppress
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -63,11 +63,18 @@ class Pooler:
 
 @pytest.fixture(params=["keeps prepared statements", "loses them"])
 def pooler(request: pytest.FixtureRequest, postgres: LocalPostgres) -> Iterator[Pooler]:
+    with pooling(postgres, keeps=request.param != "loses them") as pooler:
+        yield pooler
+
+
+@contextmanager
+def pooling(postgres: LocalPostgres, *, keeps: bool = False) -> Iterator[Pooler]:
+    """Run PgBouncer before the server. keeps: whether it keeps prepared statements."""
     program = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
     if program is None:
         pytest.skip("PgBouncer is not installed")
     version = subprocess.run([program, "--version"], check=True, capture_output=True, text=True).stdout
-    can_keep, keeps = tuple(map(int, re.findall(r"\d+", version)[:2])) >= (1, 21), request.param != "loses them"
+    can_keep = tuple(map(int, re.findall(r"\d+", version)[:2])) >= (1, 21)
     if keeps and not can_keep:
         pytest.skip("needs PgBouncer 1.21")
     with socket.socket() as reserved:

@@ -1,0 +1,79 @@
+"""One node's copy of the keys, built from the rows of the log. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from orbit_lite.directory.etcd.keys import Entry
+
+__all__ = ["Change", "Mirror", "Position"]
+
+
+class Position(NamedTuple):
+    """Identifies a row of the log, and with it all rows before.
+
+    Attributes:
+        revision: counts the rows from 1, without gaps.
+        nonce: a random number. After a restore, other rows get the same revisions, but other nonces.
+    """
+
+    revision: int
+    nonce: int
+
+
+#: The position of an empty log.
+_START = Position(0, 0)
+
+
+class Change(NamedTuple):
+    """A row of the log. The value of a deleted key is None."""
+
+    position: Position
+    key: str
+    value: bytes | None
+    lease: int
+
+
+class Mirror:
+    """The keys as they were at `position`.
+
+    Args:
+        listing: the last change of each key, in the order of the log.
+        server: identifies the server that gave the listing.
+    """
+
+    def __init__(self, listing: Iterable[Change], server: str) -> None:
+        self.position = _START
+        self.entries: dict[str, Entry] = {}
+        self._server = server
+        for change in listing:
+            self.apply(change)
+
+    def apply(self, change: Change) -> Entry:
+        """Take the next change, and return it as the directory sees it."""
+        self.position = change.position
+        entry = Entry(change.key, change.value, change.position.revision, change.lease)
+        if change.value is None:
+            self.entries.pop(change.key, None)
+        else:
+            self.entries[change.key] = entry
+        return entry
+
+    def news_in(self, rows: Sequence[Change], server: str) -> Sequence[Change] | None:
+        """Return the changes that this copy lacks, or None if it may have missed some.
+
+        Args:
+            rows: the log from this copy's revision on.
+            server: identifies the server that gave the rows. Another server may have lost changes that this copy never
+                saw, but that other nodes have acted on.
+        """
+        if server != self._server:
+            return None
+        if self.position != _START:
+            if not rows or rows[0].position != self.position:
+                return None
+            rows = rows[1:]
+        if rows and rows[-1].position.revision != self.position.revision + len(rows):
+            return None  # old rows were deleted meanwhile
+        return rows

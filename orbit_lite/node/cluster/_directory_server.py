@@ -1,0 +1,101 @@
+"""The server that the setting `directory` names: etcd or PostgreSQL. Only the chosen one's client is imported."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from importlib.util import find_spec
+from typing import Protocol
+
+from orbit_lite._admin.status.diagnosis import Contact
+from orbit_lite._store.postgres.address import Address
+from orbit_lite.directory.etcd.ports import Store
+from orbit_lite.directory.etcd.session import PATIENCE
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.node.settings.node_config import NodeConfig, failover_of
+from orbit_lite.node.settings.values import DATABASE_SCHEMES
+
+__all__ = ["DirectoryServer", "connect", "connected_store", "place_of"]
+
+
+class DirectoryServer(Protocol):
+    """A client of the server. It dials at its first call."""
+
+    #: The cluster's keys.
+    store: Store
+
+    async def examine(self) -> Sequence[Contact]:
+        """Return how this node reaches each endpoint, where readiness alone does not tell."""
+        ...
+
+    async def close(self) -> None:
+        """Close the connections."""
+
+
+def connect(url: str, config: NodeConfig) -> DirectoryServer:
+    """Return a client of the server at the URL. Raises ConfigurationError."""
+    if url.startswith(DATABASE_SCHEMES):
+        return _PostgresServer(url, config)
+    return _EtcdServer(url, config)
+
+
+def place_of(url: str) -> str:
+    """Return the part of the URL that says where the keys are, without the login. Raises ConfigurationError."""
+    if url.startswith(DATABASE_SCHEMES):
+        address = _address_of(url)
+        return f"postgresql://{address}?schema={address.schema}" if address.schema else f"postgresql://{address}"
+    from orbit_lite.etcd import EtcdConfig  # noqa: PLC0415  (only for nodes that use it)
+
+    return EtcdConfig.parse(url).url
+
+
+def _address_of(url: str) -> Address:
+    try:
+        return Address.parse(url, os.environ)
+    except ValueError as error:
+        raise ConfigurationError(f"directory, together with the variables PG…: must be {error}") from error
+
+
+@asynccontextmanager
+async def connected_store(url: str, config: NodeConfig) -> AsyncIterator[Store]:
+    """Yield the cluster's keys, through a client of their own."""
+    server = connect(url, config)
+    try:
+        yield server.store
+    finally:
+        await server.close()
+
+
+class _EtcdServer(DirectoryServer):
+    def __init__(self, url: str, config: NodeConfig) -> None:
+        from orbit_lite.directory.etcd.store import EtcdStore  # noqa: PLC0415  (only for nodes that use it)
+        from orbit_lite.etcd import Etcd  # noqa: PLC0415  (the same)
+
+        self._etcd = Etcd(url, timeout=failover_of(config) * PATIENCE)
+        self.store = EtcdStore(self._etcd, config.cluster_id)
+
+    async def examine(self) -> Sequence[Contact]:
+        return [
+            Contact(node_id="etcd", address=status.endpoint, error="; ".join(status.problems), version=status.version)
+            for status in await self._etcd.status()
+        ]
+
+    async def close(self) -> None:
+        await self._etcd.close()
+
+
+class _PostgresServer(DirectoryServer):
+    def __init__(self, url: str, config: NodeConfig) -> None:
+        if find_spec("pg8000") is None:
+            raise ConfigurationError("`directory` needs a driver for PostgreSQL: pip install 'orbit-lite[postgres]'")
+        from orbit_lite.directory._postgres.store import PostgresKeys  # noqa: PLC0415  (it needs the extra)
+
+        self._keys = PostgresKeys(_address_of(url), config.cluster_id, failover_of(config))
+        self.store = self._keys
+
+    async def examine(self) -> Sequence[Contact]:
+        return ()  # one server accepts writes, and a node that cannot use it is not ready
+
+    async def close(self) -> None:
+        self._keys.close()
