@@ -82,6 +82,8 @@ class LocalNode:
         self._port = 0
         self._shard_ports: Sequence[int] = ()
         self._is_embedded = True
+        #: Whether the node has tried in vain to open the database of its records, and has not succeeded since.
+        self._lacks_records = False
         self._refusal: OrbitError | None = None
         self._stop_requested = asyncio.Event()
 

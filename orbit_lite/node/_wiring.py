@@ -79,7 +79,8 @@ class Wiring(Generic[_Hosting]):
         #: The parts that start before the node's actors, and stop after them.
         self.foundation = [*([] if raft is None else [raft.part]), *membership.foundation, storage.part]
         if raft is not None and fallback is not None:
-            self.foundation.append(fallback.part(FallbackService(raft.consensus, directory, records, ACTORS)))
+            service = FallbackService(raft.consensus, directory, records, ACTORS, is_behind=lambda: fallback.is_behind)
+            self.foundation.append(fallback.part(service))
         self.two_phase: TwoPhaseCommit | None = None
         if raft is not None and isinstance(records, HoldingJournal):
             sender = sender or GrpcTransactionMessageSender(
@@ -104,7 +105,7 @@ class Wiring(Generic[_Hosting]):
             marks=self._deliveries,
             check_clock=node._check_clock,
             members=self.homes.members,
-            is_held=lambda: self.raft is not None and self.raft.holds_calls,
+            is_held=lambda: self.raft is not None and (self.raft.holds_calls or self._is_behind),
         )
         return Part("schedules", start=scheduler.start, drain=lambda _: scheduler.close(), close=scheduler.close)
 
@@ -140,6 +141,10 @@ class Wiring(Generic[_Hosting]):
         has_no_majority = not facts.has_leader and self.membership.directory.permit() is None
         return bool(facts.failure) or not facts.is_member or has_no_majority
 
+    @property
+    def _is_behind(self) -> bool:
+        return self._fallback is not None and self._fallback.is_behind
+
     def followers(self) -> dict[NodeId, str]:
         """Return the members of the log with their addresses, if this node leads them."""
         raft = self.raft
@@ -152,13 +157,15 @@ class Wiring(Generic[_Hosting]):
 
     def is_cut_off(self) -> bool:
         """Return whether the node has lost its lease, and cannot serve through other members either."""
-        return self.membership.has_lost_lease and not (self._fallback is not None and self._fallback.is_on)
+        return self.membership.has_lost_lease and not (self._fallback is not None and self._fallback.asks_others)
 
     def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
         """Return what the node knows about itself, together with its state in the cluster."""
         consensus = None if self.raft is None else self.raft.standing()
         if consensus is not None and consensus.is_member and self._fallback is not None and self._fallback.is_on:
             consensus = replace(consensus, failure=consensus.failure or "it was removed, and added again while it ran")
+        if consensus is not None and self._is_behind:
+            consensus = replace(consensus, lacks=consensus.lacks or "it catches up with the log")
         facts = Facts(
             is_starting=is_starting, is_stopping=is_stopping, consensus=consensus, records=self.storage.problem
         )

@@ -1,4 +1,4 @@
-"""`orbit.lite.Fallback`: healthy members answer for one that can no longer keep the log."""
+"""`orbit.lite.Fallback`: healthy members answer for one that can no longer keep the log, or is behind it."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from orbit_lite.converters.presence import fields, flag, octets, text, uint64
 from orbit_lite.converters.records import actor_from_text, actor_to_text
 from orbit_lite.errors import (
     AddressableNotFound,
+    ClusterError,
     CommitRefused,
     ConnectError,
     Executed,
@@ -38,9 +39,23 @@ _FINAL = (AddressableNotFound, CommitRefused, MachineMissing, OverloadedError, T
 
 
 class FallbackService(lite.FallbackBase):
-    """Answers from this node's directory and records. machine: the name of the records in the log."""
+    """Answers from this node's directory and records.
 
-    def __init__(self, consensus: RaftConsensus, directory: Directory, records: Records, machine: str) -> None:
+    Args:
+        machine: the name of the records in the log.
+        is_behind: returns whether this node needs the answers of others itself.
+    """
+
+    def __init__(
+        self,
+        consensus: RaftConsensus,
+        directory: Directory,
+        records: Records,
+        machine: str,
+        *,
+        is_behind: Callable[[], bool],
+    ) -> None:
+        self._is_behind = is_behind
         self._consensus = consensus
         self._directory = directory
         self._records = records
@@ -50,6 +65,8 @@ class FallbackService(lite.FallbackBase):
         check_node(current_call())
         if (failure := self._consensus.failure) is not None:
             raise StoreFailed(f"{self._consensus.node_id} has failed, too: {failure}")
+        if self._is_behind():
+            raise ClusterError(f"{self._consensus.node_id} does not have the cluster's state either", retryable=False)
 
     async def find_home(self, find_home_request: lite.FindHomeRequest) -> lite.ActorHome:
         self._check()
@@ -128,6 +145,6 @@ class HealthyMembers:
                 if not error.retryable or isinstance(error, ConnectError):  # it is old, has failed, or is away
                     refused.add(url)
                 if len(refused) == len(urls) or loop.time() >= deadline:
-                    problem = f"this node cannot keep the log, and no other member answers for it: {error}"
+                    problem = f"this node does not have the whole log, and no other member answers for it: {error}"
                     raise StoreFailed(problem, executed=executed, retryable=executed is Executed.NO) from error
             await asyncio.sleep(_PAUSE)

@@ -96,7 +96,7 @@ class Heartbeats:
         record, now = self._machine.nodes.get(request.node_id), self._now()
         known = None if record is None else record.register
         if isinstance(request, Renew):
-            silence = self._witness.renew(request, known, now, is_current=self._registration.has_begun.is_set())
+            silence = self._witness.renew(request, known, now, is_current=self._registration.has_caught_up)
         else:
             silence = self._witness.testify(request, known, now)
         return Answer(silence, self._voters, self._log.is_leader())

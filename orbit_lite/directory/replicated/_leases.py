@@ -18,7 +18,7 @@ paused; they need not show the same time. A life whose support has had a gap nev
   delays the expiry: what a majority has testified stays true.
 - *A new leader* finds the suspicion in the log, and continues with step 2.
 - *A witness that restarts* has forgotten whom it supported, so it counts from its start. It may not have applied a
-  suspicion again yet, so it supports nobody until its own registration has been applied.
+  suspicion again yet, so it supports nobody until it has caught up with the log.
 - *A wrong suspicion* is harmless. It takes the registration's next revision, and so does the expiry. A node that sees
   it registers a later revision, after which the log refuses the expiry. Only then do witnesses support it again.
   A life that has no lease yet takes a new revision each time, so no late verdict fits the one that gives it a lease.

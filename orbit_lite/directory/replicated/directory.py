@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
+import json
 import logging
 import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -74,6 +75,8 @@ _log = logging.getLogger("orbit_lite.directory")
 
 #: Seconds for which the list of members is reused, so that callers in a loop cost little.
 LISTING = 1.0
+#: Tag of a node that cannot run some of its types yet: their names, as JSON.
+_WITHHELD_TAG = "orbit.withheld"
 #: Seconds before a request with an unknown outcome is retried.
 _PAUSE = 0.05
 #: Most seconds before a caller that waits for a node checks again, even without news.
@@ -175,7 +178,11 @@ class ReplicatedDirectory:
             lease_duration=lease_duration,
             request_timeout=request_timeout,
             grace=grace,
+            read=log.read,
         )
+        #: The node does not register while this is clear.
+        self._may_register = asyncio.Event()
+        self._may_register.set()
         self._registration.on_lease_lost = on_lease_lost
         #: See `Homes.permit`. This is the method itself, because every call of an actor needs it.
         self.permit = self._registration.lease.permit
@@ -218,8 +225,12 @@ class ReplicatedDirectory:
                 log = cast(RaftConsensus, self._log)
                 self._heartbeats = Heartbeats(log, self.machine, registration, self._pace, self._ask, self._witnesses)
                 self._tasks.append(spawn(self._heartbeats.run(), "directory heartbeats"))
-            self._tasks.append(spawn(registration.stay(), "directory registration"))
+            self._tasks.append(spawn(self._stay_registered(), "directory registration"))
             self._tasks.append(spawn(self._cold_start.begin_at(registration.has_begun), "directory cold start"))
+
+    async def _stay_registered(self) -> None:
+        await self._may_register.wait()
+        await self._registration.stay()
 
     async def stop(self, timeout: float = 2.0) -> None:
         """Report that this node hosts nothing any more, in at most `timeout` seconds, and end. Idempotent."""
@@ -251,6 +262,14 @@ class ReplicatedDirectory:
             if had_lease:
                 reason = str(error) or f"the cluster did not confirm it within {timeout:g} s"
                 _log.warning("%s could not be deregistered; its lease runs out by itself: %s", info.id, reason)
+
+    async def _withdraw(self) -> bytes | None:
+        """Give up the lease of a node that is behind. Return the entry that frees its actors; None if it only asks."""
+        info = self._registration.info
+        if info is None:
+            return None
+        absent = replace(withholding(info, info.capabilities.addressable_types), status=NodeStatus.STOPPED)
+        return encode_command(await self._registration.withdraw(absent))
 
     def _use_stand_in(self, propose: Callable[..., Coroutine[Any, Any, bytes]] | None) -> None:
         """Propose by this function instead of the log: a node that has left consensus keeps its lease to `leave`."""
@@ -454,6 +473,10 @@ class ReplicatedDirectory:
         if not self._registration.is_known:
             problem = self._registration.problem
             return "this node is not registered yet" + (f": {problem}" if problem is not None else "")
+        if not self.hosts_of(addressable_type):
+            for node_id, record in self.machine.nodes.items():
+                if addressable_type in _withheld_by(record.info):
+                    return f"{node_id} hosts such actors, but has not reached their state yet"
         silent = [str(node_id) for node_id in self._log.get_cluster_nodes() if node_id not in self.machine.nodes]
         if silent and not self.hosts_of(addressable_type) and asyncio.get_running_loop().time() < self._settled_at:
             return f"{', '.join(silent)} did not say yet which actors they host"
@@ -606,6 +629,19 @@ class ReplicatedDirectory:
 
 def _unavailable(reference: AddressableReference, reason: object) -> PlacementUnavailable:
     return PlacementUnavailable(f"{reference} has no home that the cluster agreed on: {reason}")
+
+
+def withholding(info: NodeInfo, types: Sequence[str]) -> NodeInfo:
+    """Return the description of a node that cannot run these types yet. Calls wait for it if no other node can."""
+    capabilities = info.capabilities
+    hosted = tuple(name for name in capabilities.addressable_types if name not in types)
+    tags = {**capabilities.tags, _WITHHELD_TAG: json.dumps([*_withheld_by(info), *types])}
+    return replace(info, capabilities=replace(capabilities, addressable_types=hosted, tags=tags))
+
+
+def _withheld_by(info: NodeInfo) -> Sequence[str]:
+    names: list[str] = json.loads(info.capabilities.tags.get(_WITHHELD_TAG, "[]"))
+    return names
 
 
 def _needs_clock(record: NodeRecord) -> bool:

@@ -4,6 +4,9 @@ The node may act in its actors' names while both its leases last: a short one on
 (see `_leases`), and the one in the log, for which it re-registers periodically. It measures them with its own clock,
 and ends them earlier than the cluster does. A node that lost its lease begins a new life, like a restarted one: its
 actors get a home with a new epoch, here or elsewhere, so their two lives cannot be confused.
+
+A registration takes effect on the other members even while this one applies nothing. So a node asks for a lease only
+once it has applied all that the cluster has committed: one that copies the state or replays the log gets no actors.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import builtins
 import contextlib
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from orbit_lite.directory._drift import usable
@@ -54,7 +57,8 @@ class Registration:
     """The registration of one node. Durations are as in `ReplicatedDirectory`.
 
     info: describes the node; None for one that only asks and never registers. incarnation: number of this life of the
-    node, larger than all before. on_lease_lost: see `ReplicatedDirectory`.
+    node, larger than all before. on_lease_lost: see `ReplicatedDirectory`. read: `ReplicatedLog.read`; None if the
+    machine is never behind.
     """
 
     def __init__(
@@ -67,6 +71,7 @@ class Registration:
         lease_duration: float,
         request_timeout: float,
         grace: float,
+        read: Callable[[float], Awaitable[None]] | None = None,
     ) -> None:
         self.info = info
         self.incarnation = incarnation
@@ -75,6 +80,8 @@ class Registration:
         self.failure: NodeSuperseded | None = None
         #: Set when the cluster has registered this process for the first time.
         self.has_begun = asyncio.Event()
+        #: Whether the replica has all that was committed before this process began.
+        self.has_caught_up = False
         #: Why the last attempt failed; None when it did not.
         self.problem: OrbitError | None = None
         #: The support of this life, and the seconds for which it counts; inf: the node does not depend on it.
@@ -87,6 +94,8 @@ class Registration:
         self._logged_until = -math.inf  # the end of the lease in the log
         self._grace = grace
         self._ask = ask
+        self._read = read
+        self._asked_life: int | None = None  # the incarnation of the latest registration that was sent
         self._machine = machine
         self._revision = 0
         self._lease_duration = lease_duration
@@ -156,10 +165,13 @@ class Registration:
             wait = self.lease.vacant_from - asyncio.get_running_loop().time()
             if wait > 0:  # before a goodbye, too: it frees the actors at once
                 await asyncio.sleep(wait)
-            if self.has_begun.is_set() and not self.has_lease and info.status is not NodeStatus.STOPPED:
-                await self._await_support()
+            if not self.has_lease and info.status is not NodeStatus.STOPPED:
+                await self._catch_up()
+                if self.has_begun.is_set():
+                    await self._await_support()
             asked = asyncio.get_running_loop().time()
             register = self._prepare(info := self.info or info, asked)
+            self._asked_life = register.incarnation
             reply = await self._ask(register, timeout=self._request_timeout)
             match reply:
                 case Registered() if info.status is NodeStatus.STOPPED:
@@ -179,6 +191,30 @@ class Registration:
                     raise OverloadedError(f"{info.id} cannot be registered: {message}")
                 case _:
                     raise ClusterError(f"{info.id} cannot be registered: {reply}")
+
+    async def _catch_up(self) -> None:
+        """Wait until the replica has all that the cluster has committed. Raises OrbitError if that takes too long."""
+        try:
+            if self._read is not None:
+                await self._read(self._request_timeout)
+        except OrbitError:
+            if self._asked_life == self.incarnation:  # it may be registered, and its heartbeats would keep it so
+                self._begin_life()
+            raise
+        self.has_caught_up = True
+
+    async def withdraw(self, info: NodeInfo) -> Register:
+        """End this life. Return an entry that frees its actors and those of all earlier lives, once none of them runs.
+
+        Args:
+            info: the description for that entry, with the status STOPPED.
+        """
+        self.lease.lose()
+        self._revise()
+        goodbye = Register(info, self.incarnation, self._revision, int(self._lease_duration * 1000))
+        self._begin_life()
+        await asyncio.sleep(self.lease.vacant_from - asyncio.get_running_loop().time())
+        return goodbye
 
     async def _await_support(self) -> None:
         """Give a new life a moment to find support. Without it, the life begins with the long lease in the log."""

@@ -1,8 +1,13 @@
-"""Keeps a node useful to its callers after it has left consensus: its disk is full, say, or it was removed.
+"""Keeps a node useful to its callers while its own copy of the log is of no use.
 
-Its copy of the log stands still, so it must not host actors. They end after their running calls, whose commits go
-through a healthy member. From then on the node asks such a member where actors live, and forwards every call. It still
-coordinates transactions. Only a restart ends this, and after a full disk the node asks for one when there is room.
+Such a node must not host actors. It asks a healthy member where they live, and forwards every call. It still
+coordinates transactions. There are two causes:
+
+- It has *left consensus*: its disk is full, say, or it was removed. Its actors end after their running calls, whose
+  commits go through a healthy member. Only a restart ends this, and after a full disk the node asks for one when there
+  is room.
+- It is *behind*: it copies the state, or replays the log. It gives up its lease and its actors. This ends when it has a
+  lease again, for which `Registration` asks only once the node has caught up.
 """
 
 from __future__ import annotations
@@ -23,10 +28,10 @@ from orbit_lite._store.machine import ACTORS
 from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.background import Tasks
 from orbit_lite.directory import ReplicatedDirectory
-from orbit_lite.errors import ClusterError, Executed, OrbitError, StateUnknown
-from orbit_lite.model import AddressableReference, Directory, Life, NodeId, Outcome, RecordedCall
+from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, StateUnknown
+from orbit_lite.model import AddressableReference, Directory, Life, LiteKind, NodeId, Outcome, RecordedCall
 from orbit_lite.model._rows import Page, Question
-from orbit_lite.node._local import LocalNode
+from orbit_lite.node._local import LocalNode, NodeState
 from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.parts import Part
 from orbit_lite.raft import StoreFailed
@@ -45,12 +50,14 @@ _LEAVING = 10.0
 _PAUSE = 0.1
 #: Seconds before the first look for room, which limits how often a node restarts, and between two looks at anything.
 _FIRST_LOOK, _LOOK = 5.0, 1.0
+#: Seconds for which a node may lack the state or a lease, although it hears a leader, before it counts as behind.
+_MAX_DELAY = 0.5
 #: Bytes that count as room: the records are written in pieces of this size.
 _ROOM = 4 << 20
 
 
 class Fallback:
-    """The node's directory as its actors see it: the real one, until the node has left consensus.
+    """The node's directory as its actors see it: the real one, unless the node has left consensus or is behind.
 
     leave: ends the node's registration and its lease.
     """
@@ -58,8 +65,9 @@ class Fallback:
     def __init__(
         self, node: LocalNode, raft: NodeConsensus, directory: Directory, leave: Callable[[], Awaitable[None]]
     ) -> None:
-        #: Whether the other members answer for this node.
+        #: Whether the node has left consensus, and the other members answer for it.
         self.is_on = False
+        self._was_behind = False  # at the last look
         self._waiting: dict[Any, None] = {}  # the tasks in `from_own_log`
         self.others = HealthyMembers(node.pool, self._addresses)
         # The directory's own methods, which saves a call on the hot path.
@@ -82,6 +90,47 @@ class Fallback:
 
     def _start(self) -> None:
         self._tasks.spawn(self._await_removal(), "notice a removal")
+        if isinstance(self._directory, ReplicatedDirectory):
+            self._tasks.spawn(self._watch_lag(self._directory), "notice that the node is behind")
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the node takes part in consensus, but has to catch up before it can run actors."""
+        return self._was_behind and self._directory.permit() is None
+
+    @property
+    def asks_others(self) -> bool:
+        """Whether the other members answer for this node, for either cause."""
+        return self.is_on or self.is_behind
+
+    async def _watch_lag(self, directory: ReplicatedDirectory) -> None:
+        was_late = False
+        while not self.is_on:
+            is_late = self._is_late(directory)
+            is_behind = was_late and is_late
+            if is_behind and (directory.has_lease or not self._was_behind):
+                _log.info("node %s forwards all calls until it has caught up", self._node.node_id)
+                self._tasks.spawn(self._withdraw(directory), "free the actors of a node that is behind")
+            if not is_behind:
+                self._urls.clear()
+            self._was_behind = is_behind
+            was_late = is_late
+            await asyncio.sleep(_MAX_DELAY)
+
+    async def _withdraw(self, directory: ReplicatedDirectory) -> None:
+        """Free the actors of this node, also those from before a restart, without waiting for their leases to end."""
+        asyncio.get_running_loop().call_soon(self._end_waits)  # they then find the node without a lease
+        goodbye = await directory._withdraw()
+        if goodbye is not None:
+            with suppress(OrbitError):  # the leases end by themselves
+                await self.others.decide(LiteKind.DIRECTORY, goodbye)
+
+    def _is_late(self, directory: ReplicatedDirectory) -> bool:
+        """Return whether the node cannot run actors although its cluster works."""
+        consensus = self._raft.consensus
+        if consensus.get_leader() is None or directory.failure is not None or self._node.state is not NodeState.ACTIVE:
+            return False
+        return (bool(consensus.lacks) or not directory.has_lease) and bool(self._addresses())
 
     async def _await_removal(self) -> None:
         while not self.check():  # noqa: ASYNC110  # consensus reports no commit of a configuration
@@ -97,19 +146,23 @@ class Fallback:
         return [url for node_id in others if (url := consensus.get_address(node_id) or known.get(node_id))]
 
     def check(self) -> bool:
-        """Return whether the other members answer for this node. The first time they do, begin to end its actors."""
+        """Return whether the node has left consensus. When that is news, begin to end its actors."""
         if not self.is_on and not self._is_closed and self._is_out() and self._addresses():
             self.is_on = True
             asyncio.get_running_loop().call_soon(self._end_waits)  # one of them may be running
             self._tasks.spawn(self._end_actors(), "end the actors of a node outside consensus")
         return self.is_on
 
+    def check_others(self) -> bool:
+        """Do the same as `check`, but return `asks_others`."""
+        return self.check() or self.is_behind
+
     def _end_waits(self) -> None:
         while self._waiting:
             self._waiting.popitem()[0].cancel()
 
     async def from_own_log(self, answer: Awaitable[_Answer]) -> _Answer | None:
-        """Wait for this node's log, or return None once the node has left consensus: it would apply nothing more."""
+        """Wait for this node's log, or return None once the other members answer for it."""
         task: Any = asyncio.current_task()
         self._waiting[task], cancels = None, task.cancelling()
         try:
@@ -118,7 +171,7 @@ class Fallback:
             if task in self._waiting or task.uncancel() > cancels:
                 raise
         except (OrbitError, TimeoutError):
-            if not self.check():
+            if not self.check_others():
                 raise
         finally:
             self._waiting.pop(task, None)
@@ -194,41 +247,60 @@ class Fallback:
             await self._directory.release(reference, epoch)
 
     def known_home(self, reference: AddressableReference) -> NodeId | None:
-        return None if self.is_on else self._directory.known_home(reference)
+        return None if self.is_on or self._was_behind else self._directory.known_home(reference)
 
     def awaited(self, addressable_type: str) -> str | None:
-        return None if self.is_on else self._directory.awaited(addressable_type)
+        return None if self.asks_others else self._directory.awaited(addressable_type)
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
-        await self.unless_failed(lambda: self._directory.refresh(reference))
+        await self.unless_failed(lambda: self.from_own_log(self._directory.refresh(reference)))
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        if (home := await self.unless_failed(lambda: self._directory.resolve_addressable(addressable))) is not None:
-            return home
+        resolve = self._directory.resolve_addressable
         while True:
-            home, url = await self.others.find_home(addressable)
-            if home != self._node.node_id:
-                self._urls[home] = url
+            home = await self.unless_failed(lambda: self.from_own_log(resolve(addressable)))
+            if home is None and self.asks_others:
+                home = await self._ask_for_home(addressable)
+            if home is not None:
                 return home
-            if self._directory.permit() is None:  # the others may give this node up now, and cut off what waits here
-                raise _moving()
             await asyncio.sleep(_PAUSE)
 
-    async def unless_failed(self, ask: Callable[[], Awaitable[_Answer | None]]) -> _Answer | None:
-        """Return this node's own answer; None if the node has left consensus, before or meanwhile."""
+    async def _ask_for_home(self, addressable: AddressableReference) -> NodeId | None:
+        """Return the actor's home as another member knows it, or None if the call must wait."""
         try:
-            answer = None if self.check() else await ask()
-        except OrbitError:
-            if not self.check():
+            home, url = await self.others.find_home(addressable)
+        except AddressableNotFound:
+            if self.is_on or addressable.addressable_type not in self._node.registry:
                 raise
-        return None if self.check() else answer
+            return None  # only this node hosts the type
+        except StoreFailed:
+            if self.is_on:
+                raise
+            return None  # this node may be the first to catch up
+        if home != self._node.node_id:
+            self._urls[home] = url
+            return home
+        # The others may give this node up now, and cut off what waits here.
+        if self.is_on and self._directory.permit() is None:
+            raise _moving()
+        return None
+
+    async def unless_failed(self, ask: Callable[[], Awaitable[_Answer | None]]) -> _Answer | None:
+        """Return this node's own answer; None if the other members answer for it, before or meanwhile."""
+        try:
+            answer = None if self.check_others() else await ask()
+        except OrbitError:
+            if not self.check_others():
+                raise
+            return None
+        return None if self.check_others() else answer
 
     async def resolve_node(self, node_id: NodeId) -> str:
         return self._urls.get(node_id) or await self._directory.resolve_node(node_id)
 
 
 class _Log:
-    """The node's own log, and once the node has left consensus, another member's."""
+    """The node's own log, or another member's while the others answer for the node."""
 
     def __init__(self, raft: NodeConsensus, fallback: Fallback) -> None:
         #: An entry that the other member had applied.
@@ -238,7 +310,7 @@ class _Log:
         self._fallback = fallback
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
-        if not self._fallback.is_on:
+        if not self._fallback.asks_others:
             proposal = self._consensus.propose(machine, data, version=version, timeout=timeout)
             if (own := await self._fallback.from_own_log(proposal)) is not None:
                 return own
@@ -250,7 +322,7 @@ class _Log:
 
 
 class FallbackJournal(HoldingJournal):
-    """A journal that still commits when the node has left consensus, and then lets another member read."""
+    """A journal that still commits when the node has left consensus or is behind, and then lets another member read."""
 
     def __init__(self, raft: NodeConsensus, fallback: Fallback, **options: Any) -> None:
         self._fallback = fallback
@@ -304,7 +376,7 @@ class FallbackJournal(HoldingJournal):
         try:
             return await super()._decide(data)
         except StateUnknown as error:
-            error.retryable |= self._fallback.is_on  # another node can tell
+            error.retryable |= self._fallback.asks_others  # another node can tell
             raise
 
 

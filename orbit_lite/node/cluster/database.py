@@ -127,6 +127,7 @@ class PostgresStorage(Storage):
                 await self._open()
         except StateUnavailable as error:
             _log.warning("durable actors wait: %s", error.message)
+            self._tell_cluster(lacks_records=True)
         self._tasks.spawn(self._run(), "database")
 
     async def _check_schema(self) -> None:
@@ -158,12 +159,20 @@ class PostgresStorage(Storage):
                 if isinstance(error, ConfigurationError):
                     self._node.refuse_to_run(error)
                     return
+                self._tell_cluster(lacks_records=True)
                 await asyncio.sleep(_RETRY)
+        self._tell_cluster(lacks_records=False)
         self._tasks.spawn(self._follow_failovers(), "follow failovers")
         async with asyncio.TaskGroup() as tasks:
             if self._lease is not None:
                 tasks.create_task(self._lease.keep(), name="renew the schema's lease")
             await Upkeep(self._store).run()
+
+    def _tell_cluster(self, *, lacks_records: bool) -> None:
+        """Let the members of the Raft group know whether durable actors may live on this node."""
+        if self._raft is not None and lacks_records != self._node._lacks_records:
+            self._node._lacks_records = lacks_records
+            self._membership.tell()
 
     def _reactivate(self, actors: list[str]) -> None:
         self._tasks.spawn(self._node.actors.reactivate(list(map(actor_from_text, actors))), "end stale activations")

@@ -11,8 +11,9 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
 from orbit_lite.directory.replicated._home_watch import HomeWatch
 from orbit_lite.directory.replicated._service import LeasesService, Witnesses
+from orbit_lite.directory.replicated.directory import withholding
 from orbit_lite.errors import ClusterError, ConfigurationError
-from orbit_lite.model import NodeId, NodeStatus
+from orbit_lite.model import NodeId, NodeInfo, NodeStatus
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership
@@ -63,6 +64,7 @@ class ReplicatedMembership(Membership):
             witnesses=witnesses.ask if has_heartbeats else None,
             failover_timeout=failover,
         )
+        self.directory._may_register.clear()
         services = [
             LeasesService(self.directory._note_stuck, check_node, check_name, self.directory._witness, raft.consensus)
         ]
@@ -72,6 +74,11 @@ class ReplicatedMembership(Membership):
         self.foundation = (
             Part("directory", services=services, start=self._start, drain=self._leave, close=self._closing.aclose),
         )
+
+    @property
+    def presence(self) -> Part:
+        """See `Membership`. The node registers only now that its actors can run."""
+        return Part("announcements", start=self.directory._may_register.set, drain=self._retreat)
 
     def facts(self, facts: Facts) -> Facts:
         """See `Membership`."""
@@ -83,7 +90,16 @@ class ReplicatedMembership(Membership):
 
     def tell(self) -> None:
         """Register this node's current types."""
-        self.directory.announce(self._node.info)
+        self.directory.announce(self._describe())
+
+    def _describe(self) -> NodeInfo:
+        """Return the node's description, without the durable types while it has not reached their records."""
+        node = self._node
+        if not node._lacks_records:
+            return node.info
+        definitions = filter(None, map(node.registry.get, node.registry.types))
+        durable = [definition.name for definition in definitions if definition.state is not None]
+        return withholding(node.info, durable)
 
     def stuck_contacts(self) -> Sequence[str]:
         """See `Membership`: the other voters."""

@@ -31,8 +31,16 @@ class Node:
     def __init__(self):
         self.machine = DirectoryMachine()
         self.registration = Registration(
-            self.ask, self.machine, INFO, incarnation=1, lease_duration=LEASE, request_timeout=5.0, grace=GRACE
+            self.ask,
+            self.machine,
+            INFO,
+            incarnation=1,
+            lease_duration=LEASE,
+            request_timeout=5.0,
+            grace=GRACE,
+            read=self.read,
         )
+        self.is_behind = False
         self.registration.want(FAILOVER)
         self.delay = 0.0
         self.loses_replies = False
@@ -47,6 +55,10 @@ class Node:
         if self.loses_replies:
             raise ClusterError("the reply is lost")
         return reply
+
+    async def read(self, timeout):
+        if self.is_behind:
+            raise ClusterError("the entry was not applied in time")
 
     def get_support(self, support=None):
         for witness in (B, C):
@@ -171,3 +183,23 @@ async def test_a_node_frees_its_actors_only_when_the_work_of_a_lost_lease_has_en
     await registration.set(replace(INFO, status=status))
     assert node.entry.incarnation == 2
     assert node.proposed_at >= end + GRACE - 1e-6
+
+
+@virtual_time
+async def test_a_node_that_is_behind_does_not_register():
+    node = Node()
+    node.is_behind = True
+    with pytest.raises(ClusterError):
+        await node.register()
+    assert not node.machine.nodes
+
+
+@virtual_time
+async def test_a_life_that_falls_behind_before_it_learns_of_its_registration_ends():
+    """Its heartbeats would keep it registered, and it would get actors that it cannot run."""
+    node = Node()
+    await node.register_in_vain()
+    node.is_behind = True
+    with pytest.raises(ClusterError):
+        await node.register()
+    assert node.registration.incarnation > node.entry.incarnation

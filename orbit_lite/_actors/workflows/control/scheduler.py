@@ -81,7 +81,7 @@ class Scheduler:
         node: the node's id, as text.
         marks: finds and cancels scheduled calls.
         check_clock: returns once the node's clock agrees with the cluster's.
-        is_held: returns whether a restore has paused all scheduled work.
+        is_held: returns whether a restore has paused all scheduled work, or this node is behind the others.
     """
 
     def __init__(
@@ -235,7 +235,7 @@ class Scheduler:
         has_class = actor_type in self._catalog.types
         if self._has_schedule(actor_type, mark.method) or (not has_class and mark.node != self._node):
             return True
-        if self._is_declared(mark.version):
+        if self._is_held() or self._is_declared(mark.version):
             return False
         if not has_class:
             now = self._now()
