@@ -27,6 +27,7 @@ from benchmarks.actors.queues import queues
 from benchmarks.actors.rows import rows
 from benchmarks.actors.shards import shards
 from benchmarks.actors.workflows import runs, workflows
+from benchmarks.cluster.containers import containers
 from benchmarks.cluster.directory import directory
 from benchmarks.cluster.etcd import etcd
 from benchmarks.cluster.failover import CASES, failover
@@ -91,6 +92,7 @@ SCENARIOS = {
     "jobs": queued_jobs,
     "state": state_in_database,
     "failover": failover,
+    "containers": containers,
     "foreign": foreign,
     "balancing": balancing,
     "telemetry": telemetry,
@@ -110,7 +112,7 @@ def arguments() -> argparse.Namespace:
     add("--contender", action="append", choices=(OURS, *PEERS), metavar="NAME", help="only this, may be repeated")
     add("--python", action="append", default=[], metavar="PATH", help="orbit-lite on this interpreter too")
     add("--against", metavar="PYTHON", help="compare `release`, `jobs` and the idle cluster with its orbit-lite")
-    add("--etcd", type=Path, metavar="PATH", help="the program for `raft`, `etcd` and `failover` (default: from PATH)")
+    add("--etcd", type=Path, metavar="PATH", help="the program for the scenarios that use etcd (default: from PATH)")
     add("--repeats", type=int, default=5, metavar="N", help="interleaved repeats of everything (default: %(default)s)")
     add("--seconds", type=float, default=1.0, metavar="S", help="of each measurement (default: %(default)s)")
     add("--quick", action="store_true", help="one short repeat of everything: shows that it runs, not how fast")

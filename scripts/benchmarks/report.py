@@ -86,6 +86,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("disk", "disk, MiB", 1),
         ("disk_more", "over the first half", 1),
     ),
+    "containers": (("figure", "measured", 2), ("failed", "failed calls", 0), ("statements", "statements/s", 1)),
     "idle": (("percent", "% of a core", 2),),
     "data": (
         ("command_mib", "command, MiB or ratio", 2),
@@ -130,6 +131,7 @@ PEER = {
     "etcd": "python-etcd3",
     "actors": "ray",
     "idle": "the other installation",
+    "containers": "with etcd",
     "durable": "a put",
     "many": "over 1,000 actors",
     "commit": "PostgreSQL",

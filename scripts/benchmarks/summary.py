@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
-from benchmarks.cluster import etcd, failover, raft
+from benchmarks.cluster import containers, etcd, failover, raft
 from benchmarks.network import balancing, drop_in, first_reply, memory, stream, telemetry, tls, unary
 from benchmarks.network import table as echo_table
 from benchmarks.operations import following
@@ -126,6 +126,19 @@ TABLES = {
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in FAULTS),
         Figure("failed calls, in all trials", "failover", failover.ALL, "failed"),
+    ),
+    "containers": (
+        *(
+            Figure(case, containers.SCENARIO, case, "figure", (containers.ON_ETCD,))
+            for case in (containers.CALLS, containers.KILL, containers.DEPLOY, containers.IDLE)
+        ),
+        Figure(
+            "calls that failed while nodes were replaced",
+            containers.SCENARIO,
+            containers.DEPLOY,
+            "failed",
+            quotient=containers.failed_in_deploys,
+        ),
     ),
     "raft": (
         Figure("puts/s, 64 in flight", "raft", raft.case(64), peers=(raft.ETCD,)),

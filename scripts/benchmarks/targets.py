@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from benchmarks.actors import burst, commit, durable, live, queues, rows, shards, workflows
-from benchmarks.cluster import failover
+from benchmarks.cluster import containers, failover
 from benchmarks.network import balancing, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
@@ -264,6 +264,7 @@ def directory_targets() -> Iterator[Target]:
     yield Target("simulated nodes on etcd agree after half of them died", agreed, 2, more=False, unit="leases")
     writes = value("directory", "all actors start", "etcd_writes")
     yield Target("writes to etcd while all their actors start", writes, 0, 0, more=False, unit="writes")
+    yield from container_targets()
 
 
 def failover_targets() -> Iterator[Target]:
@@ -277,6 +278,20 @@ def failover_targets() -> Iterator[Target]:
     yield Target(f"leases lost under {failover.LOAD}", lost, 0, 0, more=False, unit="leases")
     idle = times("idle", failover.IDLE, "percent", theirs=failover.OTHER)
     yield Target(f"CPU of an idle cluster, against {failover.OTHER}", idle, 1.5, 1, more=False)
+
+
+def container_targets() -> Iterator[Target]:
+    name = containers.SCENARIO
+    calls = times(name, containers.CALLS, "figure", theirs=containers.ON_ETCD)
+    yield Target("durable calls on PostgreSQL alone, against etcd with PostgreSQL", calls, 0.9, 1)
+    wait = times(name, containers.KILL, "figure", theirs=containers.ON_ETCD)
+    yield Target("wait after a kill on PostgreSQL alone, against etcd with PostgreSQL", wait, 1.3, 0.5, more=False)
+    failed = containers.failed_in_deploys
+    yield Target(
+        "calls that failed while all nodes on PostgreSQL were replaced", failed, 0, 0, more=False, unit="calls"
+    )
+    idle = value(name, containers.IDLE, "figure")
+    yield Target("queries of an idle node on PostgreSQL alone", idle, 10, 4, more=False, unit="/s")
 
 
 def operating_targets() -> Iterator[Target]:

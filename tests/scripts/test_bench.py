@@ -26,7 +26,7 @@ from benchmarks.actors import (
     rows,
     workflows,
 )
-from benchmarks.cluster import raft, raft_side
+from benchmarks.cluster import containers, raft, raft_side
 from benchmarks.load import turns
 from benchmarks.network import foreign
 from benchmarks.operations import data
@@ -34,6 +34,7 @@ from benchmarks.plot import svg
 from benchmarks.processes import Contender, halves
 from benchmarks.results import Results, Spread, percentile, ratio_of
 from benchmarks.run import Run
+from orbit_lite.testing.etcd import find_etcd
 from orbit_proto.orbit import lite
 
 OURS, REFERENCE = "orbit-lite", "grpc.aio"
@@ -289,6 +290,19 @@ def test_a_quick_run_of_data_measures_each_command(monkeypatch: pytest.MonkeyPat
         run.end()
     measured = [each for each in targets.verdicts(run.results) if each.found is not None]
     assert len(measured) == len(data.COMMANDS) * len(data.RATIOS)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.usefixtures("postgres")
+def test_a_quick_run_of_containers_measures_all_its_targets() -> None:
+    etcd = find_etcd() or pytest.skip("etcd is not installed")
+    run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True, etcd=Path(etcd))
+    for _, step in containers.containers(run):
+        step()
+    measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
+    assert measured == [target.name for target in targets.container_targets()]
+    assert containers.failed_in_deploys(run.results).median == 0
 
 
 @pytest.mark.slow

@@ -234,6 +234,7 @@ class Session:
         await asyncio.sleep(self.lease.vacant_from - asyncio.get_running_loop().time())
         await self._await_watch()
         self._check_storage()
+        self._check_address()
         self.holdings = Holdings(await self.store.grant(math.ceil(self.lease_duration * TTL)), self.view)
 
     def _check_storage(self) -> None:
@@ -253,6 +254,19 @@ class Session:
                 self._conflict_since = min(self._conflict_since, asyncio.get_running_loop().time())
             raise ConfigurationError(conflicts[0])
         self._conflict_since = math.inf
+
+    def _check_address(self) -> None:
+        """Raise ClusterError while another member has this node's address. One of the two could not be reached.
+
+        The member may be a process that has died here under another name. Then its key expires in a moment.
+        """
+        info = self._host.info
+        for member in self.view.live.values():
+            if member.info.url == info.url and member.info.id != info.id:
+                raise ClusterError(
+                    f"{member.info.id} is a member with the same address, {info.url}. If it runs on another machine or "
+                    "in another container, start all nodes with --bind 0.0.0.0, or give each its own --advertise"
+                )
 
     async def _write(self, life: int, entry: Entry | None) -> None:
         """Make the node's key say what the node is. entry: the key as it was just read."""
