@@ -5,7 +5,7 @@ COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY orbit_lite orbit_lite
 COPY gen gen
 COPY schema schema
-RUN python -m venv /opt/orbit && /opt/orbit/bin/pip install --no-cache-dir .
+RUN python -m venv /opt/orbit && /opt/orbit/bin/pip install --no-cache-dir ".[postgres]"
 
 FROM python:3.13-alpine
 # The founder of a cluster signs certificates with openssl. Any version does.

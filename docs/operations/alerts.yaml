@@ -56,7 +56,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has no lease from etcd, and runs no actors."
+          summary: "{{ $labels.instance }} has no lease from its directory, and runs no actors."
           runbook: docs/guides/alerts.md#orbitnolease
           code: ORB-1307
       - alert: OrbitPartitionsRebuild

@@ -70,6 +70,7 @@ nav:
           - systemd, Docker, Kubernetes: operations/README.md
           - Add, remove and move nodes: guides/change-a-cluster.md
           - Scale a cluster: scaling.md
+          - Run a cluster on PostgreSQL alone: guides/postgresql-cluster.md
           - Keep the state in PostgreSQL: guides/postgresql.md
           - Rebalance actors: guides/rebalancing.md
           - The directory in etcd: guides/etcd-directory.md
@@ -97,7 +98,7 @@ nav:
       - Generated messages: reference/messages.md
       - Metrics: reference/metrics.md
       - gRPC services: reference/services.md
-      - Keys in etcd: reference/etcd-keys.md
+      - Keys of the directory: reference/etcd-keys.md
       - Orbit-RS's messages: reference/converters.md
   - Python:
       - Actors and nodes:
