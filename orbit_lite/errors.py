@@ -75,6 +75,8 @@ PLATFORM = "orbit-lite"
 
 #: Trailing metadata with the exception of an actor's method: a JSON array of class name, arguments and attributes.
 RAISED_METADATA = "orbit-raised"
+#: The same for an error that `has_met_outage`. Its value means nothing.
+OUTAGE_METADATA = "orbit-outage"
 #: The same with the attributes of a UniqueViolation, as a JSON array.
 _UNIQUE_METADATA = "orbit-unique"
 
@@ -185,6 +187,7 @@ class OrbitError(Exception):
     orb_code: str = "ORB-1000"
     executed: Executed = Executed.MAYBE
     retryable: bool = False
+    _has_met_outage = False
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
@@ -255,6 +258,16 @@ class OrbitError(Exception):
     def __reduce__(self) -> tuple[Any, ...]:
         """Process pools and task queues pickle errors. That must not call `__init__`, whose arguments differ."""
         return _blank, (type(self), self.args), vars(self)
+
+
+def mark_outage(error: OrbitError) -> None:
+    """Note that an outage of the database with the actors' state has led to an error."""
+    error._has_met_outage = True
+
+
+def has_met_outage(error: BaseException) -> bool:
+    """Return whether this node or the one that has sent an error has called `mark_outage` for it."""
+    return isinstance(error, OrbitError) and error._has_met_outage
 
 
 def _blank(kind: type[OrbitError], args: tuple[object, ...]) -> OrbitError:

@@ -104,6 +104,7 @@ class ActorCall:
         "deadline",
         "ending",
         "has_counted",
+        "has_met_outage",
         "hold",
         "id",
         "intercept",
@@ -168,6 +169,8 @@ class ActorCall:
         self.answer: str | None = None
         #: Whether a transaction of the method has committed.
         self.has_counted = False
+        #: Whether a request of the method has met an outage of the database; see `calls.outages`.
+        self.has_met_outage = False
         #: The start time of the transaction that the method runs.
         self.since: int | None = None
         #: By id, the first `begun` of the transactions that made the method run again; see `Records.begin`.

@@ -37,6 +37,7 @@ from orbit_lite._actors.calls.handoff import values_of
 from orbit_lite._actors.calls.home_loop import HomeLoop
 from orbit_lite._actors.calls.in_flight import Forwarded
 from orbit_lite._actors.calls.locator import Locator
+from orbit_lite._actors.calls.outages import note_failure
 from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._actors.calls.routing import Forward, Moved, refuse_key, refuse_repeat
@@ -62,6 +63,7 @@ from orbit_lite.errors import (
     OverloadedError,
     StorageError,
     TimeoutError,
+    has_met_outage,
     quote,
 )
 from orbit_lite.fast import FAST
@@ -167,7 +169,12 @@ class Dispatcher:
         if scope is not None:
             if keyed_id:
                 raise refuse_key(reference, method, is_in_transaction=True)
-            return await self._fairness.after(scope.invoke(reference, method, args, timeout), self._loop)
+            began = monotonic()
+            try:
+                return await self._fairness.after(scope.invoke(reference, method, args, timeout), self._loop)
+            except BaseException as error:
+                note_failure(self._shared.database, error, began)
+                raise
         cell = self._cells.get(reference)
         call = self._call(cell, reference, method, hold_arguments(args), timeout)
         began = monotonic()
@@ -205,7 +212,7 @@ class Dispatcher:
 
         async def produce(sink: Callable[[Json], Awaitable[None]]) -> None:
             try:
-                await self._dispatch(call, None, sink=sink)
+                await self._noting(self._dispatch(call, None, sink=sink), call)
             finally:
                 self._in_flight.remove(call)
 
@@ -539,6 +546,7 @@ class Dispatcher:
         Only a call that has failed on its way is retried: an error of the actor's cell, or of the first search for
         its home, stands.
         """
+        call.has_met_outage |= has_met_outage(error)  # a later attempt may only run out of time
         was_sent = call.away is not None and call.stage is not Stage.RUNNING
         is_on_its_way = _follows_actor(call, error) or was_sent or (retries.doubt is not None and not had_cell)
         pause = retries.after(error, self._loop.time(), random.random()) if is_on_its_way else None
@@ -570,6 +578,7 @@ class Dispatcher:
         began: float,
         call: ActorCall | Forwarded | None,
     ) -> None:
+        note_failure(self._shared.database, error, began, has_met=isinstance(call, ActorCall) and call.has_met_outage)
         kind = failure_kind(error, is_away=call is not None and call.away is not None)
         if not kind:
             return
@@ -579,6 +588,15 @@ class Dispatcher:
             if actor_type is None or method not in actor_type.methods:
                 name = OTHER_METHOD
         self.stats.method(name).failed(kind, monotonic() - began)
+
+    async def _noting(self, request: Awaitable[_Result], call: ActorCall | None = None) -> _Result:
+        """Await a request of the running code, and `note_failure` if it fails. call: the one that it makes."""
+        began = monotonic()
+        try:
+            return await request
+        except BaseException as error:
+            note_failure(self._shared.database, error, began, has_met=call is not None and call.has_met_outage)
+            raise
 
     def _time_limit(self, reference: AddressableReference) -> float:
         actor_type = self._find_type(reference.addressable_type)
@@ -634,17 +652,19 @@ class Dispatcher:
         limits = waits.limits if waits is not None and timeout >= self.config.invocation_timeout else None
         turn = current_turn.get()
         if turn is not None and turn.call is call and turn.call.owner is self:
-            return await transact_in(
+            work = transact_in(
                 turn, self.transactions, self._cells, function, args, id=id, timeout=timeout, limits=limits
             )
-        return await self.transactions.transact(function, args, transaction=id, timeout=timeout, limits=limits)
+        else:
+            work = self.transactions.transact(function, args, transaction=id, timeout=timeout, limits=limits)
+        return await self._noting(work)
 
     async def outcome(self, id: str) -> Outcome:
         """Return how a transaction ended. See `ActorCaller`."""
         home = self._home
         if home is not None and home.is_elsewhere():
             return await home.run(partial(self.outcome, id), self.config.invocation_timeout)
-        return await self.transactions.outcome(id)
+        return await self._noting(self.transactions.outcome(id))
 
     async def _query(self, query: Asked, *, timeout: float | None = None) -> Any:
         """See `Finder`."""
@@ -655,7 +675,7 @@ class Dispatcher:
         refuse_query(self)
         if self._is_draining and current_call.get() is None:
             raise DrainingError(f"node {self.node_id} takes no new queries")
-        return await self._queries.answer(query, limit)
+        return await self._noting(self._queries.answer(query, limit))
 
     async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:
         """Make a call of a transaction that this node coordinates; see `transactions.driver.Call`."""

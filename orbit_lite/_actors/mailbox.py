@@ -297,11 +297,11 @@ class Mailbox:
         self._joining = 0
         self.state = MailboxState.RETIRING
 
-    def retired(self) -> bool:
-        """Note that the actor is deactivated. Return True if calls arrived meanwhile, so that it must restart."""
+    def retired(self, *, must_restart: bool = False) -> bool:
+        """Note that the actor is deactivated. Return whether it restarts, as it does if calls arrived meanwhile."""
         if self.state is not MailboxState.RETIRING:
             raise self._illegal("retired")
-        self.state = MailboxState.NEW if self._waiting else MailboxState.CLOSED
+        self.state = MailboxState.NEW if self._waiting or must_restart else MailboxState.CLOSED
         self.holder = None  # the hook may have failed during its commit
         self._joining = 0
         return self.state is MailboxState.NEW

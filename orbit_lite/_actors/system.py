@@ -23,6 +23,7 @@ from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell, Hooks, Surroundings
 from orbit_lite._actors.calls.home_loop import HomeLoop
 from orbit_lite._actors.calls.in_flight import InFlight
+from orbit_lite._actors.calls.outages import had_outage
 from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite._actors.calls.places import Places
 from orbit_lite._actors.calls.population import HOOKS_AT_ONCE, Population
@@ -48,6 +49,7 @@ from orbit_lite._actors.workflows import primitives  # noqa: F401
 from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._actors.workflows.control.delays import is_delayed
 from orbit_lite._actors.workflows.control.hosting import Workflows, note_programs
+from orbit_lite._actors.workflows.control.strangers import wait_for_steps
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.guards import GUARDS
 from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow
@@ -71,6 +73,8 @@ _log = logging.getLogger("orbit_lite.actors")
 _CUT_GRACE = 0.1
 #: Seconds for which `move` waits for busy actors.
 _MOVE_TIMEOUT = 2.0
+#: Seconds by which a shard's knowledge of an outage may lag.
+_JUST_NOW = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +158,7 @@ class ActorSystem(Dispatcher):
             coordinators,
             wound=lambda attempt: self.transactions.ask(attempt, wound=True),
             spawn=tasks.spawn,
+            is_outage=lambda: had_outage(self._shared.database, _JUST_NOW),
             lend=lambda *loan: self._workflows.lend(*loan),  # noqa: PLW0108
             is_delayed=lambda *query: is_delayed(self._shared, deadlocks, *query),
         )
@@ -173,6 +178,8 @@ class ActorSystem(Dispatcher):
             on_lock=None if transactions is None else transactions.locks.add,
             is_locked=None if transactions is None else transactions.locks.has,
             on_gone=lambda cell: self._population.forget(cell),  # noqa: PLW0108
+            must_stay=self._workflows.engine.effects.has,
+            wait_for_strangers=wait_for_steps,
         )
         shared = Surroundings(
             node_id=node_id,
@@ -285,6 +292,20 @@ class ActorSystem(Dispatcher):
                     cell.lifecycle.reactivate()
             await self._population.retire(cell for cell in batch if cell.may_run())
 
+    async def _read_again(self, references: Sequence[AddressableReference]) -> None:
+        """Like `reactivate`, for actors whose records may have changed or gone back. It interrupts no outside step."""
+        cells = list(filter(None, map(self._cells.get, references)))
+        with_workflows = self.registry._workflows.programs
+        checked = [cell for cell in cells if cell.actor_type.name in with_workflows]
+        others = [cell.reference for cell in cells if cell.actor_type.name not in with_workflows]
+        await ActorSystem.reactivate(self, others)  # those of this shard
+        await _check_records(checked)
+
+    async def _check_working(self) -> None:
+        """Let the actors whose steps run read their records again, if a stranger has claimed them."""
+        working = filter(self._workflows.is_working, self._cells.values())
+        await _check_records([cell for cell in working if cell.durable is not None])
+
     async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
         """Deactivate durable actors after their running call, and wait for that for at most `limit` seconds."""
         cells = list(filter(None, map(self._cells.get, references)))
@@ -372,6 +393,7 @@ class ActorSystem(Dispatcher):
         await self._queries.close()
         before = self._in_flight.ended
         await self._quiet(timeout)
+        self._workflows.engine.effects.close()
         cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
         deadline = self._loop.time() + self.config.deactivation_timeout
         if cut:
@@ -501,6 +523,11 @@ def _host_queues(registry: ActorRegistry) -> None:
 
     watchers[add] = None
     add()
+
+
+async def _check_records(cells: Sequence[Cell]) -> None:
+    for start in range(0, len(cells), HOOKS_AT_ONCE):
+        await asyncio.gather(*(cell.lifecycle.check_record() for cell in cells[start : start + HOOKS_AT_ONCE]))
 
 
 def _is_elsewhere(cell: Cell) -> bool:

@@ -38,6 +38,8 @@ FAILED_RUN, FAILED_RUN_DUE = "failed run ", 253_370_764_800_001
 #: The times of those that mark schedules and queued runs.
 SCHEDULE_DUE = FAILED_RUN_DUE + 1
 QUEUED_RUN_DUES = range(FAILED_RUN_DUE + 2, FAILED_RUN_DUE + 2 + 2**32)
+#: Begins the arguments of the scheduled call that looks after a running run. The run's id follows.
+RECOVERY = '["recover",'
 #: The id of a delivery. No number in it is too large for SQLite, since callers can choose their calls' ids.
 _DELIVERY = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")
 

@@ -68,6 +68,7 @@ class Wiring(Generic[_Hosting]):
             node.node_id, node.config, registry=node.registry, directory=self.homes, records=records, pool=node.pool
         )
         node.actors, node.peers = self.hosting.actors, self.hosting.peers
+        node.actors._shared.database = storage.database
         if isinstance(directory, ReplicatedDirectory):
             ownership = node.actors._ownership
             ownership.next_home = directory._next_home
@@ -106,6 +107,7 @@ class Wiring(Generic[_Hosting]):
             check_clock=node._check_clock,
             members=self.homes.members,
             is_held=lambda: self.raft is not None and (self.raft.holds_calls or self._is_behind),
+            is_left_to_stranger=self.storage.is_left_to_stranger,
         )
         return Part("schedules", start=scheduler.start, drain=lambda _: scheduler.close(), close=scheduler.close)
 

@@ -53,6 +53,7 @@ OPEN = {
 }
 #: Two implementations in the library. Those of the simulators count, since they ship; a test's fake does not.
 SEVERAL = {
+    "_actors.Database": ("PostgresStore", "RemoteDatabase"),
     "_actors.Finder": ("Dispatcher", "OrbitClient"),
     "_actors.Joined": ("LocalRun", "RemoteRun"),
     "_actors.Run": ("LocalRun", "ClientRun"),

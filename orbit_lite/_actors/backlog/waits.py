@@ -56,7 +56,7 @@ class Waits:
         seconds: the length of that limit.
     """
 
-    __slots__ = ("_extended", "_pause", "_timer", "calls", "is_closed", "limits")
+    __slots__ = ("_extended", "_pause", "_timer", "calls", "has_met_outage", "is_closed", "limits")
 
     def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
         self.limits = [] if limit is None else [limit]  # and those of its running transactions
@@ -65,14 +65,19 @@ class Waits:
         self._timer: asyncio.TimerHandle | None = None
         self._extended = 0.0  # seconds that were given back
         self.is_closed = False
+        #: Whether a request of the attempt has met an outage of the database; see `calls.outages`.
+        self.has_met_outage = False
 
     def watch(self, call: ActorCall, seconds: float, detector: Detector) -> None:
         """Note a new call, with its time limit."""
         if not self.is_closed:
             self.calls[call] = None
+            is_shorter = seconds / _LOOKS < self._pause
             self._pause = min(self._pause, seconds / _LOOKS)
             if self._timer is None:
                 self._look_later(detector, asyncio.get_running_loop().time())
+            elif is_shorter:
+                self._look_sooner(detector, self._timer)
 
     async def send(self, call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> JsonText:
         """Send a call to another node with a long time limit, and keep the true one here, where it can grow."""
@@ -87,6 +92,13 @@ class Waits:
             if not limit.expired():
                 raise
             raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
+
+    def _look_sooner(self, detector: Detector, timer: asyncio.TimerHandle) -> None:
+        """Bring the next look forward, which might else come after the limit of a nested call."""
+        now = asyncio.get_running_loop().time()
+        if timer.when() > now + self._pause:
+            timer.cancel()
+            self._look_later(detector, now)
 
     def _look_later(self, detector: Detector, since: float) -> None:
         def look() -> None:

@@ -7,7 +7,7 @@ runs the call that has the turn, and the `DurableTurn` of an actor with a `state
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -16,6 +16,7 @@ from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.in_flight import CALL_SIZE, InFlight
 from orbit_lite._actors.calls.lifecycle import Lifecycle
+from orbit_lite._actors.calls.outages import Database
 from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite._actors.calls.places import Places
 from orbit_lite._actors.definition import ActorDefinition, Catalog
@@ -59,6 +60,10 @@ class Hooks(NamedTuple):
     is_locked: Callable[[Cell, TransactionContext], bool] | None
     #: Is called once for each cell, when it has closed. It must forget the cell, so that no call enters it.
     on_gone: Callable[[Cell], None]
+    #: Returns whether work goes on for an actor between two activations, so that its cell must not close.
+    must_stay: Callable[[Cell], bool]
+    #: Is awaited before a claim, while the database has strangers. Raises OrbitError.
+    wait_for_strangers: Callable[[Cell, Database], Awaitable[None]]
 
 
 @dataclass(eq=False, repr=False, slots=True)
@@ -85,6 +90,8 @@ class Surroundings:
     #: Runs a coroutine as a task, and logs its failure.
     spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
     hooks: Hooks
+    #: None unless the records are in one. The node sets it before it starts.
+    database: Database | None = None
 
     @property
     def max_accepted(self) -> int:

@@ -9,11 +9,13 @@ import asyncio
 import enum
 import logging
 from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING
 from weakref import proxy
 
 from orbit_lite._actors.call import ActorCall, Stage, current_call
 from orbit_lite._actors.calls.failures import method_failed
+from orbit_lite._actors.calls.outages import note_failure
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._actors.turns.host import Host
@@ -32,12 +34,15 @@ from orbit_lite.errors import (
     UniqueViolation,
     quote,
 )
-from orbit_lite.model import Life
+from orbit_lite.model import Life, Records
 
 if TYPE_CHECKING:
     from orbit_lite._actors.calls.cell import Cell
 
 _log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds between two claims of an actor whose cell must stay.
+_CLAIM_PAUSE = 0.1
 
 
 class Fate(enum.IntEnum):
@@ -145,6 +150,7 @@ class Lifecycle:
             shared.caller,
             cell.is_exclusive,
             self.lose_activation,
+            partial(note_failure, shared.database),
         )
         state = WorkingState(self._host, StateAttribute.of(self._type.cls), self._type.state, claimed)
         state.activation.keys = shared.hooks.index_keys(self._type.name, claimed.state)
@@ -159,9 +165,7 @@ class Lifecycle:
         claimed = None
         if actor_type.state is not None and shared.records is not None:
             try:
-                while claimed is None or self.is_outdated:
-                    self.is_outdated = False
-                    claimed = await shared.records.claim(self._cell.reference)
+                claimed = await self._claim(shared.records)
             except OrbitError as error:
                 self._close(error)
                 return
@@ -185,6 +189,26 @@ class Lifecycle:
             self._activated()
         finally:
             hook.end()
+
+    async def _claim(self, records: Records) -> Life:
+        """Begin a life of the actor. Raises OrbitError, unless the cell must stay."""
+        database = self._shared.database
+        while True:
+            self.is_outdated = False
+            try:
+                if database is not None and database.has_strangers:
+                    await self._shared.hooks.wait_for_strangers(self._cell, database)
+                claimed = await records.claim(self._cell.reference)
+            except OrbitError:
+                if not self._must_stay():
+                    raise
+                await asyncio.sleep(_CLAIM_PAUSE)
+            else:
+                if not self.is_outdated:
+                    return claimed
+
+    def _must_stay(self) -> bool:
+        return self._gone is None and self._shared.hooks.must_stay(self._cell)
 
     def _enter_hook(self, name: str, opener: ActorCall | None) -> ActorCall:
         """Return a call that represents the hook, as the parent of all calls that the hook makes."""
@@ -256,7 +280,18 @@ class Lifecycle:
         if self._cell.durable is None:
             self.is_outdated = True  # the answer to its claim may be on its way
         elif epoch is None or self._cell.durable.turns.activation.epoch < epoch:
+            self.is_outdated = True
             self._cell.durable.turns.commits.lose("an operator changes its saved data")
+
+    async def check_record(self) -> None:
+        """End the activation, unless the actor's record has all that it has committed, and no later claim."""
+        if self._mailbox.state is MailboxState.CLOSED:
+            return
+        durable = self._cell.durable
+        if durable is None:
+            self.is_outdated = True  # the answer to its claim may be on its way
+        else:
+            await durable.turns.commits.check_record()
 
     def move(self) -> None:
         """Deactivate the actor after its running call or transaction. Waiting calls then raise `Moved`."""
@@ -357,7 +392,7 @@ class Lifecycle:
         self._drop_instance()
         self._deactivation = None
         self._fate = Fate.STAYS
-        if self._mailbox.retired():
+        if self._mailbox.retired(must_restart=self._must_stay()):
             self.open(None)
         else:
             self._forget()

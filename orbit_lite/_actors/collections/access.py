@@ -239,7 +239,7 @@ class Access:
         await turns.commits.make_room()
         question = kind(turns.activation.actor, turns.activation.epoch, self._space, *arguments)
         try:
-            (page,) = await turns.records.read([question])
+            (page,) = await turns.noting(turns.records.read([question]))
         except OrbitError as error:
             turns.commits.lose(f"its rows cannot be read: {error}")
             await asyncio.sleep(0)  # that has cancelled the method, which must not mistake this for its own error

@@ -213,6 +213,7 @@ class StepRow(Row):
             *("data", "given_data", "values", "program", "uuids", "target", "hint"),
             *("branch", "task", "anchor", "after", "came", "by_structure"),
             *("is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp"),
+            "holds_actors",
         }
     )
     PARSERS: ClassVar = {
@@ -285,6 +286,8 @@ class StepRow(Row):
     came: int = 0
     #: Set with `came`, once no member has release 0.3.0, which finds cleanup by the names in `except` clauses.
     by_structure: bool = False
+    #: The step's function changes actors, so that another activation would undo it. Only set in a database.
+    holds_actors: bool = False
 
     def to_bytes(self) -> bytes:
         """Write the usual fields with one template, because each step is written twice."""

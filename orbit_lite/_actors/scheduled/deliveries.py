@@ -24,7 +24,7 @@ from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, StoredCall
 from orbit_lite.background import Tasks
 from orbit_lite.converters.records import actor_from_text, call_from_proto
-from orbit_lite.errors import AddressableNotFound, Executed, OrbitError, OverloadedError
+from orbit_lite.errors import AddressableNotFound, Executed, OrbitError, OverloadedError, StateUnavailable, StateUnknown
 from orbit_lite.model import Attempt, InvocationHandler, InvocationRequest, LaterCall
 from orbit_lite.model._retries import SCHEDULED_ATTEMPTS, scheduled_pause
 from orbit_lite.model.records import delivery_id
@@ -284,8 +284,11 @@ class Deliveries:
         except OrbitError as error:
             is_dormant = treatment.may_be_dormant and isinstance(error, AddressableNotFound)
             is_refused = isinstance(error, OverloadedError) and error.executed is Executed.NO
-            if is_dormant or is_refused:  # that was no attempt
+            is_outage = waits.has_met_outage or isinstance(error, StateUnavailable | StateUnknown)
+            if is_dormant or is_refused or is_outage:  # that was no attempt
                 pause = min(max((self._now() - call.due_ms) // 2, _MIN_REFUSED_MS), _MAX_REFUSED_MS)
+                if is_outage:  # it is over once this update is saved
+                    pause = _MIN_REFUSED_MS
                 pause -= int(random.random() * pause / 2)  # if all came back at once, the room would lie idle between
                 update.at_ms = self._now() + pause
                 update.attempts = call.attempts

@@ -101,6 +101,8 @@ class DeadlockDetector:
     others: OtherCoordinators | None
     wound: Callable[[TransactionContext], Awaitable[object]]
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
+    #: Returns whether the node's database is out now.
+    is_outage: Callable[[], bool] = bool
     _looks: dict[Cell, _Look] = field(default_factory=dict)
     _timer: asyncio.TimerHandle | None = None
     _known: dict[object, list[ActorCall | Forwarded]] | None = None
@@ -213,6 +215,8 @@ class DeadlockDetector:
 
     async def _follow_here(self, call: ActorCall, trail: Trail) -> Trail | None:
         """Follow a call that is on this node."""
+        if asks(trail, ANY_WAIT) and self.is_outage():
+            return trail  # its caller may still reach the database, and must get this node's error, which says why
         if asks(trail, ANY_WAIT) and (call.is_waiting or call.stage is Stage.WAITING):
             return trail if self.waits_here(call) else None
         if call.stage is Stage.WAITING:

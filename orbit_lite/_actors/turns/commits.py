@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 from orbit_lite._actors.indexes.fields import WAIT_SHARE
 from orbit_lite._actors.turns.hooks import Observer
@@ -19,10 +19,12 @@ from orbit_lite.errors import (
     CommitRefused,
     Executed,
     IndexNotReady,
+    OrbitError,
     quote,
 )
 from orbit_lite.model import Change, ChangeSet, Records
 from orbit_lite.model._limits import LARGEST_ROWS
+from orbit_lite.model._rows import ActorPage, GetActors
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -133,6 +135,23 @@ class Commits:
             _log.warning("%s is activated anew, because %s", quote(str(self._host.reference)), reason)
             self.is_alive = False
             self._host.on_lost(reason)
+
+    async def check_record(self) -> None:
+        """`lose` the activation if the store lacks one of its commits, or has a later claim. Wait out an outage."""
+        activation = self._activation
+        while self.is_alive:
+            version = activation.version
+            try:
+                await self.saved()
+                [page] = await self._records.read([GetActors([activation.actor])])
+            except OrbitError:
+                await asyncio.sleep(_MAX_PAUSE)
+                continue
+            [record] = cast(ActorPage, page).actors
+            is_claimed = record.version > 0 and record.epoch != activation.epoch
+            if record.version < version or is_claimed:
+                self.lose("its record is no longer the one that it has saved")
+            return
 
     async def saved(self) -> None:
         """Wait until all commits up to now are durable. Raises the error of one that gets lost."""

@@ -26,6 +26,8 @@ class Host:
     is_exclusive: Callable[[], bool]
     #: Gets the reason when the store has failed the activation, and must end it.
     on_lost: Callable[[str], None]
+    #: Gets what a read of the running code has raised, and the `time.monotonic` of its start.
+    on_failed_read: Callable[[BaseException, float], None] = lambda _error, _began: None
 
     def admits_tasks(self) -> bool:
         """Return whether the node may run the actor, and no transaction has locked it."""

@@ -186,7 +186,10 @@ class DurableTurn:
         """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
         if not (_is_always_kept(call) and self.turns.commits.is_alive) or (call.is_reading and _mark_of(call.id)):
             return
-        if isinstance(error, InvocationFailed) and error is not call.refused:
+        if call.has_met_outage:  # a repetition must run again, and so may a delayed attempt
+            if isinstance(error, InvocationFailed):
+                error.executed = Executed.MAYBE
+        elif isinstance(error, InvocationFailed) and error is not call.refused:
             if not self._activation.version and (is_from_key(call.id) or is_chosen(call.id)):
                 self._activation.keep(None)  # as without a key, the actor gets no record, which queries would find
             self.turns.commits.add(self._change(call, Failure(error.message, error.raised).to_answer()))

@@ -7,10 +7,11 @@ turn may change it between other turns (`background`).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from threading import get_ident
-from typing import TYPE_CHECKING, NamedTuple
+from time import monotonic
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from weakref import ref
 
 from orbit_lite._actors.call import ActorCall, Stage
@@ -28,6 +29,8 @@ from orbit_lite.model import Change, LaterCall, RecordedCall, Records
 
 if TYPE_CHECKING:
     from orbit_lite._actors.turns.enlistment import Enlistment
+
+_Answer = TypeVar("_Answer")
 
 
 class Turn:
@@ -251,5 +254,14 @@ class Turns:
     async def scheduled(self) -> Sequence[RecordedCall]:
         """Return the actor's scheduled calls, to any thread."""
         if get_ident() == self.thread:
-            return await self.records.recorded(self.host.reference)
+            return await self.noting(self.records.recorded(self.host.reference))
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.scheduled(), self.host.loop))
+
+    async def noting(self, read: Awaitable[_Answer]) -> _Answer:
+        """Await a read from the store, and tell the host if it fails or is cancelled."""
+        began = monotonic()
+        try:
+            return await read
+        except BaseException as error:
+            self.host.on_failed_read(error, began)
+            raise

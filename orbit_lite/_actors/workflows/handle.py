@@ -30,9 +30,11 @@ from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import (
     Executed,
     InvocationFailed,
+    OrbitError,
     OverloadedError,
     TimeoutError,
     WorkflowCancelled,
+    has_met_outage,
     quote,
 )
 from orbit_lite.model import AddressableReference
@@ -195,6 +197,9 @@ class Target:
                     raise
             except OverloadedError:
                 pass
+            except OrbitError as error:
+                if not has_met_outage(error):
+                    raise
             early_answers = early_answers + 1 if clock() - began < _EARLY else 0
             if early_answers > 2:
                 await asyncio.sleep(min(0.01 * early_answers**3, _MAX_PAUSE))

@@ -6,6 +6,7 @@ Each statement is a transaction of its own. So a node that freezes or is cut off
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import re
 import socket
@@ -31,6 +32,8 @@ __all__ = ["Conflict", "Connection", "Run"]
 Run: TypeAlias = Callable[[str], list[Any]]
 
 _CONNECT: Final = 5.0  # seconds
+#: Seconds without an answer from which the database counts as out.
+_STALL: Final = 0.5
 _REDIAL: Final = Backoff(0.05, longest=1.0, growth=2.0)
 #: SQLSTATEs of a lost race: serialization failure, deadlock, and a key or object that exists.
 _CONFLICTS: Final = ("40001", "40P01", "23505", "42P06", "42P07", "42710")
@@ -89,6 +92,16 @@ class Connection:
         self._failures = 0
         self._next_dial = 0.0
         self._is_closed = False
+        self._busy_since = math.inf  # the start of the running statement
+        self._last_outage = -math.inf
+
+    @property
+    def last_outage(self) -> float:
+        """The last `time.monotonic` at which the connection was failing, or a statement had had no answer for long."""
+        now = time.monotonic()
+        if self.failure is not None or now - self._busy_since >= _STALL:
+            return now
+        return self._last_outage
 
     async def run(self, statement: str, /, **values: object) -> list[Any]:
         """Run a statement, and return its rows. Lists and tuples among the values are arrays.
@@ -98,7 +111,7 @@ class Connection:
         """
         if self._is_closed:
             raise StateUnavailable("the node is shutting down")
-        server, rows = await asyncio.get_running_loop().run_in_executor(self._thread, self._run, statement, values)
+        server, rows = await asyncio.get_running_loop().run_in_executor(self._thread, self._watch, statement, values)
         self.on_server(server)
         return rows
 
@@ -123,6 +136,15 @@ class Connection:
         self._thread.shutdown(wait=False)
 
     # ------------------------------------------------------------ in the thread
+
+    def _watch(self, statement: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
+        # After a failure, the outage lasts until this statement is answered.
+        self._busy_since = time.monotonic() if self.failure is None else -math.inf
+        try:
+            return self._run(statement, values)
+        finally:
+            self._last_outage = self.last_outage
+            self._busy_since = math.inf
 
     def _run(self, statement: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
         driver = self._driver or self._connect()

@@ -7,7 +7,7 @@ import contextvars
 import logging
 import time
 import uuid
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 from typing import Any, Final, TypeAlias
 
@@ -23,6 +23,7 @@ from orbit_lite._store.postgres.schema import (
     UPGRADE,
     VERSION,
     Row,
+    Write,
     create,
     identify,
     schema_of,
@@ -130,15 +131,31 @@ class Database:
         """An estimate of the database's clock, once `read_clock` has run."""
         return self._read_ms + int(1000 * min(time.monotonic() - self._read_at, _EXTRAPOLATED))
 
-    async def read_clock(self, columns: str = "1") -> list[Any]:
-        """Set `now_ms`, keep the clock running, and return these columns of the table `store`. Raises OrbitError."""
+    @property
+    def last_outage(self) -> float:
+        """See `Connection`."""
+        return max(self.reader.last_outage, self.writer.last_outage)
+
+    async def read_clock(self, columns: str = "1", renewals: Sequence[Write] = (), **values: object) -> list[Any]:
+        """Set `now_ms`, keep the clock running, and return these columns of the table `store`. Raises OrbitError.
+
+        Args:
+            renewals: writes that the same statement makes. A crash may lose them, so they wait for no disk or standby.
+            values: for the columns.
+        """
         query = f"SELECT {NOW_MS}, {IS_TICK_DUE}, version, {columns} FROM $schema.store"
-        [(self._read_ms, is_due, version, *values)] = await self.reader.run(query)
+        if renewals:
+            writes = [TICK, *(renewal.statement for renewal in renewals)]
+            parts = ", ".join(f"write_{number} AS ({write} RETURNING 1)" for number, write in enumerate(writes))
+            query = f"WITH {parts} {query} WHERE set_config('synchronous_commit', 'off', true) IS NOT NULL"
+            for renewal in renewals:
+                values.update(renewal.values)
+        [(self._read_ms, is_due, version, *answers)] = await self.reader.run(query, **values)
         self._read_at, self.version = time.monotonic(), min(version, VERSION)
-        if is_due:
+        if is_due and not renewals:
             with suppress(Conflict):  # another node was faster
                 await self.reader.run(TICK)
-        return list(values)
+        return list(answers)
 
     async def load(self, lookups: Collection[Lookup]) -> _Found:
         """Return rows as they are at some time after the call. Concurrent callers share queries. Raises OrbitError."""

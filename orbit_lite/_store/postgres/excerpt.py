@@ -22,6 +22,7 @@ from orbit_lite._store.entry import Entry
 from orbit_lite._store.index_entries import IndexEntries, reservations_of
 from orbit_lite._store.layers import StoredSpace, Tables
 from orbit_lite._store.postgres.keys import entry_rows, guard_of, past, stored_entries
+from orbit_lite._store.postgres.presence import IS_RECOVERY, Presence, executor_of, next_entry, row_id
 from orbit_lite._store.postgres.reading import scan_of_actors, scan_of_key
 from orbit_lite._store.postgres.scans import Scan
 from orbit_lite._store.postgres.schema import (
@@ -45,6 +46,8 @@ from orbit_lite._store.rules import SPAN_MS, Answer, Head, Recent, Record, Recor
 from orbit_lite.model import Change
 from orbit_lite.model._actor_text import PLAIN, key_of
 from orbit_lite.model._rows import ScanActors
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import RECOVERY
 from orbit_proto.orbit import lite
 
 __all__ = ["SCANS", "Excerpt", "Lookup", "rows_of"]
@@ -65,6 +68,9 @@ _BY_ID: Final = {
 }
 _HAS_ROW: Final = "SELECT id FROM $schema.actor_rows WHERE id = ANY(:keys::BYTEA[])"
 _CALLS_OF, _CALL_NAMED = CALLS.select("actor_id"), CALLS.select("name_id")
+_RECOVERIES_OF: Final = f"{_CALLS_OF} AND {IS_RECOVERY}"
+#: The position of a column in a row of the calls.
+_NAME_ID: Final = 3
 _CALLS: Final = f"SELECT {', '.join(CALLS.columns)} FROM $schema.calls"
 _CALLS_AT: Final = f"{_CALLS} WHERE at_ms >= 0 AND at_ms = :b::BIGINT ORDER BY at_ms, id LIMIT :a"
 #: `at_ms > 0` lets the plan use the partial index `calls_due`.
@@ -91,8 +97,12 @@ def _stored_call(row: Row) -> StoredCall:
     return row[-2].decode(), lite.RecordedCall.FromString(row[-1])
 
 
-def rows_of(recent: Recent, index: int, span: int) -> Iterator[_Changed]:
-    """Yield all that has changed, except for records and index entries."""
+def _is_recovery(call: lite.RecordedCall) -> bool:
+    return call.method == WORKFLOW and call.arguments.startswith(RECOVERY)
+
+
+def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, int]) -> Iterator[_Changed]:
+    """Yield all that has changed, except for records and index entries. call_entries: of the calls with an owner."""
     for (call, actor), (_, _, result) in recent.results.items():
         table, key = _place_of_result(call, actor)
         yield table, key, (key, index, span, None if result is None else result.encode())
@@ -105,7 +115,8 @@ def rows_of(recent: Recent, index: int, span: int) -> Iterator[_Changed]:
         else:
             actor, body = stored
             keys = key_of(actor), _key_within(actor, body.name)
-            yield CALLS, number, (number, index, *keys, body.at_ms, actor.encode(), bytes(body))
+            entry = call_entries.get(number, index)
+            yield CALLS, number, (number, entry, *keys, body.at_ms, actor.encode(), bytes(body))
     for space, rows in recent.rows.items():
         for key, value in rows.items():
             yield ROWS, space + key, None if value is None else (space + key, value)
@@ -159,9 +170,10 @@ class _Indexes(IndexEntries):
 
 
 class Excerpt:
-    """now_ms: the database's clock. version: that of its schema."""
+    """now_ms: the database's clock. version: that of its schema. presence: that of the node."""
 
-    def __init__(self, now_ms: int, version: int) -> None:
+    def __init__(self, now_ms: int, version: int, presence: Presence) -> None:
+        self._presence = presence
         self.now_ms = now_ms
         self.version = version
         #: The rows that are loaded or presumed, and what to load next.
@@ -221,12 +233,14 @@ class Excerpt:
         reply = state.apply(index, entry)
         is_new = author is None or entry.number > author[1]
         self.stale = set(_stale(state, entry, reply, read[self._records])) if is_new else set()
+        call_entries = self._call_entries(state.recent, read[CALLS]) if state.recent.calls else {}
         if self.missing or not is_new:
             return reply, None
         writes: Writes = {("check", table): list(rows.values()) for table, rows in read.items() if rows}
         span, before = self.now_ms // SPAN_MS, read[self._records]
         entries = self._changed_entries(state.recent, before, index, span) if self.version > 1 else ()
-        for table, key, row in chain(self._changed_records(state, before), entries, rows_of(state.recent, index, span)):
+        others = rows_of(state.recent, index, span, call_entries)
+        for table, key, row in chain(self._changed_records(state, before), entries, others):
             if table.checked and key not in read[table]:
                 if row is not None:
                     writes.setdefault(("insert", table), []).append(row)
@@ -266,6 +280,36 @@ class Excerpt:
             for _, epoch, version, _, actor, keys, spaces in writes.get(step, ()):
                 if actor:  # else it was presumed
                     seen.note(actor.decode(), epoch, version, keys, spaces)
+
+    # ------------------------------------------------------------ the owners of calls; see `presence`
+
+    def _call_entries(self, recent: Recent, before: Mapping[int, Row]) -> dict[int, int]:
+        """Return the `entry` of each call that is written, by its number."""
+        by_name = {row[_NAME_ID]: row[1] for row in before.values()}
+        entries = {}
+        for number, stored in recent.calls.items():
+            if stored is None:
+                continue
+            actor, call = stored
+            earlier = by_name.get(_key_within(actor, call.name), 0) if by_name else 0
+            is_recovery = _is_recovery(call)
+            stranger = self._executing_stranger(earlier) if is_recovery else 0
+            entries[number] = next_entry(earlier, stranger or self._presence.number, is_recovery=is_recovery)
+        return entries
+
+    def _executing_stranger(self, entry: int) -> int:
+        """Return the number of the living stranger whose recovery a call is, or 0."""
+        executor = executor_of(entry)
+        if not executor or executor in self._presence.members:
+            return 0
+        row = self._row(JOURNALS, row_id(executor))
+        return executor if row is not None and row[1] > self._presence.alive_ms else 0
+
+    def runs_of_strangers(self, actor: str) -> list[str]:
+        """Return the ids of the actor's runs that strangers execute."""
+        self.missing = set()
+        recoveries = [row for row in self._rows(_RECOVERIES_OF, key_of(actor)) if self._executing_stranger(row[1])]
+        return [json.loads(_stored_call(row)[1].arguments)[1] for row in recoveries]
 
     # ------------------------------------------------------------ unique keys
 

@@ -89,7 +89,7 @@ def _rows(recent: Recent, database: Database) -> Iterator[tuple[Table, Row]]:
     span = database.now_ms // SPAN_MS  # the log has a different clock, so retention restarts
     for actor, answers in recent.repeated.items():
         recent.repeated[actor] = [(span, call, result) for _, call, result in answers]
-    yield from ((table, row) for table, _, row in rows_of(recent, 1, span) if row is not None)
+    yield from ((table, row) for table, _, row in rows_of(recent, 1, span, {}) if row is not None)
     for actor, record in recent.records.items():
         if record is not None:
             yield RECORDS[database.version], (key_of(actor), *record, actor.encode(), b"", b"")

@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from orbit_lite.errors import ConfigurationError, quote
 
@@ -37,6 +37,7 @@ __all__ = [
     "VERSION",
     "Row",
     "Table",
+    "Write",
     "Writes",
     "create",
     "entry_statement",
@@ -136,6 +137,13 @@ Row: TypeAlias = Sequence[Any]
 #: check: lock the rows, which must be as they were read. insert: the rows must be new. put: new or not.
 _Step: TypeAlias = tuple[Literal["check", "insert", "put", "delete"], Table]
 Writes: TypeAlias = dict[_Step, list[Row]]
+
+
+class Write(NamedTuple):
+    """A statement that changes rows and returns none, with its values."""
+
+    statement: str
+    values: Mapping[str, object]
 
 
 def schema_of(cluster_id: str) -> str:

@@ -12,7 +12,8 @@ of its id. So every later abort refuses it: the margin exceeds all errors of the
 **Lost changes.** After a failover or a restore, an activation may have a version that its record lacks. A transaction
 that is refused for that ends the activation's epoch, which the actor's node notices wherever the transaction ran.
 
-**Scheduled calls.** Each node leases calls that are due, and renews the leases while it makes them.
+**Scheduled calls.** Each node leases calls that are due, and renews the leases while it makes them. It leaves
+those of other clusters alone; see `presence`.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from orbit_lite._store.ports import Counts
 from orbit_lite._store.postgres.connection import Conflict
 from orbit_lite._store.postgres.database import Database
 from orbit_lite._store.postgres.excerpt import SCANS, Excerpt
+from orbit_lite._store.postgres.presence import IS_OURS, IS_OWN_RECOVERY, Presence
 from orbit_lite._store.postgres.reading import ActorRead, RowRead
 from orbit_lite._store.postgres.scans import Hit
 from orbit_lite._store.postgres.schema import MAX_SKEW_MS, NOW_MS, Writes, entry_statement
@@ -38,8 +40,8 @@ from orbit_lite._store.postgres.snapshot import reading
 from orbit_lite._store.rules import SPAN_MS, RecordsState, StoredCall
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError, StateUnavailable
-from orbit_lite.model import TransactionEnd
-from orbit_lite.model._actor_text import key_of
+from orbit_lite.model import AddressableReference, TransactionEnd
+from orbit_lite.model._actor_text import actor_to_text, key_of
 from orbit_lite.model._rows import GetRows, Page, Question, ScanRows
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
@@ -70,14 +72,15 @@ _LEASE_MS: Final = 10_000
 _TAKE: Final = f"""
 WITH chosen AS (
     SELECT id FROM $schema.calls
-    WHERE at_ms > 0 AND at_ms <= :now AND (leased_for <> at_ms OR leased_ms < {NOW_MS}) AND id <> ALL(:ours::BIGINT[])
+    WHERE at_ms > 0 AND at_ms <= :now::BIGINT AND id <> ALL(:ours::BIGINT[])
+    AND (leased_for <> at_ms OR leased_ms < {NOW_MS} OR {IS_OWN_RECOVERY}) AND {IS_OURS}
     ORDER BY at_ms, id LIMIT :most FOR UPDATE SKIP LOCKED
 ), taken AS (
     UPDATE $schema.calls SET leased_for = at_ms, leased_ms = {NOW_MS} + {_LEASE_MS}
     WHERE id = ANY(ARRAY(SELECT id FROM chosen)) RETURNING at_ms, id
 )
 SELECT * FROM taken UNION ALL
-(SELECT at_ms, id FROM $schema.calls WHERE at_ms > 0 AND at_ms > :now ORDER BY at_ms, id LIMIT 1)
+(SELECT at_ms, id FROM $schema.calls WHERE at_ms > 0 AND at_ms > :now::BIGINT ORDER BY at_ms, id LIMIT 1)
 """
 _RENEW: Final = f"""
 UPDATE $schema.calls SET leased_ms = {NOW_MS} + {_LEASE_MS}
@@ -97,6 +100,7 @@ class PostgresStore:
     def __init__(self, database: Database, check_members: Callable[[], Awaitable[None]]) -> None:
         self.database = database
         self._check_members = check_members
+        self.presence = Presence(str(database))
         self._seen = SeenRecords()
         #: Why the records cannot be used yet.
         self.waits = f"this node has not opened {database} yet"
@@ -110,7 +114,9 @@ class PostgresStore:
         self._doubted: set[tuple[str, int]] = set()
         self._ended: dict[tuple[str, int], None] = {}
         self._renewed_ms = 0
-        self._writes = self._conflicts = 0
+        #: How many entries this node has written.
+        self.writes = 0
+        self._conflicts = 0
 
     @property
     def problem(self) -> str:
@@ -133,7 +139,7 @@ class PostgresStore:
     def samples(self) -> Iterator[Sample]:
         """Yield this node's database metrics."""
         yield Sample("orbit_actor_database_up", int(not self.problem))
-        yield Sample("orbit_actor_database_writes_total", self._writes)
+        yield Sample("orbit_actor_database_writes_total", self.writes)
         yield Sample("orbit_actor_database_conflicts_total", self._conflicts)
 
     # ------------------------------------------------------------ entries
@@ -156,7 +162,7 @@ class PostgresStore:
             values.update(now_ms=excerpt.now_ms, span=excerpt.now_ms // SPAN_MS)
             with suppress(Conflict):
                 if await self.database.writer.run(statement, **values):
-                    self._writes += 1
+                    self.writes += 1
                     if writes and excerpt.version > 1:
                         excerpt.note_records(writes, self._seen)
                     if self.on_recorded is not None and (has_calls or entry.updates):
@@ -203,7 +209,7 @@ class PostgresStore:
     def _excerpt(self) -> Excerpt:
         if self.waits:
             raise StateUnavailable(self.problem)
-        return Excerpt(self.database.now_ms, self.database.version)
+        return Excerpt(self.database.now_ms, self.database.version, self.presence)
 
     async def _complete(self, excerpt: Excerpt, work: Callable[[], _Answer]) -> _Answer:
         """Repeat the work until the excerpt has all rows that it needs."""
@@ -263,7 +269,8 @@ class PostgresStore:
             if ours and abs(database.now_ms - self._renewed_ms) > _LEASE_MS / 4:
                 await database.reader.run(_RENEW, ours=ours)
                 self._renewed_ms = database.now_ms
-            rows = await database.reader.run(_TAKE, now=now_ms, most=limit, ours=ours) if limit else []
+            share = self.presence.share()
+            rows = await database.reader.run(_TAKE, now=now_ms, most=limit, ours=ours, **share) if limit else []
         except Conflict:  # a server that serializes everything has given the calls to another node
             return []
         numbers = [number for at_ms, number in sorted(rows) if at_ms <= now_ms]
@@ -274,6 +281,25 @@ class PostgresStore:
         ]
 
     # ------------------------------------------------------------ what other nodes have written
+
+    @property
+    def last_outage(self) -> float:
+        """See `calls.outages.Database`."""
+        return self.database.last_outage
+
+    @property
+    def has_strangers(self) -> bool:
+        """See `calls.outages.Database`."""
+        return self.presence.has_strangers
+
+    async def runs_of_strangers(self, actor: AddressableReference) -> list[str]:
+        """See `calls.outages.Database`."""
+
+        async def read() -> list[str]:
+            excerpt = self._excerpt()
+            return await self._complete(excerpt, lambda: excerpt.runs_of_strangers(actor_to_text(actor)))
+
+        return await self._patiently(read)
 
     def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
         """See Store. The listener hears only of aborts, from `poll`."""

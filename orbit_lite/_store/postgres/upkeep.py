@@ -1,14 +1,17 @@
 """The periodic work on a database, without a leader.
 
-Each node reads one row a second, which also tells it whether the database answers. The row says when to expire results,
-delete dropped rows and count next. The node that advances such a time does the work, on a connection of its own.
+An idle node sends one statement about every second, the probe. That renews its leases, and tells it whether the
+database answers, who else uses the schema, and when the next call is due. It also says when to expire results, delete
+dropped rows and count next. The node that advances such a time does the work, on a connection of its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from typing import Final, NoReturn
 
@@ -16,7 +19,8 @@ from orbit_lite._store.ports import Counts
 from orbit_lite._store.postgres.connection import Conflict, Connection
 from orbit_lite._store.postgres.excerpt import Excerpt
 from orbit_lite._store.postgres.keys import all_entry_rows
-from orbit_lite._store.postgres.schema import ANSWERS, JOURNALS, NOW_MS, REPEATED, TRANSACTIONS
+from orbit_lite._store.postgres.presence import NODES, Profile
+from orbit_lite._store.postgres.schema import ANSWERS, JOURNALS, NOW_MS, REPEATED, TRANSACTIONS, Write
 from orbit_lite._store.postgres.store import PostgresStore
 from orbit_lite.errors import OrbitError
 
@@ -24,8 +28,17 @@ __all__ = ["Upkeep"]
 
 _log = logging.getLogger("orbit_lite.records")
 
-_PROBE: Final = 1.0  # seconds
+#: Seconds between two probes. The server sees two statements for each, since the first one makes the settings.
+_PROBE: Final = 1.25
+#: The same until the node has its first lease, and while the database is down.
+_EAGER_PROBE: Final = 0.25
+#: Milliseconds between two turns at tidying.
 _TURN_MS: Final = 10_000
+#: A node that has written nothing since its last turn waits so much longer: it has left nothing to delete or count.
+_IDLE_TURN_MS: Final = 110_000
+_LOOK: Final = f"""
+expire_ms, {NODES}, records, calls, parked, (SELECT min(at_ms) FROM $schema.calls WHERE at_ms > 0)
+"""
 #: Seconds that counting may take, and the pause after it as a multiple of its duration.
 _LONGEST: Final = 300
 _REST: Final = 50
@@ -74,12 +87,28 @@ FROM $schema.calls
 
 
 class Upkeep:
-    """One node's share of the periodic work."""
+    """One node's share of the periodic work.
 
-    def __init__(self, store: PostgresStore) -> None:
+    Args:
+        renewals: returns the writes that keep the node's rows from expiring; none while the node has no lease.
+        is_member: returns whether another user of the schema is in the node's cluster.
+        max_interval: seconds between two probes at most, for the sake of the renewals.
+    """
+
+    def __init__(
+        self,
+        store: PostgresStore,
+        renewals: Callable[[], Sequence[Write]] = tuple,
+        is_member: Callable[[Profile], bool] = lambda _: False,
+        max_interval: float = math.inf,
+    ) -> None:
         self._store = store
+        self._renewals = renewals
+        self._is_member = is_member
+        self._max_interval = max_interval
         self._database = store.database
         self._is_due = asyncio.Event()
+        self._tidied_writes = -1  # `PostgresStore.writes` when it last tried to tidy
 
     async def run(self) -> NoReturn:
         """Work until cancelled."""
@@ -88,20 +117,40 @@ class Upkeep:
             while True:
                 with suppress(OrbitError):  # the store's `problem` reports it
                     await self.probe()
-                await asyncio.sleep(_PROBE * random.uniform(0.8, 1.2))
+                is_waiting = not self._store.presence.has_row or self._database.reader.failure is not None
+                interval = min(_PROBE, self._max_interval, _EAGER_PROBE if is_waiting else _PROBE)
+                await asyncio.sleep(interval * random.uniform(0.9, 1.1))
 
     async def probe(self) -> None:
-        """Learn the database's clock and counts, and what other nodes have decided. Raises OrbitError."""
+        """Do what `look` does, and learn what other nodes have decided. Raises OrbitError."""
+        await self.look()
         database = self._database
-        due_ms, *counts = await database.read_clock(
-            "expire_ms, records, calls, parked, (SELECT min(at_ms) FROM $schema.calls WHERE at_ms > 0)"
-        )
-        self._store.counted = Counts(*counts)
-        if due_ms <= database.now_ms:
-            self._is_due.set()
         if database.writer.failure is not None:  # a node that is not ready may get no call that would try it
             await database.writer.run("UPDATE $schema.store SET version = version")
         await self._store.poll()
+
+    async def look(self) -> None:
+        """Renew the node's rows, and learn the clock, the counts, the next call and the nodes. Raises OrbitError."""
+        store = self._store
+        presence = store.presence
+        renewals = self._renewals()
+        try:
+            columns = await self._database.read_clock(_LOOK, renewals, alive_ms=presence.alive_ms)
+        except OrbitError:
+            presence.note_failure()
+            raise
+        due_ms, ends_ms, rows, *counts = columns
+        now_ms = self._database.now_ms
+        now = asyncio.get_running_loop().time()
+        presence.take_in(ends_ms, rows, self._is_member, is_sure=bool(renewals), database_ms=now_ms, now=now)
+        store.counted = Counts(*counts)
+        next_ms = store.counted.next_ms
+        if store.on_recorded is not None and next_ms is not None and store.is_soon(next_ms):
+            store.on_recorded()
+        has_written = store.writes != self._tidied_writes
+        if due_ms + (0 if has_written else _IDLE_TURN_MS) <= now_ms:
+            self._tidied_writes = store.writes
+            self._is_due.set()
 
     async def _tidy_when_due(self) -> None:
         while await self._is_due.wait():
@@ -129,7 +178,7 @@ class Upkeep:
 
     async def _expire(self, connection: Connection) -> None:
         # One span later than the rules forget them: an entry in flight may have been decided a moment ago.
-        span = Excerpt(self._database.now_ms, self._database.version).state().oldest_span - 1
+        span = Excerpt(self._database.now_ms, self._database.version, self._store.presence).state().oldest_span - 1
         for table in (ANSWERS, TRANSACTIONS, REPEATED, JOURNALS):
             while await connection.run(_EXPIRE.format(table.name), span=span) == [[_ROWS]]:
                 pass

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
-import random
 from contextlib import suppress
-from typing import Final, NoReturn
+from typing import Final
 
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.database import Database
 from orbit_lite._store.postgres.moving import move_records, open_store
-from orbit_lite._store.postgres.schema import NOW_MS, VERSION
+from orbit_lite._store.postgres.presence import LEAVE, Profile, row_id
+from orbit_lite._store.postgres.schema import NOW_MS, VERSION, Write
 from orbit_lite._store.postgres.store import PostgresStore
 from orbit_lite._store.postgres.upkeep import Upkeep
 from orbit_lite._two_phase.holds import HoldingJournal
@@ -22,7 +23,7 @@ from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUna
 from orbit_lite.model import Directory, NodeInfo
 from orbit_lite.model._formats import allowed_version, past_release
 from orbit_lite.model._limits import LARGEST_ENTRY
-from orbit_lite.node._local import ROWS_TAG, LocalNode
+from orbit_lite.node._local import ROWS_TAG, LocalNode, NodeState
 from orbit_lite.node.cluster._directory_server import place_of
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership, Storage
@@ -33,9 +34,12 @@ __all__ = ["PostgresStorage", "SchemaLease"]
 
 _log = logging.getLogger("orbit_lite.node")
 
-#: Seconds between two attempts to open the store, and between two polls for calls that other nodes have scheduled.
+#: Seconds between two attempts to open the store.
 _RETRY = 0.5
-_POLL = 1.0
+#: Seconds between two checks whether strangers have claimed the actors whose steps run here.
+_CHECK_INTERVAL: Final = 1.0
+#: Seconds for which a node that stops tries to tell the other users of its schema.
+_FAREWELL: Final = 1.0
 #: The lifetime of the lease's row, as a share of `lease_duration`.
 _TTL: Final = 2 / 3
 #: So many renewals by strangers prove another cluster. One may come from a member that has just left.
@@ -84,7 +88,9 @@ class PostgresStorage(Storage):
             catch_up=None if raft is None else raft.consensus.read,
         )
         self.store = store
-        self.poll_interval = _POLL
+        self.database = store
+        max_interval = math.inf if self._lease is None else self._lease.interval
+        self._upkeep = Upkeep(store, self._renewals, self._is_member, max_interval)
         self.part = Part("records", start=self._start, drain=records.drain, close=self._close, samples=store.samples)
 
     @property
@@ -106,6 +112,35 @@ class PostgresStorage(Storage):
                 executed=Executed.NO,
             )
         return await self._store.propose(machine, data, version=version)
+
+    def is_left_to_stranger(self, schedule: str) -> bool:
+        """See `Storage`."""
+        return self._store.presence.is_left_to_stranger(schedule)
+
+    @property
+    def _group(self) -> str:
+        return "" if self._raft is None else str(self._raft.consensus.founding or "")
+
+    def _renewals(self) -> list[Write]:
+        node = self._node
+        directory = self._membership.directory
+        if directory.permit() is None:
+            return []
+        schedules = [schedule.method.label for schedule in node.registry._workflows.schedules]
+        profile = Profile(_name(node.info), self._group, node.state is NodeState.DRAINING, schedules)
+        presence = self._store.presence
+        renewals = [presence.renewal(profile, self._database.now_ms)]
+        if not self._membership.agrees_on_homes:  # in a cluster, that would delay the members after a crash
+            renewals.append(presence.reservation(self.records.now()))
+        if self._lease is not None:
+            renewals.append(self._lease.renewal())
+        return renewals
+
+    def _is_member(self, profile: Profile) -> bool:
+        if profile.group and profile.group == self._group:
+            return True
+        members = self._membership.directory.members()
+        return any(not view.is_self and _name(view.node) == profile.name for view in members)
 
     async def _check_members(self) -> None:
         """Raise MachineMissing if a running member cannot use the tables for rows; other OrbitErrors if in doubt."""
@@ -147,6 +182,7 @@ class PostgresStorage(Storage):
             self._store.waits = f"the records of the Raft log, if any, are moving to {self._database}"
             await raft.consensus.read()
             await move_records(self._database, raft.consensus, raft.records, f"raft {raft.consensus.founding}")
+        await self._upkeep.look()  # no call is made before the node knows whose it is
         self._store.waits = ""
 
     async def _run(self) -> None:
@@ -163,10 +199,8 @@ class PostgresStorage(Storage):
                 await asyncio.sleep(_RETRY)
         self._tell_cluster(lacks_records=False)
         self._tasks.spawn(self._follow_failovers(), "follow failovers")
-        async with asyncio.TaskGroup() as tasks:
-            if self._lease is not None:
-                tasks.create_task(self._lease.keep(), name="renew the schema's lease")
-            await Upkeep(self._store).run()
+        self._tasks.spawn(self._follow_strangers(), "follow strangers")
+        await self._upkeep.run()
 
     def _tell_cluster(self, *, lacks_records: bool) -> None:
         """Let the members of the Raft group know whether durable actors may live on this node."""
@@ -175,7 +209,7 @@ class PostgresStorage(Storage):
             self._membership.tell()
 
     def _reactivate(self, actors: list[str]) -> None:
-        self._tasks.spawn(self._node.actors.reactivate(list(map(actor_from_text, actors))), "end stale activations")
+        self._tasks.spawn(self._node.actors._read_again(list(map(actor_from_text, actors))), "end stale activations")
 
     async def _follow_failovers(self) -> None:
         """Let all durable actors read their records again on a new server. Else reads could show lost changes."""
@@ -185,13 +219,31 @@ class PostgresStorage(Storage):
             registry = self._node.actors.registry
             for actor_type in map(registry.get, registry.types):
                 if actor_type is not None and actor_type.state is not None:
-                    await self._node.actors.reactivate(await self._node.actors.references(actor_type.name))
+                    await self._node.actors._read_again(await self._node.actors.references(actor_type.name))
+
+    async def _follow_strangers(self) -> None:
+        """Let running steps learn that a stranger has stopped their runs, or has taken them over from a silent node."""
+        while True:
+            await asyncio.sleep(_CHECK_INTERVAL)
+            if self._store.has_strangers:
+                await self._node.actors._check_working()
 
     async def _close(self) -> None:
         self._store.on_ended = lambda _: None
         await self._tasks.cancel()
         await self.records.close()
-        await self._database.close()
+        try:
+            await self._leave()
+        finally:
+            await self._database.close()
+
+    async def _leave(self) -> None:
+        """Delete the node's row, so that strangers take up its work at once."""
+        presence = self._store.presence
+        if presence.has_row and not self._store.problem:
+            with suppress(OrbitError, TimeoutError):  # the row expires
+                async with asyncio.timeout(_FAREWELL):
+                    await self._database.reader.run(LEAVE, row_id=row_id(presence.number))
 
 
 class SchemaLease:
@@ -209,6 +261,8 @@ class SchemaLease:
         self._database = database
         self._name = f"cluster {node.config.cluster_id!a} on {place_of(url)}"
         self._ttl = node.config.lease_duration * _TTL
+        #: Seconds between two renewals at most.
+        self.interval = self._ttl / 4
         self._seen: set[int] = set()
 
     async def join(self) -> None:
@@ -222,7 +276,8 @@ class SchemaLease:
         if await run(_IS_OURS) != [[1]]:
             raise ConfigurationError(f"in {self._database}, the table `lease` belongs to another application")
         await run("INSERT INTO $schema.lease VALUES (1, '', '', 0, 0) ON CONFLICT DO NOTHING")
-        await self._write(left=0, renewals=0)
+        taking = self._write(left=0, renewals=0)
+        await run(taking.statement, **taking.values)
         [(name, holder, renewals)] = await run("SELECT directory, node, renewals FROM $schema.lease")
         if name == self._name or await self._is_member(holder):  # two URLs may lead to the same etcd
             self.is_joined = True
@@ -245,18 +300,14 @@ class SchemaLease:
             view.reachable and not view.is_self and _name(view.node) == holder for view in self._directory.members()
         )
 
-    async def keep(self) -> NoReturn:
-        """Renew the lease while this node is a member, until cancelled."""
-        while True:
-            if self._directory.permit() is not None:
-                with suppress(OrbitError):  # the store's `problem` reports it
-                    await self._write(left=self._ttl * 3 / 4, renewals=1)
-            await asyncio.sleep(self._ttl * random.uniform(1 / 4, 1 / 3))
+    def renewal(self) -> Write:
+        """Return the write that renews the lease, for a node that is a member."""
+        return self._write(left=self._ttl * 3 / 4, renewals=1)
 
-    async def _write(self, *, left: float, renewals: int) -> None:
+    def _write(self, *, left: float, renewals: int) -> Write:
         times = {"ttl_ms": round(self._ttl * 1000), "left_ms": round(left * 1000)}
         node = _name(self._node.info)
-        await self._database.reader.run(_WRITE, directory=self._name, node=node, renewals=renewals, **times)
+        return Write(_WRITE, {"directory": self._name, "node": node, "renewals": renewals, **times})
 
 
 def _name(node: NodeInfo) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from orbit_lite import _lazy
+from orbit_lite._actors.calls.outages import Database
 from orbit_lite._admin.status.diagnosis import Contact
 from orbit_lite._admin.status.readiness import Facts
 from orbit_lite._admin.status.reports import Announcement
@@ -68,6 +69,8 @@ class Storage(Protocol):
     records: Journal
     #: Most seconds between two looks for due calls: somebody may have set the clock.
     poll_interval: float = 60.0
+    #: None unless the records are in one.
+    database: Database | None = None
 
     @property
     def identity(self) -> str | None:
@@ -82,6 +85,10 @@ class Storage(Protocol):
     def leads(self) -> bool:
         """Return whether this node does the records' background work now, such as scheduled calls."""
         return not self.problem
+
+    def is_left_to_stranger(self, schedule: str) -> bool:
+        """Return whether a node of another cluster starts the runs of a workflow's schedule in these records."""
+        return False
 
 
 _lazy.offer(__name__)

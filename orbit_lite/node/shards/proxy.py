@@ -14,6 +14,7 @@ from dataclasses import replace
 from time import monotonic
 from typing import Final
 
+from orbit_lite._actors.calls.outages import Database
 from orbit_lite._actors.calls.ownership import Ownership
 from orbit_lite._actors.scheduled.clock import monotonic_ms
 from orbit_lite.errors import OrbitError
@@ -38,6 +39,8 @@ class Proxy:
     def __init__(self, shard: NodeId, count: int, directory: Directory, records: Records, *, silence: float) -> None:
         #: Returns whether no other node can take over the actors before this shard has heard of it.
         self.is_alone: Callable[[], bool] = lambda: False
+        #: The node's, if it has one.
+        self.database: Database | None = None
         self._node_id, self._index = split_shard(shard)
         self._count = count
         self._directory = directory
@@ -60,6 +63,8 @@ class Proxy:
         link.serve(self.locate, self.release, self.give_back, self.check_awaited)
         link.serve(directory.refresh, directory.resolve_node)
         link.serve(records.commit, self.ask_records, self.check_life, self.watch, self.watch_only)
+        if self.database is not None:
+            link.serve(self.database.runs_of_strangers)
         link.before_flush = self._tell_state
         self._link, self._told = link, {}
         self.tick()
@@ -124,6 +129,9 @@ class Proxy:
         lease = min(self._directory.lease_ends + self._clock_offset, self._ticked + self._silence)
         self._tell_change("set_lease", _UNTIL_REVOKED if lease > -math.inf and self.is_alone() else lease)
         self._tell_change("set_index", self._records.index)
+        if self.database is not None:
+            self._tell_change("set_last_outage", round(self.database.last_outage, 1))
+            self._tell_change("set_has_strangers", self.database.has_strangers)
 
     def _tell_change(self, name: str, value: float) -> None:
         if self._told.get(name) != value:

@@ -18,7 +18,7 @@ from orbit_lite._actors.scheduled.clock import Clock, Reading
 from orbit_lite.model import AddressableReference, ChangeSet, NodeId, NodeInfo, NodeView, Records, TransactionEnd
 from orbit_lite.node.shards.link import Link
 
-__all__ = ["RemoteDirectory", "RemoteRecords"]
+__all__ = ["RemoteDatabase", "RemoteDirectory", "RemoteRecords"]
 
 #: Most homes of other shards' actors that are cached, and most lives that are remembered as ended.
 _MOST_HOMES: Final = 100_000
@@ -131,6 +131,28 @@ class RemoteDirectory:
 
     async def next_change(self) -> None:
         await self._news.wait()
+
+
+class RemoteDatabase:
+    """The node's `Database`, as one shard sees it."""
+
+    def __init__(self, link: Link) -> None:
+        self.last_outage = -math.inf
+        self.has_strangers = False
+        self._link = link
+        link.serve(self.set_last_outage, self.set_has_strangers)
+
+    def set_last_outage(self, moment: float) -> None:
+        """Take what shard 0 knows."""
+        self.last_outage = moment
+
+    def set_has_strangers(self, has_strangers: bool) -> None:
+        """Take what shard 0 knows."""
+        self.has_strangers = has_strangers
+
+    async def runs_of_strangers(self, actor: AddressableReference) -> Collection[str]:
+        run_ids: Collection[str] = await self._link.ask("runs_of_strangers", actor)
+        return run_ids
 
 
 class RemoteRecords:

@@ -32,7 +32,7 @@ from orbit_lite.node.process import process_samples
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.program import Registration, load
-from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
+from orbit_lite.node.shards.remote import RemoteDatabase, RemoteDirectory, RemoteRecords
 from orbit_lite.node.shards.reports import Forwarder, Report, plain, set_levels
 from orbit_lite.node.shards.system import ShardActors
 from orbit_lite.security import SecurityRecord
@@ -68,6 +68,7 @@ class Plan:
     hosts: tuple[str, ...]
     authenticate: object
     reports_commits: bool
+    has_database: bool
     argv: Sequence[str]
     thresholds: Sequence[int]
     levels: Mapping[str, int]
@@ -114,6 +115,8 @@ class Shard:
         hosting.ports.extend(plan.ports)
         hosting.routes.sockets = plan.sockets
         actors = self._actors = cast(ShardActors, hosting.actors)
+        if plan.has_database:
+            actors._shared.database = RemoteDatabase(link)
         actors.transactions.locks.on_first_lock = self._records.watch
         actors._workflows.engine.batcher.ask_if_held = lambda: link.ask("_holds_queues")
         watchdog = Watchdog(  # shard 0 logs its reports: the link to it needs this loop
@@ -136,6 +139,7 @@ class Shard:
         link.serve(
             actors.reactivate, actors.references, actors.move, actors.drain, actors._step_aside, actors._supersede
         )
+        link.serve(actors._read_again, actors._check_working)
         link.serve(actors.snapshot, actors.view, self.transactions, self.report, self.work, hosting.probation.verdict)
 
     def register(self, registration: Registration) -> None:

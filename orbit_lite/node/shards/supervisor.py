@@ -97,6 +97,7 @@ class Supervisor:
         self._directory, self._records, self._ports = directory, records, hosting.ports
         cast(NodeActors, hosting.actors).others = self
         self._batcher = hosting.actors._workflows.engine.batcher
+        self._database = hosting.actors._shared.database
         hosting.routes.sockets = self._sockets
         hosting.routes.on_members = self._tell_members
         hosting.peers.on_forget = lambda node_id: self._tell("forget", node_id)
@@ -139,6 +140,7 @@ class Supervisor:
         self._ports.append(tcp.getsockname()[1])
         proxy = Proxy(self._ids[index], len(self._ids), self._directory, self._records, silence=lease * _SILENCE)
         proxy.is_alone = self._is_alone
+        proxy.database = self._database
         return Slot(index, (unix, tcp), proxy, carry=self._carry, set_up=self._set_up, patience=lease)
 
     async def _set_up(self, slot: Slot, link: Link) -> None:
@@ -171,6 +173,7 @@ class Supervisor:
             hosts=() if files is None else self._certificates.hosts,
             authenticate=self._authenticate,
             reports_commits=self._records.reports_commits,
+            has_database=self._database is not None,
             argv=sys.argv,
             thresholds=gc.get_threshold() if sys.implementation.name == "cpython" else (),
             levels=levels(),

@@ -116,6 +116,12 @@ class NodeActors(ShardActors):
     async def reactivate(self, references: Sequence[AddressableReference]) -> None:
         await self._everywhere(super().reactivate(references), "reactivate", references)
 
+    async def _read_again(self, references: Sequence[AddressableReference]) -> None:
+        await self._everywhere(super()._read_again(references), "_read_again", references)
+
+    async def _check_working(self) -> None:
+        await self._everywhere(super()._check_working(), "_check_working")
+
     async def _step_aside(self, references: Sequence[AddressableReference], limit: float) -> None:
         await self._everywhere(super()._step_aside(references, limit), "_step_aside", references, limit)
 

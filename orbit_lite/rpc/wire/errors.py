@@ -18,6 +18,7 @@ from grpclib.const import Status as GrpclibStatus
 from grpclib.exceptions import GRPCError
 
 from orbit_lite.errors import (
+    OUTAGE_METADATA,
     AuthenticationError,
     Executed,
     NetworkError,
@@ -25,6 +26,7 @@ from orbit_lite.errors import (
     Status,
     TimeoutError,
     kind_of,
+    mark_outage,
     quote,
 )
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, Value
@@ -269,6 +271,8 @@ def rpc_error(
     )
     if kind is not by_status:
         error.complete()
+    if OUTAGE_METADATA in pairs:
+        mark_outage(error)
     if code is not None and _ORB_CODE.fullmatch(code) and (kind is not by_status or kind_of(code) is None):
         error.orb_code = code  # more exact than the class if this process has not imported the peer's class
     return error

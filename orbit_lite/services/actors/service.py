@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from orbit_lite._actors.backlog.waits import SPARE, has_spare_time
 from orbit_lite.converters.actors import read_call, read_short, with_attempt, write_call, write_result
-from orbit_lite.errors import ConversionError, DrainingError, OrbitError
+from orbit_lite.errors import OUTAGE_METADATA, ConversionError, DrainingError, OrbitError, has_met_outage
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
 from orbit_lite.model._limits import LONGEST_CALL_ID
 from orbit_lite.rpc import Metadata, ServerCall, current_call, current_deadline, current_metadata
@@ -158,6 +158,8 @@ def for_caller(error: OrbitError) -> OrbitError:
     error.metadata = ((EXECUTED_METADATA, error.executed.value),)
     if isinstance(error, DeadlineExceeded) and not error.retryable:
         error.metadata += ((RETRYABLE_METADATA, "false"),)
+    if has_met_outage(error):
+        error.metadata += ((OUTAGE_METADATA, "1"),)
     return error
 
 

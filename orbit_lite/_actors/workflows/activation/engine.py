@@ -11,6 +11,7 @@ from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.runs.rows import RunView
+from orbit_lite._actors.workflows.activation.effects import KeptEffects
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.launchers import Launchers
@@ -38,6 +39,7 @@ class Engine:
         self.deadlocks = deadlocks
         self.batcher = batcher
         self.is_draining = False
+        self.effects = KeptEffects()
         #: Differs wherever the code of the workflows may.
         self.deploy = secrets.token_hex(4)
         #: Admits the steps that need a turn of their own actor.

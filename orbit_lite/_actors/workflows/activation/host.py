@@ -27,6 +27,7 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.activation.effects import WrittenEffects
 from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
@@ -65,6 +66,7 @@ class RunHost:
         self.records = turns.records
         self.now = turns.records.now
         self.rows = RunRows(turns)
+        self.written_effects = WrittenEffects(turns)
         #: They end with the activation.
         self.tasks = Tasks()
         #: The activation has ended, or ends now.
@@ -252,6 +254,9 @@ class RunHost:
     def close(self) -> None:
         """Give no more turns."""
         self.is_closed = True
+        effects = self.written_effects.close()
+        if effects and not self.turns.commits.is_alive and self.engine.effects.may_keep(self.cell):
+            self.engine.effects.keep(self.cell, effects)
         self.before_turn.clear()
         self.tasks.cancel()
 

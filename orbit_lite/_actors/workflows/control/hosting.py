@@ -12,9 +12,11 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Final, TypeVar, cast
 
-from orbit_lite._actors.call import RUNNING, ActorCall
+from orbit_lite._actors.call import RUNNING, SEEKING, ActorCall
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.outages import Database
+from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.definition import Catalog
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.mailbox import MailboxState
@@ -29,14 +31,16 @@ from orbit_lite._actors.workflows.activation.waiters import give_answer
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
 from orbit_lite._actors.workflows.control.actor_runs import ActorRuns, runs_in
 from orbit_lite._actors.workflows.control.starting import short_digest
+from orbit_lite._actors.workflows.control.strangers import saved_view
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.execution.execution import Origin
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.messages import Action, RunRequest, Stop
 from orbit_lite._runtime.program import program_digest
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite._values.methods import refusal
-from orbit_lite.errors import DrainingError, OrbitError, OverloadedError, Status
+from orbit_lite.errors import DrainingError, OrbitError, OverloadedError, StateUnavailable, Status
 from orbit_lite.model import AddressableReference, Json
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
@@ -62,6 +66,8 @@ _MAX_HOLD_BACK: Final = 1.0
 _PASSING_DELAY: Final = 0.5
 #: Characters of arguments that such a call has at most.
 _MAX_URGENT_SIZE: Final = 8_192
+#: The operations that change no run.
+_QUESTIONS: Final = ("status", "wait")
 
 
 def note_programs(catalog: Catalog, declared: WorkflowCatalog) -> None:
@@ -88,6 +94,7 @@ class Workflows:
         self._cells = cells
         #: The loop time of the next answer to a launcher, while those are spaced out.
         self._next_answer = 0.0
+        engine.effects.resume = self._resume
 
     def runs_of(self, cell: Cell, turns: Turns) -> ActorRuns:
         """Return the runs of an activation, to any thread."""
@@ -95,6 +102,12 @@ class Workflows:
             if turns.attachment is None:
                 turns.attachment = ActorRuns(self.engine, cell, turns)
         return cast(ActorRuns, turns.attachment)
+
+    async def _resume(self, cell: Cell, run_ids: Sequence[str]) -> None:
+        turns = await cell.lifecycle.active_turns()
+        if not cell.mailbox.runs_hook:
+            for run_id in run_ids:
+                self.runs_of(cell, turns).executions.begin(run_id, Origin.INTERRUPTED)
 
     def _active(self) -> Iterator[ActorRuns]:
         return filter(None, map(runs_in, list(self._cells.values())))
@@ -106,6 +119,8 @@ class Workflows:
 
     def is_working(self, cell: Cell) -> bool:
         """Return whether the end of an actor would interrupt a step."""
+        if self.engine.effects.has(cell):
+            return True
         runs = runs_in(cell)
         return runs is not None and any(execution.has_attempts for execution in runs.executions.by_run.values())
 
@@ -125,6 +140,7 @@ class Workflows:
     def drain(self) -> None:
         """Let the running steps end, begin no others, and send waiting callers to other nodes."""
         self.engine.is_draining = True
+        self.engine.effects.is_draining = True
         for runs in self._active():
             runs.services.waiters.release()
             for execution in runs.executions.by_run.values():
@@ -153,6 +169,10 @@ class Workflows:
 
         began = cell.loop.time()
         try:
+            if operation in _QUESTIONS and cell.shared.database is not None and call.transaction is None:
+                saved = await self._view_without_claim(cell, call, cell.shared.database)
+                if saved is not None:
+                    return give(saved, "the result")
             urgent = None if cell.mailbox.is_idle else self._urgent_request(call, operation)
             if urgent is None:
                 result = await serving.run_saved(cell, call, give, None)
@@ -173,6 +193,40 @@ class Workflows:
             answer = engine.late_answers.pop(call, None)
             if answer is not None:
                 answer.cancel()
+
+    async def _view_without_claim(self, cell: Cell, call: ActorCall, database: Database) -> RunView | None:
+        """Answer a question about a run from its saved row, if a stranger may have the actor; see `strangers`."""
+        if cell.durable is not None and not database.has_strangers:
+            return None
+        method, _, operation = call.method.partition("$")
+        try:
+            request = messages.parse_run_request(operation, *_arguments_of(call))
+        except (OrbitError, LookupError, TypeError, ValueError):  # its turn reports that
+            return None
+        runs = runs_in(cell)
+        if request.action is Action.STATUS and runs is not None and request.run_id in runs.executions.by_run:
+            return None
+        if not database.has_strangers:  # it may have started a moment ago
+            try:
+                elsewhere = await _while_running(call, database.runs_of_strangers(cell.reference))
+            except StateUnavailable:  # the claim waits for the database
+                elsewhere = ()
+            except BaseException:
+                cell.lifecycle.close_unused()
+                raise
+            call.stage = SEEKING
+            call.task = None
+            if cell.mailbox.state is MailboxState.CLOSED:
+                raise Moved("the actor has left meanwhile")
+            if not elsewhere:
+                return None
+        cell.lifecycle.close_unused()
+        end = cell.loop.time() + min((call.deadline - cell.loop.time()) / 2, _MAX_WAIT)
+
+        def may_wait() -> bool:
+            return cell.loop.time() < end and not self.engine.is_draining
+
+        return await _while_running(call, saved_view(cell, method, request, may_wait))
 
     async def _late_answer(self, cell: Cell, call: ActorCall, answer: LateAnswer, *, is_wait: bool) -> RunView | None:
         """Wait after a call's turn, for at most half of its time. Return None if its caller must ask again."""

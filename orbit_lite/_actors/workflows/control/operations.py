@@ -43,7 +43,7 @@ from orbit_lite.errors import (
     TransactionAborted,
     quote,
 )
-from orbit_lite.model import Attempt, Json
+from orbit_lite.model import AddressableReference, Attempt, Json
 from orbit_lite.model.records import FAILED_RUN
 
 #: The answer to a parent that stops its child. The parent only looks whether that is still spreading.
@@ -99,7 +99,7 @@ class Operations:
         with self._for_caller(method):
             request = messages.parse_run_request(operation, *arguments)
             action = request.action
-            run = self._expect(await host.rows.run(request.run_id), request, method)
+            run = expect_run(host.reference, await host.rows.run(request.run_id), request, method)
             if action not in (Action.STATUS, Action.WAIT):
                 await self.steering.steer(run, action, came=host.arrival(call), is_repeat=request.is_repeat)
             if action.is_stop:
@@ -118,7 +118,8 @@ class Operations:
             stop = request
             view = _NO_VIEW
         else:
-            run = self._expect(await saved_run(host.records, host.reference, request.run_id), request, method)
+            saved = await saved_run(host.records, host.reference, request.run_id)
+            run = expect_run(host.reference, saved, request, method)
             if request.action is Action.STATUS:
                 return await self._status(run)
             stop = Stop(run.id, request.action, request.is_repeat)
@@ -156,16 +157,6 @@ class Operations:
         if run.id in services.stops.pending and run.status not in ENDED:
             run.problem = f"it stops once its actor is free; {run.problem}".removesuffix("; ")
         return run.view()
-
-    def _expect(self, run: RunRow | None, request: RunRequest, method: str | None) -> RunRow:
-        """Return the run that a request is about. Raises OrbitError if the caller has no such run."""
-        if request.launcher is not None:
-            _check_launcher(run, request.launcher)
-        if run is None or run.is_claim:
-            raise RunNotFound(f"{self._host} has no run {quote(request.run_id)!r}, or it has expired")
-        if method is not None:
-            check_method(run, method)
-        return run
 
     @contextmanager
     def _for_caller(self, method: str) -> Iterator[None]:
@@ -237,7 +228,7 @@ class Operations:
     async def _serve_operator(self, call: ActorCall, request: RunRequest) -> RunView:
         host = self._host
         with self._for_caller(str(request.action)):
-            run = self._expect(await host.rows.run(request.run_id), request, None)
+            run = expect_run(host.reference, await host.rows.run(request.run_id), request, None)
             came = host.arrival(call)
             await self.steering.steer(run, request.action, came=came, is_repeat=request.is_repeat)
         if not request.action.is_stop:
@@ -297,6 +288,17 @@ class Operations:
             told = serving.told(cell, call, error) or error
             outer.refused = told
             raise told from error.__cause__
+
+
+def expect_run(actor: AddressableReference, run: RunRow | None, request: RunRequest, method: str | None) -> RunRow:
+    """Return the run that a request is about. Raises OrbitError if the caller has no such run."""
+    if request.launcher is not None:
+        _check_launcher(run, request.launcher)
+    if run is None or run.is_claim:
+        raise RunNotFound(f"{quote(str(actor))} has no run {quote(request.run_id)!r}, or it has expired")
+    if method is not None:
+        check_method(run, method)
+    return run
 
 
 def _check_launcher(run: RunRow | None, caller: str) -> None:

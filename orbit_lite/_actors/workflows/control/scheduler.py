@@ -82,6 +82,7 @@ class Scheduler:
         marks: finds and cancels scheduled calls.
         check_clock: returns once the node's clock agrees with the cluster's.
         is_held: returns whether a restore has paused all scheduled work, or this node is behind the others.
+        is_left_to_stranger: takes a workflow's label. Returns whether a node of another cluster follows its schedule.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class Scheduler:
         check_clock: Callable[[], Awaitable[None]],
         members: Callable[[], Sequence[NodeView]],
         is_held: Callable[[], bool],
+        is_left_to_stranger: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._node = node
         self._catalog = catalog
@@ -106,6 +108,7 @@ class Scheduler:
         self._check_clock = check_clock
         self._members = members
         self._is_held = is_held
+        self._is_left_to_stranger = is_left_to_stranger
         self._now = records.now
         self._tasks = Tasks()
         #: How many of the registry's types it follows.
@@ -155,6 +158,8 @@ class Scheduler:
     # ------------------------------------------------------------ starting runs
 
     async def _follow(self, schedule: Schedule) -> None:
+        while self._is_left_to_stranger(schedule.method.label):  # noqa: ASYNC110  # nothing tells of its end
+            await asyncio.sleep(_POLL_INTERVAL)
         await self._check_clock()
         began = self._now()
         saved: ScheduleState | None = None
@@ -179,7 +184,8 @@ class Scheduler:
         if not is_in_force:  # a missed time of the old rule may be no time of this one
             due = schedule.next(due - 1, due - 1)
         while True:
-            if self._is_held() or (not is_in_force and self._is_declared(saved.version)):
+            is_held = self._is_held() or self._is_left_to_stranger(schedule.method.label)
+            if is_held or (not is_in_force and self._is_declared(saved.version)):
                 await asyncio.sleep(_POLL_INTERVAL)
                 continue
             time_left = due - self._now()

@@ -3,10 +3,11 @@
 An attempt begins only when its row and all earlier rows are durable. `outside` and `in_cluster` run its function, and
 `progress` tells how its result is saved.
 
-An exception means one of three things:
+An exception means one of four things:
 
     the step has failed             That is saved, and counts as an attempt. A retry may follow.
     the cluster could not serve it  The step is put off for a while, and that counts as no attempt.
+    the database was out            The same, whatever the step has raised; see `calls.outages`.
     its actor or node has failed    The execution ends, and saves nothing. The next execution makes the same attempt.
 """
 
@@ -38,7 +39,7 @@ from orbit_lite._actors.workflows.replay.requests import Request, Step
 from orbit_lite._actors.workflows.replay.sizes import text_of
 from orbit_lite._actors.workflows.step_waits import StepWaits
 from orbit_lite.backoff import Backoff
-from orbit_lite.errors import SerializationError, TimeoutError, quote
+from orbit_lite.errors import SerializationError, TimeoutError, has_met_outage, quote
 from orbit_lite.model import Attempt
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
 
@@ -48,6 +49,8 @@ _log = logging.getLogger("orbit_lite.actors")
 MIN_OUTAGE_PAUSE: Final = 100
 #: And at most.
 _MAX_OUTAGE_PAUSE: Final = 60_000
+#: Milliseconds before a step runs again that has met an outage of the database. The pause is saved, so that is back.
+_PAUSE_AFTER_OUTAGE: Final = 500
 #: Seconds between two attempts at most, unless `backoff` itself is longer.
 _MAX_BACKOFF: Final = 3_600.0
 #: Seconds between two looks whether the run has taken its cancellation.
@@ -251,9 +254,14 @@ class StepAttempt(ABC):
     def _has_failed_itself(self, error: BaseException) -> bool:
         return isinstance(error, ChildNotStarted) if self._waits_for_child else self._is_own(error)
 
-    async def _fail(self, error: BaseException) -> None:
+    def _as_told(self, error: BaseException) -> BaseException:
+        """Return the exception that the code gets for one that has ended the attempt."""
         if self._limit.expired() and isinstance(error, builtins.TimeoutError):
-            error = TimeoutError(f"the {self.request} did not end in {self._seconds:g} s", retryable=False)
+            return TimeoutError(f"the {self.request} did not end in {self._seconds:g} s", retryable=False)
+        return error
+
+    async def _fail(self, error: BaseException) -> None:
+        error = self._as_told(error)
         self._failed_at = self._host.now()
         while not await self._host.turn(partial(self._write_failure, error)):
             await self._let_run_look()
@@ -276,7 +284,10 @@ class StepAttempt(ABC):
             return False
 
         min_pause = MIN_OUTAGE_PAUSE if self._waits_for_child else self._outage_pause(error)
-        if min_pause:  # that was no attempt
+        if (self.waits.has_met_outage or has_met_outage(error)) and not is_applied:  # that was no attempt
+            self._progress.doubtful.add(request)  # its calls come again under the same ids
+            self._postpone(error, calls or [], attempts=self._number - 1, now=now, pause=_PAUSE_AFTER_OUTAGE)
+        elif min_pause:  # nor was that
             pause = min(max((now - request.began) // 2, min_pause), _MAX_OUTAGE_PAUSE)
             self._postpone(error, calls or [], attempts=self._number - 1, now=now, pause=pause)
         elif self._number <= self._retries() and not is_applied and self._is_worth_retry(error):
@@ -291,6 +302,7 @@ class StepAttempt(ABC):
             row.is_applied = is_applied
             self._ledger.date(request, row, self._failed_at)
             self._write(row)
+        self._progress.tasks.note_written(request)
         return True
 
     async def _let_earlier_event_pass(self) -> bool:

@@ -95,6 +95,7 @@ class Driver:
         agenda = self._agenda
         tasks = self._tasks
         notifications = self._notifications
+        may_have_effects = True
         while not tasks.is_stopped:
             if progress.is_committing:
                 await notifications.wait()
@@ -106,6 +107,9 @@ class Driver:
                 await prove(replay)
                 continue
             progress.take_requests()
+            if may_have_effects:
+                may_have_effects = False
+                self._adopt_effects()
             if run.id in self._stops.inherited and not host.engine.is_draining:
                 await self._finish_passed_step(self._stops.inherited[run.id])
                 continue
@@ -155,6 +159,22 @@ class Driver:
             _, _, step = heappop(steps)
             if step in self._ledger.replay.pending and not self.progress.waiting.claims.hold_back(step):
                 self._begin_attempt(step)
+
+    def _adopt_effects(self) -> None:
+        """Go on with the outside steps that the last execution has left, if the code waits for them."""
+        effects = self._host.engine.effects.take(self._host.cell, self._run.id)
+        if not effects:
+            return
+        steps = self._agenda.steps
+        for _, _, step in steps:
+            if step in self._ledger.replay.pending and step.row is not None and step.step.place is Place.OUTSIDE:
+                effect = effects.pop(self._ledger.attempt_of(step), None)
+                if effect is not None:
+                    self._tasks.effects[step] = effect
+                    self._begin_attempt(step)
+        steps[:] = sorted(entry for entry in steps if entry[2] not in self._tasks.effects)
+        for effect in effects.values():
+            effect.cancel()
 
     def _begin_attempt(self, request: Request) -> None:
         context = step_context(cast(Context, request.context))

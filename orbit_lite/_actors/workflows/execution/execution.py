@@ -13,9 +13,11 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final
 
-from orbit_lite._actors.call import RUNNING, ActorCall
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.calls.outages import had_outage
 from orbit_lite._actors.runs.rows import CANCEL, RunRow, StepRow
 from orbit_lite._actors.runs.states import ENDED, RunState
+from orbit_lite._actors.workflows.activation.effects import AFTERMATH, Presence
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.receipts import receipt_name
 from orbit_lite._actors.workflows.activation.services import Services
@@ -50,6 +52,8 @@ class Origin(Enum):
     WOKEN = auto()
     #: The last execution has ended without a word.
     LOST = auto()
+    #: The last execution has left effects; see `activation.effects`.
+    INTERRUPTED = auto()
 
 
 def new_replay(host: RunHost, run: RunRow, rows: Sequence[StepRow], findings: Findings) -> Replay:
@@ -72,18 +76,6 @@ def new_replay(host: RunHost, run: RunRow, rows: Sequence[StepRow], findings: Fi
         program=host.program,
         may_queue=bool(engine.declared.queues) and engine.is_upgraded(),
     )
-
-
-class _Presence(ActorCall):
-    """Counts an execution among the node's calls, so that a drain waits for its steps, and then cuts it off."""
-
-    __slots__ = ("stop",)
-
-    stop: Callable[[], None]
-
-    def _end(self, kind: type[OrbitError], how: str) -> bool:
-        self.stop()
-        return True
 
 
 class Execution:
@@ -172,9 +164,7 @@ class Execution:
     async def _live(self) -> None:
         host = self._host
         in_flight = host.cell.shared.in_flight
-        presence = _Presence(host.engine.system, host.reference, f"run {self._run_id}")
-        presence.stop = self.tasks.stop
-        presence.stage = RUNNING
+        presence = Presence(host.cell, f"run {self._run_id}", self.tasks.stop)
         in_flight.add(presence, is_begun=True)
         try:
             rows: list[StepRow] = []
@@ -190,6 +180,11 @@ class Execution:
                 while await self._play(run, rows, ending, child_watch):
                     rows = []
                     self.notifications.unread[CANCEL] = None
+            if not self.tasks.is_stopped:
+                host.engine.effects.drop(host.cell, self._run_id)  # no driver has wanted them
+        except OrbitError:
+            self.tasks.fail()
+            raise
         finally:
             in_flight.remove(presence)
             self.tasks.stop()
@@ -203,6 +198,9 @@ class Execution:
         if run is None or run.status is RunState.QUEUED or run.status in ENDED:  # its start was rolled back
             self._leave()
             return False
+        if (self._origin is Origin.INTERRUPTED and run.status is RunState.PAUSED) or await self._is_elsewhere(run):
+            self._leave()
+            return False
         if self._origin is not Origin.NEW:
             rows[:] = await host.rows.steps(run)
             if run.status is RunState.RUNNING and await self._exchange_receipts(run, rows):
@@ -213,12 +211,29 @@ class Execution:
                 return False
             await accept_if_cancelled(host, run, rows)
         self.run = run
-        if self._origin is Origin.LOST:
+        if self._origin is Origin.LOST and not self._is_loss_explained():
             next_number = _next_number(run, rows)
             run.losses = run.losses + 1 if run.lost_at == next_number else 1
             run.lost_at = next_number
             host.rows.save(run)
         return False
+
+    async def _is_elsewhere(self, run: RunRow) -> bool:
+        """Return whether a stranger executes the run. Its recovery tells that node of what has come for the run."""
+        database = self._host.cell.shared.database
+        if database is None or self._origin is Origin.NEW:
+            return False
+        if run.status is not RunState.RUNNING and not database.has_strangers:
+            return False
+        return run.id in await database.runs_of_strangers(self._host.reference)
+
+    def _is_loss_explained(self) -> bool:
+        """Return whether the database has ended the last execution, so that the run is under no suspicion."""
+        host = self._host
+        database = host.cell.shared.database
+        if database is not None and database.has_strangers and host.engine.effects.has(host.cell, self._run_id):
+            return True
+        return had_outage(database, AFTERMATH)
 
     async def _exchange_receipts(self, run: RunRow, rows: Sequence[StepRow]) -> bool:
         """Write the rows of some receipts that earlier executions have left. Return False if there are none."""

@@ -85,6 +85,7 @@ class Executions:
         execution = self.by_run.pop(run_id, None)
         if execution is not None:
             execution.stop()
+        self._host.engine.effects.drop(self._host.cell, run_id)
         return execution
 
     def stop_if_terminated(self, run_id: str) -> None:
@@ -104,8 +105,11 @@ class Executions:
     def close(self) -> None:
         """Stop all executions. If the actor can still save, their runs go on at once, wherever the actor lives next."""
         for run_id, execution in list(self.by_run.items()):
+            if not self._host.turns.commits.is_alive:
+                execution.tasks.fail()
+                continue
             execution.stop()
-            if self._host.turns.commits.is_alive and not execution.is_parked:
+            if not execution.is_parked:
                 self._host.hand_over(run_id)
         self.by_run.clear()
 

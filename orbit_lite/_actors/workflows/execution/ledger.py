@@ -8,6 +8,7 @@ So such an outcome takes a place in `Ledger.line`, and the later outcomes wait b
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from hashlib import sha256
 from typing import Final, cast
 
@@ -21,7 +22,7 @@ from orbit_lite._actors.workflows.messages import Action
 from orbit_lite._actors.workflows.replay.failures import texts_of
 from orbit_lite._actors.workflows.replay.queued_calls import call_around
 from orbit_lite._actors.workflows.replay.replay import Replay
-from orbit_lite._actors.workflows.replay.requests import Request
+from orbit_lite._actors.workflows.replay.requests import Place, Request
 from orbit_lite.model._actor_text import actor_to_text
 
 #: Bytes of rows that surely fit into one turn.
@@ -62,6 +63,9 @@ class Ledger:
         self.unsaved: list[Request] = []
         #: A wait or sleep that needs no row for as long as it is the only request.
         self.lone: Request | None = None
+        #: Learns of each outside step whose result gets its row.
+        self.on_outcome_written: Callable[[Request], None] = lambda _: None
+        self._has_database = host.cell.shared.database is not None
         #: The first row of the newest request. To overwrite that row costs less than to replace it.
         self._newest: StepRow | None = None
         #: The times at which the last outcome had come, and the run could not go on from it yet.
@@ -76,6 +80,13 @@ class Ledger:
     def key_of(self, request: Request) -> str:
         """Return the `step_key` of a request."""
         return key_for(self.name_of(request))
+
+    def attempt_of(self, request: Request) -> tuple[str, str, int, int]:
+        """Return what tells the next attempt at a step from all others, and from one with other arguments."""
+        row = request.row
+        if row is None:
+            return self.name_of(request), request.digest, 0, 0
+        return self.name_of(request), request.digest, row.attempts, row.spent
 
     def signal_of(self, request: Request) -> str:
         """Return the name of the signal that ends a wait, a child or the wait for a slot."""
@@ -120,6 +131,8 @@ class Ledger:
         if earlier is not None:
             row.spent = earlier.spent
         request.identify(row)
+        if self._has_database and request.kind is _STEP and not row.is_outcome:
+            row.holds_actors = request.step.place is not Place.OUTSIDE
         if self.replay.is_behind:
             row.is_added = row.is_outcome or earlier is None or earlier.is_added
         return row
@@ -257,6 +270,7 @@ class Ledger:
         for request in requests:
             if request.outcome is not None:
                 changes.append((request.outcome, request.row))
+                self.on_outcome_written(request)
                 request.outcome = None
                 request.row = None
             elif request.has_outcome:

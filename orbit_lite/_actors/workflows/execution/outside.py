@@ -10,6 +10,7 @@ import inspect
 from typing import cast
 
 from orbit_lite._actors.threads import Lane
+from orbit_lite._actors.workflows.activation.effects import Effect
 from orbit_lite._actors.workflows.execution.attempt import StepAttempt
 from orbit_lite.errors import InvocationFailed
 
@@ -23,13 +24,51 @@ class OutsideAttempt(StepAttempt):
 
     #: The JSON text of the step's result.
     _result: str | None = None
+    #: The call of the function that this attempt has begun, if the node has a database.
+    _effect: Effect | None = None
 
     async def _perform(self) -> None:
-        step = self._step
         interrupted = self._progress.interrupted
         if self.request in interrupted:  # the code has chosen to wait for the step only since then
             interrupted.remove(self.request)
             raise InvocationFailed(f"the run's cancellation has interrupted the {self.request}")
+        if self._host.cell.shared.database is None:
+            await self._call_function()
+            return
+        effect = self._progress.tasks.effects.get(self.request)
+        if effect is None or not effect.has_begun:
+            await self._begin_effect()
+        else:
+            await self._adopt(effect)
+
+    async def _begin_effect(self) -> None:
+        """Call the function so that its outcome can reach another execution."""
+        effect = Effect(self._ledger.run.id, self._ledger.attempt_of(self.request), asyncio.current_task())
+        effect.has_begun = self._step.is_async
+        self._effect = effect
+        self._progress.tasks.effects[self.request] = effect
+        try:
+            await self._call_function()
+        except BaseException as error:
+            effect.error = self._as_told(error)
+            raise
+        finally:
+            effect.task = None
+            effect.result = self._result
+            effect.has_met_outage = self.waits.has_met_outage
+
+    async def _adopt(self, effect: Effect) -> None:
+        """Take the outcome of a function that an earlier attempt has called, and that was not saved."""
+        self.has_outside_effect = True
+        if effect.task is not None:
+            await asyncio.wait([effect.task])
+        self.waits.has_met_outage = effect.has_met_outage
+        if effect.error is not None:
+            raise effect.error
+        self._result = effect.result
+
+    async def _call_function(self) -> None:
+        step = self._step
         self.has_outside_effect = step.is_async
         work = step.call if step.is_async else self._run_on_thread
         try:
@@ -51,6 +90,8 @@ class OutsideAttempt(StepAttempt):
             if task.cancelling() or not self._is_wanted():
                 return False
             self.has_outside_effect = True
+            if self._effect is not None:
+                self._effect.has_begun = True
             return True
 
         job = threads.submit(self._call, self._step.call, Lane.STEP, may_begin)
@@ -69,6 +110,10 @@ class OutsideAttempt(StepAttempt):
 
     def _is_own(self, error: BaseException) -> bool:
         return True
+
+    async def _fail(self, error: BaseException) -> None:
+        if self._effect is None or not self._effect.is_detached:
+            await super()._fail(error)
 
     def report(self) -> None:
         if self._result is None:

@@ -76,6 +76,7 @@ class Progress:
     ) -> None:
         self.services = services
         self.ledger = ledger
+        ledger.on_outcome_written = tasks.note_written
         self.notifications = notifications
         self.tasks = tasks
         self.waiting = Waiting(services, ledger, notifications)
@@ -217,7 +218,7 @@ class Progress:
         if commit.cancelled():  # the event loop ends
             self.tasks.stop()
         elif commit.exception() is not None and not self.tasks.is_stopped:
-            self.tasks.stop()
+            self.tasks.fail()
             self.services.waiters.release()
             self._restart()
 

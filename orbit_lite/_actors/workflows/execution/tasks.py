@@ -1,6 +1,7 @@
 """The asyncio tasks of an execution: one that drives it, and one for each attempt at a step.
 
 If any of them fails, all end. Nothing is repaired: the run's scheduled call begins another execution from the rows.
+Only the functions of outside steps may go on; see `activation.effects`.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import Any
 
+from orbit_lite._actors.calls.outages import had_outage
+from orbit_lite._actors.workflows.activation.effects import AFTERMATH, Effect
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite.background import create_task
@@ -31,6 +34,8 @@ class RunTasks:
         self.is_stopped = False
         #: The task of each step whose attempt has not ended, and was not cancelled.
         self.attempts: dict[Request, asyncio.Task[None]] = {}
+        #: With a database, the effect of each outside step whose outcome is not written yet.
+        self.effects: dict[Request, Effect] = {}
 
     def spawn(self, work: Callable[..., Awaitable[None]], context: Context, *arguments: object) -> asyncio.Task[None]:
         """Like `Tasks.spawn`, without its two callbacks for each step."""
@@ -43,7 +48,7 @@ class RunTasks:
         try:
             await work(*arguments)
         except OrbitError as error:
-            self.stop()
+            self.fail()
             _log.debug("= run %s of %s is left to its recovery: %s", quote(self._run_id), str(self._host), error)
         except Exception:  # noqa: BLE001  # nobody awaits the task
             self.stop()
@@ -53,6 +58,9 @@ class RunTasks:
 
     def cancel_attempt(self, request: Request) -> None:
         """Cancel the task of a step, if it has one."""
+        effect = self.effects.pop(request, None)
+        if effect is not None:
+            effect.cancel()
         task = self.attempts.pop(request, None)
         if task is not None:
             task.add_done_callback(lambda _: self._all.pop(task, None))  # it may never begin
@@ -63,9 +71,32 @@ class RunTasks:
         """Whether the running task is among them. `stop` does not cancel that task."""
         return asyncio.current_task() in self._all
 
+    def note_written(self, request: Request) -> None:
+        """Note that the running turn has written how the attempt at a step has ended."""
+        effect = self.effects.pop(request, None)
+        if effect is not None:
+            self._host.written_effects.add(effect)
+
+    def fail(self) -> None:
+        """End the execution, because it or its activation cannot go on. If the database is why, keep its effects."""
+        host = self._host
+        kept = host.engine.effects
+        is_for_database = not host.turns.commits.is_alive or had_outage(host.cell.shared.database, AFTERMATH)
+        if self.effects and is_for_database and kept.may_keep(host.cell):
+            begun = [effect for effect in self.effects.values() if effect.has_begun]
+            for effect in begun:
+                if effect.task is not None:
+                    self._all.pop(effect.task, None)
+            kept.keep(host.cell, begun)
+            self.effects.clear()
+        self.stop()
+
     def stop(self) -> None:
         """End the execution at once."""
         self.is_stopped = True
+        for effect in self.effects.values():
+            effect.cancel()
+        self.effects.clear()
         for task in self._all:
             if task is not asyncio.current_task():
                 task.cancel()

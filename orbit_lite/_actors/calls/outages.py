@@ -1,0 +1,78 @@
+"""Tells the failures that an outage of the database has caused from those of the program.
+
+A request has *met an outage* if the cluster has failed it, or its time has run out, while its node's database failed or
+did not answer. The node notes that on the request's error, on the method that has made the request, and on the accepted
+work behind both. If that method then fails, its own error has met the outage too, whatever its code has raised. Replies
+carry the note to other nodes. So it reaches a step or a scheduled call from any depth.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from time import monotonic
+from typing import Protocol
+
+from orbit_lite._actors.backlog.waits import current_waits
+from orbit_lite._actors.call import current_call
+from orbit_lite.errors import (
+    Executed,
+    InvocationFailed,
+    OrbitError,
+    UniqueViolation,
+    has_met_outage,
+    mark_outage,
+)
+from orbit_lite.model import AddressableReference
+
+
+class Database(Protocol):
+    """The database with the records of actors. Unlike a log of the node's own, it may fail alone, or serve strangers.
+
+    A stranger is a running node that uses the same records, and is no member of this node's cluster.
+    """
+
+    @property
+    def last_outage(self) -> float:
+        """The last `time.monotonic` at which the database failed this node or kept it waiting; -inf: never."""
+
+    @property
+    def has_strangers(self) -> bool:
+        """Whether there was a stranger a moment ago."""
+
+    async def runs_of_strangers(self, actor: AddressableReference) -> Collection[str]:
+        """Return the ids of the actor's runs that strangers execute now. Raises OrbitError."""
+
+
+def had_outage(database: Database | None, seconds: float) -> bool:
+    """Return whether the node has a database, and that was out within the last seconds."""
+    return database is not None and database.last_outage >= monotonic() - seconds
+
+
+def note_failure(database: Database | None, error: BaseException, began: float, *, has_met: bool = False) -> None:
+    """Note whether a failed request of the running code has met an outage.
+
+    Args:
+        error: what the request has raised, which may be its cancellation.
+        began: the `time.monotonic` of the request's start.
+        has_met: its method has met one.
+    """
+    is_during_outage = database is not None and database.last_outage >= began
+    if not (has_met or has_met_outage(error) or (is_during_outage and not _is_answer(error))):
+        return
+    if isinstance(error, OrbitError):
+        mark_outage(error)
+    caller = current_call.get()
+    if caller is not None:
+        caller.has_met_outage = True
+    waits = current_waits.get()
+    if waits is not None:
+        waits.has_met_outage = True
+
+
+def _is_answer(error: BaseException) -> bool:
+    """Return whether an error comes from the program's own code or data."""
+    if isinstance(error, InvocationFailed):
+        return error.executed is not Executed.NO
+    if isinstance(error, UniqueViolation):
+        return True
+    return isinstance(error, Exception) and not isinstance(error, OrbitError)

@@ -1,0 +1,67 @@
+"""Keeps a node from the running steps of strangers: nodes that use the same database, and are not in its cluster.
+
+Each activation ends the actor's last one, wherever that is. An outside step outlives that; see `activation.effects`. A
+step that changes actors does not, so an activation waits for it, as a call would wait for its turn. And a caller who
+only asks how far a run is gets the saved row, without an activation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, cast
+
+from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.outages import Database
+from orbit_lite._actors.runs.reading import saved_run, saved_steps
+from orbit_lite._actors.runs.rows import RunView
+from orbit_lite._actors.runs.states import ENDED, StepState
+from orbit_lite._actors.workflows.control.operations import expect_run
+from orbit_lite._actors.workflows.messages import Action, RunRequest
+from orbit_lite.errors import OverloadedError, quote
+from orbit_lite.model import Records
+
+#: Seconds between two reads of what a stranger has saved.
+_POLL_INTERVAL: Final = 0.2
+#: Seconds for which an activation waits. Two steps may wait for each other, and no search finds that across strangers.
+_MAX_WAIT: Final = 20.0
+
+_UNDER_WAY: Final = (StepState.STARTED, StepState.RETRYING)
+
+
+async def wait_for_steps(cell: Cell, database: Database) -> None:
+    """Wait until an activation of the actor would undo no stranger's step. Raises OrbitError."""
+    deadline = cell.loop.time() + _MAX_WAIT
+    while await _is_held(cell, database):
+        if cell.loop.time() >= deadline:
+            raise OverloadedError(
+                f"{quote(str(cell.reference))} runs a step on a node that uses the same database, and is not in this "
+                "node's cluster: give all nodes the same --directory"
+            )
+        await asyncio.sleep(_POLL_INTERVAL)
+
+
+async def _is_held(cell: Cell, database: Database) -> bool:
+    records = cast(Records, cell.shared.records)
+    for run_id in await database.runs_of_strangers(cell.reference):
+        run = await saved_run(records, cell.reference, run_id)
+        if run is None:
+            continue
+        async for row in saved_steps(records, cell.reference, run):
+            if row.holds_actors and row.status in _UNDER_WAY and row.due <= records.now():
+                return True
+    return False
+
+
+async def saved_view(cell: Cell, method: str, request: RunRequest, may_wait: Callable[[], bool]) -> RunView:
+    """Answer "status" or "wait" from the run's saved row. Raises OrbitError.
+
+    Args:
+        may_wait: returns whether a "wait" may go on. If not, its caller asks again.
+    """
+    records = cast(Records, cell.shared.records)
+    while True:
+        run = expect_run(cell.reference, await saved_run(records, cell.reference, request.run_id), request, method)
+        if request.action is Action.STATUS or run.status in ENDED or not may_wait():
+            return run.view()
+        await asyncio.sleep(_POLL_INTERVAL)

@@ -1,0 +1,244 @@
+"""Which nodes use a schema, and whose scheduled calls a node may make.
+
+Nodes that share only a schema are *strangers*: neither is a member of the other's cluster. Each would take the other's
+running runs for lost. So every node renews a row that says that it lives, and every scheduled call names its *owner*,
+the node that has written it last. Only the owner's cluster makes a call. Calls whose owner has gone are lost work,
+which falls to the cluster of the oldest node.
+
+The recovery of a run also tells who executes the run. A stranger that replaces it leaves it to its owner.
+
+None of this needs a table or a column of its own, so it needs no privilege, and earlier releases pass over it. A node's
+row lies among the `journals`, and expires as they do. A call's owner is in its `entry`, which only has to change with
+each write.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+import secrets
+from collections.abc import Callable, Sequence
+from dataclasses import astuple, dataclass
+from typing import Final, NamedTuple
+
+from orbit_lite._store.postgres.schema import NOW_MS, Write
+from orbit_lite._store.rules import SPAN_MS
+from orbit_lite.errors import quote
+from orbit_lite.model.records import RECOVERY
+
+_log = logging.getLogger("orbit_lite.records")
+
+#: Milliseconds after its last renewal at which a node counts as gone.
+_LIFETIME_MS: Final = 5_000
+#: Seconds between two looks from which the database may have kept the others from their renewals, too.
+_MAX_GAP: Final = 2.5
+#: Milliseconds by which a node is judged late at most, after such a gap. An outage moves the clock by half of it.
+_MAX_GRACE_MS: Final = 60_000
+#: Milliseconds for which a recovery without an owner is left to the earlier release that has written it.
+_HEAD_START_MS: Final = 3_000
+#: An `entry` tells so many writes of one call apart.
+_REVISIONS: Final = 1 << 20
+#: Begins the ids of the nodes' rows. No text has its first byte.
+_PREFIX: Final = b"\xffnode "
+
+#: A call's owner and kind: twice the node's number, plus 1 for a recovery. Below 1 if the call has no owner.
+_LINE: Final = f"(entry / -{_REVISIONS})"
+_ROW_OF_OWNER: Final = f"'\\x{_PREFIX.hex()}'::BYTEA || convert_to(({_LINE} / 2)::TEXT, 'UTF8')"
+#: Whether this node may make a call. Its values are `Presence.share` and `:now`.
+IS_OURS: Final = f"""(
+    {_LINE} = ANY(:lines::BIGINT[]) OR :leads::BOOLEAN AND CASE WHEN entry < 0
+    THEN NOT EXISTS (SELECT 1 FROM $schema.journals WHERE id = {_ROW_OF_OWNER} AND number > :alive_ms::BIGINT)
+    ELSE at_ms <= :now::BIGINT - {_HEAD_START_MS} OR position('\\x{RECOVERY.encode().hex()}'::BYTEA IN body) = 0 END
+)"""
+#: Whether a call is a recovery with an owner.
+IS_RECOVERY: Final = f"entry < 0 AND mod({_LINE}, 2) = 1"
+#: Whether a call is the recovery of one of this node's runs. No lease keeps the node from that; see `_RESERVE`.
+IS_OWN_RECOVERY: Final = f"{_LINE} = :recoveries::BIGINT"
+
+_LIVING: Final = f"""
+FROM $schema.journals WHERE id > '\\x{_PREFIX.hex()}'::BYTEA AND number > :alive_ms::BIGINT ORDER BY id
+"""
+#: Two columns for `Presence.take_in`.
+NODES: Final = f"ARRAY(SELECT number {_LIVING}), ARRAY(SELECT reply {_LIVING})"
+_RENEW: Final = f"""
+INSERT INTO $schema.journals SELECT :row_id::BYTEA, {NOW_MS} + {_LIFETIME_MS}, {NOW_MS} / {SPAN_MS}, :row::BYTEA
+ON CONFLICT (id) DO UPDATE SET number = excluded.number, span = excluded.span, reply = excluded.reply
+"""
+#: Earlier releases know no owners, but they respect leases. So a lone node leases its recoveries before they are due.
+_RESERVE: Final = f"""
+UPDATE $schema.calls SET leased_for = at_ms, leased_ms = {NOW_MS} + {_LIFETIME_MS} WHERE id = ANY(ARRAY(
+    SELECT id FROM $schema.calls WHERE at_ms > 0 AND at_ms BETWEEN :now::BIGINT AND :now::BIGINT + {_HEAD_START_MS}
+    AND {IS_OWN_RECOVERY} AND leased_for <> at_ms ORDER BY at_ms, id FOR UPDATE SKIP LOCKED
+))
+"""
+#: Its value is `:row_id`.
+LEAVE: Final = "DELETE FROM $schema.journals WHERE id = :row_id"
+
+
+@dataclass(frozen=True, slots=True)
+class Profile:
+    """What a node tells the other users of its schema.
+
+    Attributes:
+        name: its id and its address.
+        group: the id of its Raft group; empty: it has none.
+        schedules: the workflows that it starts by a schedule.
+    """
+
+    name: str
+    group: str = ""
+    is_draining: bool = False
+    schedules: Sequence[str] = ()
+
+
+class _Node(NamedTuple):
+    """A node's row. since_ms: its first renewal, by the database's clock. renewals: how many it has made."""
+
+    since_ms: int
+    number: int
+    renewals: int
+    profile: Profile
+
+    def write(self) -> bytes:
+        return json.dumps([self.since_ms, self.number, self.renewals, *astuple(self.profile)]).encode()
+
+    @classmethod
+    def read(cls, data: bytes) -> _Node:
+        since_ms, number, renewals, name, group, is_draining, schedules, *_ = json.loads(data)
+        return cls(since_ms, number, renewals, Profile(name, group, is_draining, schedules))
+
+
+def row_id(number: int) -> bytes:
+    """Return the id of a node's row among the journals."""
+    return _PREFIX + str(number).encode()
+
+
+def executor_of(entry: int) -> int:
+    """Return the number of a call's owner if the call is a recovery, and else 0."""
+    line = max(-entry, 0) // _REVISIONS
+    return line // 2 if line % 2 else 0
+
+
+def next_entry(earlier: int, owner: int, *, is_recovery: bool) -> int:
+    """Return the `entry` of a call that is written. earlier: the one that it has now, or 0."""
+    line = 2 * owner + is_recovery
+    return -(line * _REVISIONS + (abs(earlier) + 1) % _REVISIONS)
+
+
+class Presence:
+    """One node's row, and what it knows of the others. It does no I/O. place: the schema, for the log."""
+
+    def __init__(self, place: str) -> None:
+        self.number = 1 + secrets.randbelow(1 << 40)
+        #: The numbers of this node and of the living members of its cluster.
+        self.members = {self.number}
+        #: A node whose row has expired by this time of the database is gone.
+        self.alive_ms = 0
+        self.has_looked = False
+        self._place = place
+        self._row: _Node | None = None
+        self._strangers: dict[int, _Node] = {}
+        self._reported: set[int] = set()
+        self._leads = True
+        self._looked_at: float | None = None
+        self._judges_from = -math.inf
+
+    @property
+    def has_strangers(self) -> bool:
+        """Whether a stranger lived at the last look."""
+        return bool(self._strangers)
+
+    @property
+    def has_row(self) -> bool:
+        """Whether this node has ever renewed its row."""
+        return self._row is not None
+
+    def is_left_to_stranger(self, schedule: str) -> bool:
+        """Return whether an older stranger starts the runs of a schedule, or may do so."""
+        for stranger in self._strangers.values():
+            is_older = self._row is None or stranger[:2] < self._row[:2]
+            if is_older and not stranger.profile.is_draining and schedule in stranger.profile.schedules:
+                return True
+        return not self.has_looked
+
+    def share(self) -> dict[str, object]:
+        """Return the values for `IS_OURS` and `IS_OWN_RECOVERY`."""
+        lines = [line for number in self.members for line in (2 * number, 2 * number + 1)]
+        if self._leads:  # a node that drains makes no calls, but its steps still run
+            lines += [2 * node.number for node in self._strangers.values() if node.profile.is_draining]
+        return {"lines": lines, "leads": self._leads, "alive_ms": self.alive_ms, "recoveries": 2 * self.number + 1}
+
+    def renewal(self, profile: Profile, database_ms: int) -> Write:
+        """Return the write that says that this node lives."""
+        last = self._row or _Node(database_ms, self.number, 0, profile)
+        self._row = last._replace(renewals=last.renewals + 1, profile=profile)
+        return Write(_RENEW, {"row_id": row_id(self.number), "row": self._row.write()})
+
+    def reservation(self, now_ms: int) -> Write:
+        """Return the write that keeps earlier releases from this node's runs. now_ms: the time of scheduled calls."""
+        return Write(_RESERVE, {"now": now_ms, "recoveries": 2 * self.number + 1})
+
+    def note_failure(self) -> None:
+        """Note that a look has failed."""
+        self._looked_at = -math.inf
+
+    def take_in(
+        self,
+        ends_ms: Sequence[int],
+        rows: Sequence[bytes],
+        is_member: Callable[[Profile], bool],
+        *,
+        is_sure: bool,
+        database_ms: int,
+        now: float,
+    ) -> None:
+        """Take the result of a look.
+
+        Args:
+            ends_ms: the first column of `NODES`.
+            rows: the second one.
+            is_member: returns whether a node is in this node's cluster.
+            is_sure: this node has its lease, so that it knows all members.
+            now: monotonic seconds.
+        """
+        self._advance(database_ms, now)
+        living = [_Node.read(row) for end_ms, row in zip(ends_ms, rows, strict=True) if end_ms > self.alive_ms]
+        others = [node for node in living if node.number != self.number]
+        # A member that has lost its lease may have left the directory before its row expires.
+        members = [node for node in others if node.number in self.members or is_member(node.profile)]
+        self.members = {self.number, *(node.number for node in members)}
+        strangers = {node.number: node for node in others if node.number not in self.members}
+        if is_sure:
+            self._report(strangers)
+        self._strangers = strangers
+        candidates = [node for node in [*others, self._row] if node is not None and not node.profile.is_draining]
+        self._leads = not candidates or min(node[:2] for node in candidates)[1] in self.members
+        self.has_looked = True
+
+    def _advance(self, database_ms: int, now: float) -> None:
+        """Move `alive_ms` on, unless the others have yet to renew their rows after an outage."""
+        if self._looked_at is not None and now - self._looked_at > _MAX_GAP:
+            self._judges_from = now + _LIFETIME_MS / 1000
+        self._looked_at = now
+        if now >= self._judges_from:
+            self.alive_ms = database_ms
+        else:
+            self.alive_ms = max(self.alive_ms, database_ms - _MAX_GRACE_MS)
+
+    def _report(self, strangers: dict[int, _Node]) -> None:
+        """Warn once of each stranger that has renewed its row. One that has not may be this node's earlier process."""
+        for number, stranger in strangers.items():
+            earlier = self._strangers.get(number)
+            if earlier is not None and earlier.renewals != stranger.renewals and number not in self._reported:
+                self._reported.add(number)
+                _log.warning(
+                    "%s is also in use by %s, which is not in this node's cluster. Reads may return old states, and "
+                    "calls of one actor may have to wait or be repeated. Give all nodes the same --directory, which "
+                    "may be the URL of this database, or give each cluster its own --state",
+                    self._place,
+                    quote(stranger.profile.name),
+                )
+        if self._reported and not strangers:
+            _log.info("only this node's cluster uses %s now", self._place)
+        self._reported.intersection_update(strangers)

@@ -1,0 +1,251 @@
+"""Nodes that share a schema and do not know each other take no running step from each other."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+
+from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowCancelled, actor, workflow
+from orbit_lite.testing.postgres import LocalPostgres
+from tests.node.cluster.database_faults import hurry, link_to, until
+from tests.store.postgres.test_pooler import pooling
+
+begun: Counter[str] = Counter()
+ended: set[str] = set()
+line = Queue("line", concurrency=1)
+
+
+@pytest.fixture(autouse=True)
+def _new_world(monkeypatch: pytest.MonkeyPatch) -> None:
+    hurry(monkeypatch)
+    begun.clear()
+    ended.clear()
+
+
+async def work(name: str) -> str:
+    begun[name] += 1
+    await until(lambda: name in ended)
+    return name
+
+
+@dataclass
+class Notes:
+    count: int = 0
+
+
+@actor("Errand")
+class Errand:
+    state: Notes
+    context: ActorContext
+
+    async def note(self) -> int:
+        self.state.count += 1
+        return self.state.count
+
+    async def work(self, name: str) -> str:
+        self.state.count += 1
+        return await work(name)
+
+    async def promise(self, name: str) -> None:
+        self.context.later("work", name, after=0.1)
+
+    @workflow
+    async def outside(self, name: str) -> str:
+        return await self.context.step("work", work, name)
+
+    @workflow
+    async def method(self, name: str) -> str:
+        return await self.context.step("work", self.work, name)
+
+    @workflow(queue=line)
+    async def queued(self, name: str) -> str:
+        await asyncio.sleep(1.1)  # so long that the run leaves memory
+        return await self.context.step("work", work, name)
+
+
+@actor("Bell")
+class Bell:
+    context: ActorContext
+
+    async def ring(self, name: str) -> None:
+        begun[name] += 1
+        await asyncio.sleep(0.3)
+
+    @workflow(every="1s")
+    async def chime(self, due: datetime) -> None:
+        await self.context.step("ring", self.ring, due.isoformat())
+
+
+def node_with(state: str, *actors: type, **settings: object) -> OrbitNode:
+    return OrbitNode(port=0, state=state, actors=actors or [Errand], **settings)
+
+
+def warnings_in(caplog: pytest.LogCaptureFixture) -> list[str]:
+    warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    return [text for text in warnings if "--directory" in text]
+
+
+async def recoveries(node: OrbitNode, count: int) -> None:
+    """Wait until a node has written so many entries. Runs whose steps wait write only their recoveries."""
+    store = node._wiring.storage.store
+    enough = store.writes + count
+    await until(lambda: store.writes >= enough)
+
+
+@pytest.fixture
+async def pair(database_url: str, caplog: pytest.LogCaptureFixture) -> AsyncIterator[tuple[OrbitNode, OrbitNode]]:
+    async with node_with(database_url) as old, node_with(database_url) as new:
+        await until(lambda: len(warnings_in(caplog)) == 2)
+        yield old, new
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["lone nodes", "clusters", "pooler"])
+async def test_each_keeps_its_steps_and_both_warn(
+    database_url: str, postgres: LocalPostgres, tmp_path: Path, caplog: pytest.LogCaptureFixture, way: str
+) -> None:
+    async with AsyncExitStack() as stack:
+        url = stack.enter_context(pooling(postgres)).url("several") if way == "pooler" else database_url
+        folders = [tmp_path / name if way == "clusters" else None for name in "ab"]
+        nodes = [await stack.enter_async_context(node_with(url, data_dir=folder)) for folder in folders]
+        runs = {}
+        for number, node in enumerate(nodes):
+            for kind in ("outside", "method"):
+                name = f"{kind} {number}"
+                run = await node.launch(getattr(node.actor(Errand, name), kind), name)
+                await until(lambda name=name: begun[name])
+                other = nodes[1 - number]
+                runs[name] = other.get_run(getattr(other.actor(Errand, name), kind), run.id)
+                assert await runs[name].status() == "running"
+        results = asyncio.gather(*(run.result() for run in runs.values()))
+        await asyncio.gather(*(recoveries(node, 4) for node in nodes))
+        ended.update(runs)
+        assert await results == list(runs)
+        assert begun == dict.fromkeys(runs, 1)
+        await until(lambda: len(warnings_in(caplog)) == 2)
+        assert [any(node.url in text for text in warnings_in(caplog)) for node in nodes] == [True, True]
+
+
+async def test_a_call_passes_a_strangers_outside_step(pair: tuple[OrbitNode, OrbitNode]) -> None:
+    old, new = pair
+    run = await old.launch(old.actor(Errand, "a").outside, "a")
+    await until(lambda: begun)
+    assert await new.actor(Errand, "a").note() == 1
+    await recoveries(old, 3)
+    ended.add("a")
+    assert (await run.result(), begun) == ("a", {"a": 1})
+
+
+async def test_a_call_waits_for_a_strangers_method_step(pair: tuple[OrbitNode, OrbitNode]) -> None:
+    old, new = pair
+    run = await old.launch(old.actor(Errand, "a").method, "a")
+    await until(lambda: begun)
+    note = asyncio.ensure_future(new.actor(Errand, "a").note())
+    await until(new.actors.count)
+    await new.actor(Errand, "b").note()
+    ended.add("a")
+    assert (await note, await run.result(), begun) == (2, "a", {"a": 1})
+
+
+async def test_a_cancellation_reaches_a_strangers_run(pair: tuple[OrbitNode, OrbitNode]) -> None:
+    old, new = pair
+    run = await old.launch(old.actor(Errand, "a").outside, "a")
+    await until(lambda: begun)
+    await new.get_run(new.actor(Errand, "a").outside, run.id).cancel()
+    with pytest.raises(WorkflowCancelled):
+        await run.result()
+    assert begun == {"a": 1}
+
+
+@pytest.mark.slow
+async def test_queues_sleeps_and_later_calls_of_both_go_on(pair: tuple[OrbitNode, OrbitNode]) -> None:
+    ended.update(["0", "1", "later 0", "later 1"])
+    runs = []
+    for number, node in enumerate(pair):
+        runs.append(await node.launch(node.actor(Errand, number).queued, str(number)))
+        await node.actor(Errand, f"later {number}").promise(f"later {number}")
+    assert [await run.result() for run in runs] == ["0", "1"]
+    assert begun == dict.fromkeys(["0", "1", "later 0", "later 1"], 1)
+
+
+@pytest.mark.slow
+async def test_a_schedule_fires_once_and_passes_to_the_node_that_stays(database_url: str) -> None:
+    async with node_with(database_url, Bell) as old, node_with(database_url, Bell) as new:
+        await until(lambda: len(begun) >= 2)
+        assert not new.actors.count()
+        await old.drain(40)
+        await until(lambda: len(begun) >= 4)
+        assert set(begun.values()) == {1}
+
+
+async def test_a_node_that_drains_ends_its_step_and_hands_its_other_work_over(database_url: str) -> None:
+    async with node_with(database_url) as old, node_with(database_url) as new:
+        run = await old.launch(old.actor(Errand, "a").outside, "a")
+        await until(lambda: begun)
+        ended.add("later")
+        await old.actor(Errand, "b").promise("later")
+        leaving = asyncio.create_task(old.drain(40))
+        await until(lambda: begun["later"])
+        await new.actor(Errand, "a").note()
+        ended.add("a")
+        await leaving
+        assert await new.get_run(new.actor(Errand, "a").outside, run.id).result() == "a"
+        assert begun["a"] == 1
+
+
+@pytest.mark.slow
+async def test_the_work_of_a_silent_node_is_taken_up_once_and_without_a_warning(
+    database_url: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with link_to(database_url) as link, node_with(link.url) as old:
+        run = await old.launch(old.actor(Errand, "a").outside, "a")
+        await until(lambda: begun)
+        link.cut()
+        async with node_with(database_url) as new:
+            await until(lambda: begun["a"] == 2)
+            assert not warnings_in(caplog)
+            link.mend()
+            await until(lambda: not old.actors.in_flight)  # it has given up its step
+            ended.add("a")
+            assert await new.get_run(new.actor(Errand, "a").outside, run.id).result() == "a"
+            assert begun == {"a": 2}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("directory", ["raft", "postgresql"])
+async def test_members_are_no_strangers(
+    database_url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture, directory: str
+) -> None:
+    async with AsyncExitStack() as stack:
+        nodes = []
+        for name in "ab":
+            raft = {"data_dir": tmp_path / name, "join": [node.url for node in nodes]}
+            settings = raft if directory == "raft" else {"directory": database_url, "failover_timeout": 2}
+            nodes.append(await stack.enter_async_context(node_with(database_url, node_id=name, **settings)))
+        presences = [node._wiring.storage.store.presence for node in nodes]
+        await until(lambda: all(len(presence.members) == 2 for presence in presences))
+        assert not warnings_in(caplog)
+
+
+async def test_an_idle_node_sends_one_statement_for_each_probe(
+    database_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with link_to(database_url) as link, node_with(link.url) as node:
+        upkeep = node._wiring.storage._upkeep
+        look = upkeep.look
+        executed = []
+
+        async def count() -> None:
+            executed.append(link.executed)
+            await look()
+
+        monkeypatch.setattr(upkeep, "look", count)
+        await until(lambda: len(executed) > 5 and executed[-1] - executed[-6] == 5 * 2)  # each with its settings
