@@ -270,7 +270,9 @@ class EtcdDirectory:
     async def _look_up(self, reference: AddressableReference) -> NodeId | str:
         """Ask the owner of the actor's partition once. Return the actor's home, or why it has none yet."""
         if self.permit() is None:
-            return self._lacks_lease
+            # A node that may not be a member yet, since it copies the state, can still forward calls to the members.
+            guessed = self._guess(reference) if self._host.waits else None
+            return guessed or self._lacks_lease
         if (holder := self._holder_of(reference)) is not None:
             return f"{holder} is stuck in one of its methods"
         view, holdings = self._view, self.session.holdings

@@ -211,3 +211,19 @@ async def test_calls_wait_while_no_host_has_reached_its_database(
         credit = asyncio.ensure_future(one.actor(Account, "first").credit(1))
         await until(lambda: "has not reached their state" in (one.directory.awaited("Account") or ""))
     assert await credit == 1
+
+
+async def test_with_a_directory_a_node_that_copies_gets_no_actors_and_forwards_calls(cluster: Cluster, database_url):
+    settings = {"directory": database_url, "failover_timeout": 4}
+    one = await cluster.start("one", **settings)
+    await until(lambda: one.readiness().is_ready)
+    await drop_log(one)
+    late = await cluster.start("late", **settings)
+
+    assert await credit_all(late) == {1}
+    assert await credit_all(one) == {2}
+    assert hosts(one) == {"one"}
+
+    cluster.may_copy.set()
+    await until(lambda: hosts(one) == {"one", "late"})
+    assert await credit_all(late) == {3}
