@@ -130,3 +130,13 @@ def duration(seconds: float) -> str:
 def moment(unix_ms: int) -> str:
     """Return a time as text."""
     return datetime.fromtimestamp(unix_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+def megabytes(size: float) -> str:
+    """Return a number of bytes for people."""
+    return f"{size / 1e6:,.1f} MB"
+
+
+def share_of(done: float, total: float) -> str:
+    """Return how far a transfer is, from its bytes. total: 0 if it is unknown."""
+    return f"{megabytes(done)} of {megabytes(total)}, {100 * done // total:.0f} %" if total else megabytes(done)

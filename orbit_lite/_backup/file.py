@@ -16,17 +16,18 @@ import os
 import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from hashlib import blake2b
-from itertools import islice
+from io import BytesIO
+from itertools import chain, islice
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, BinaryIO, Final, TypeAlias
 
 from orbit_lite._files import replacing, sync_directory
 from orbit_lite._text import moment
-from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, SerializationError
 from orbit_lite.model import LiteCommand, LogEntry
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_json
@@ -69,7 +70,7 @@ _VERSION: Final = 1
 _MAGIC: Final = b"orbit-lite raft backup %d\n" % _VERSION
 _ANY_MAGIC: Final = re.compile(rb"orbit-lite raft backup ([1-9][0-9]{0,8})\n")
 _LENGTH: Final = struct.Struct(">Q")
-_DIGEST_BYTES: Final = 32
+DIGEST_BYTES: Final = 32
 _PIECE: Final = 1 << 20
 #: Follows the keys and their length. Earlier releases do not read that far.
 _KEYS: Final = b"\norbit-lite keys\n"
@@ -79,6 +80,9 @@ Progress: TypeAlias = Callable[..., None]
 
 #: By name, what `LargeStateMachine.snapshot` returns.
 States: TypeAlias = Mapping[str, tuple[int, Iterator[bytes]]]
+
+#: Puts the state of a large machine in its place. Gets the id of the coming store, the index and the pieces.
+Taker: TypeAlias = Callable[[str, int, Iterator[bytes]], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,9 +137,26 @@ def begin_backup(
 
 
 def begin_writing(
-    store: LogStore, out: IO[bytes], *, through: int | None, states: States, machines: StateMachines, now_ms: int = 0
+    store: LogStore, out: IO[bytes], *, through: int | None, states: States, machines: StateMachines
 ) -> Callable[[], BackupReport]:
-    """See `begin_backup`. machines: the node's, which know whether their state is elsewhere.
+    """See `begin_backup`. machines: the node's, which know whether their state is elsewhere."""
+    report, entries = plan_backup(store, through=through, states=states, machines=machines)
+    digest = new_digest()
+    snapshot = () if report.snapshot is None else parts_of(store, report.snapshot)
+    out.writelines(_hashed(chain([header_part(report)], snapshot, entry_parts(entries)), digest))
+
+    def finish() -> BackupReport:
+        out.writelines(_hashed(state_parts(states), digest))
+        out.write(digest.digest())
+        return report
+
+    return finish
+
+
+def plan_backup(
+    store: LogStore, *, through: int | None, states: States, machines: StateMachines, now_ms: int = 0
+) -> tuple[BackupReport, list[LogEntry]]:
+    """Return what a backup holds, and its entries. Arguments and errors are those of `export_snapshot`.
 
     now_ms: the backup's time, if the node runs. Else that is the time of the last entry.
     """
@@ -156,28 +177,7 @@ def begin_writing(
     )
     is_in_database = any(one._is_in_database(entries) for one in machines.values() if hasattr(one, "_is_in_database"))
     taken_ms = now_ms or max((entry.timestamp_ms for entry in stored.entries if entry.index <= end), default=0)
-    report = replace(report, taken_ms=taken_ms, is_in_database=is_in_database)
-    digest = blake2b(digest_size=_DIGEST_BYTES)
-
-    def write(parts: Iterable[bytes]) -> None:
-        for part in parts:
-            digest.update(part)
-            out.write(part)
-
-    write(_parts(report, store, entries))
-
-    def finish() -> BackupReport:
-        for _, pieces in states.values():
-            try:
-                for piece in pieces:
-                    write((head_of(piece), piece))
-            finally:
-                close(pieces)
-            write((END,))
-        out.write(digest.digest())
-        return report
-
-    return finish
+    return replace(report, taken_ms=taken_ms, is_in_database=is_in_database), entries
 
 
 def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: StateMachines) -> States:
@@ -185,7 +185,7 @@ def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: 
 
     snapshot: the store's. Any thread may call this. Raises StoreCorrupt; ConfigurationError when a machine is missing.
     """
-    states = {}
+    large = {}
     for name in needed_states(store, snapshot):
         machine = machines.get(name)
         if not isinstance(machine, LargeStateMachine):
@@ -193,7 +193,15 @@ def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: 
                 f"state machine {name!r} has its state in its own file: take the backup from the running node, with "
                 "`orbit-lite raft snapshot --out FILE`"
             )
-        states[name] = machine.snapshot()
+        if hasattr(machine, "_check_records"):  # a damaged state must show now, not at the restore
+            machine._check_records()
+        large[name] = machine
+    states = {}
+    with ExitStack() as on_error:
+        for name, machine in large.items():
+            states[name] = machine.snapshot()
+            on_error.callback(close, states[name][1])
+        on_error.pop_all()
     return states
 
 
@@ -253,7 +261,26 @@ def restore_machines(directory: str | os.PathLike[str], machines: StateMachines)
 # ---------------------------------------------------------------- the file
 
 
-def _parts(report: BackupReport, store: LogStore, entries: Iterable[LogEntry]) -> Iterator[bytes]:
+def new_digest() -> blake2b:
+    """Return the hash with which a backup ends, of nothing yet."""
+    return blake2b(digest_size=DIGEST_BYTES)
+
+
+def sealed(parts: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the parts of a backup, and then their hash."""
+    digest = new_digest()
+    yield from _hashed(parts, digest)
+    yield digest.digest()
+
+
+def _hashed(parts: Iterable[bytes], digest: blake2b) -> Iterator[bytes]:
+    for part in parts:
+        digest.update(part)
+        yield part
+
+
+def header_part(report: BackupReport) -> bytes:
+    """Return the first part of a backup. The snapshot's bytes follow, then `entry_parts`, then `state_parts`."""
     meta = report.snapshot
     header = json.dumps(
         {
@@ -266,18 +293,95 @@ def _parts(report: BackupReport, store: LogStore, entries: Iterable[LogEntry]) -
         },
         separators=(",", ":"),
     ).encode()
-    yield _MAGIC + _LENGTH.pack(len(header)) + header
-    if meta is not None:
-        yield from parts_of(store, meta)
+    return _MAGIC + _LENGTH.pack(len(header)) + header
+
+
+def entry_parts(entries: Iterable[LogEntry]) -> Iterator[bytes]:
+    """Yield the bytes of each entry."""
     for entry in entries:
         yield _dump_entries((entry,))
+
+
+def state_parts(states: States) -> Iterator[bytes]:
+    """Yield the bytes of the large machines' states."""
+    for _, pieces in states.values():
+        try:
+            yield from _framed(pieces)
+        finally:
+            close(pieces)
+
+
+def _framed(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    for piece in pieces:
+        yield head_of(piece)
+        yield piece
+    yield END
+
+
+def keys_part(keys: str) -> bytes:
+    """Return the part that may follow the states."""
+    data = keys.encode()
+    return data + _LENGTH.pack(len(data)) + _KEYS
+
+
+@dataclass(frozen=True, slots=True)
+class Header:
+    """What `header_part` has written. entries: their number. The rest is as in `BackupReport`."""
+
+    term: int
+    snapshot: SnapshotMeta | None
+    entries: int
+    machines: Mapping[str, int]
+    taken_ms: int
+    is_in_database: bool | None
+
+    def report(self, entries: list[LogEntry]) -> BackupReport:
+        """Describe the backup that has this header and these entries."""
+        report = _report(self.term, self.snapshot, entries, self.machines)
+        taken_ms = self.taken_ms or max((entry.timestamp_ms for entry in entries), default=0)
+        return replace(report, taken_ms=taken_ms, is_in_database=self.is_in_database)
+
+
+def read_header(name: object, source: IO[bytes]) -> Header:
+    """Read the start of a backup, within `as_damage`. name: for errors. A newer format is a ConfigurationError."""
+    check_format(str(name), _read_format(name, source), _VERSION)
+    (header_bytes,) = _LENGTH.unpack(source.read(_LENGTH.size))
+    header = parse_json(source.read(header_bytes))
+    return Header(
+        header["term"],
+        None if header["snapshot"] is None else load_snapshot(header["snapshot"]),
+        header["entries"],
+        header.get("machines", {}),  # this and the rest are missing in backups of earlier versions
+        header.get("taken_ms") or 0,
+        header.get("is_in_database"),
+    )
+
+
+def _read_format(name: object, source: IO[bytes]) -> int:
+    magic = _ANY_MAGIC.fullmatch(source.readline(2 * len(_MAGIC)))
+    if magic is None:
+        raise StoreCorrupt(f"{name}: it is no backup")
+    return int(magic[1])
+
+
+@contextmanager
+def as_damage(name: object) -> Iterator[None]:
+    """Raise the errors of parsing a backup as StoreCorrupt."""
+    try:
+        yield
+    except (ParseError, SerializationError) as error:
+        raise StoreCorrupt(f"{name}: {error}") from error
+    except (OSError, OrbitError):
+        raise
+    except (struct.error, ValueError, TypeError, LookupError, OverflowError, MemoryError) as error:
+        raise StoreCorrupt(f"{name}: {error}") from error
 
 
 class Backup:
     """An open backup, of which every byte was checked. Raises as `read_backup` does.
 
     source: the file, at first at the state of the first large machine. entries: those after the snapshot. digest: the
-    file's hash. keys: what `add_keys` was given, or "".
+    file's hash. keys: what `keys_part` was given, or "".
     """
 
     def __init__(self, path: Path, progress: Progress = lambda *_: None) -> None:
@@ -286,11 +390,11 @@ class Backup:
         with as_store_failure(path), ExitStack() as on_error:
             self.source = on_error.enter_context(path.open("rb"))
             self.report, self.entries, self._begin = _read(path, self.source, progress)
-            states = self.source.tell()
-            self.size = self.source.seek(-_DIGEST_BYTES, os.SEEK_END) + _DIGEST_BYTES
+            self._states = self.source.tell()
+            self.size = self.source.seek(-DIGEST_BYTES, os.SEEK_END) + DIGEST_BYTES
             self.digest = self.source.read().hex()
-            self.keys = _keys_in(self.source, states, self.size - _DIGEST_BYTES)
-            self.source.seek(states)
+            self.keys = _keys_in(self.source, self._states, self.size - DIGEST_BYTES)
+            self.source.seek(self._states)
             on_error.pop_all()
 
     def __enter__(self) -> Backup:
@@ -306,42 +410,60 @@ class Backup:
         term = max(report.term, last_term(None, entries))
         later = _report(term, report.snapshot, self.entries, report.machines)
         self.report = replace(later, taken_ms=taken_ms, is_in_database=report.is_in_database)
-        self.digest = blake2b(f"{self.digest} {later.through}".encode(), digest_size=_DIGEST_BYTES).hexdigest()
+        self.digest = blake2b(f"{self.digest} {later.through}".encode(), digest_size=DIGEST_BYTES).hexdigest()
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the bytes of the snapshot."""
         self.source.seek(self._begin)
-        yield from _pieces(self.source, 0 if self.report.snapshot is None else self.report.snapshot.size)
+        yield from pieces_of(self.source, 0 if self.report.snapshot is None else self.report.snapshot.size)
 
-    def create_store(self, folder: Path, configuration: Configuration, commands: Sequence[LiteCommand] = ()) -> None:
-        """See `import_snapshot`. commands: the first entries of the new cluster."""
+    def create_store(
+        self,
+        folder: Path,
+        configuration: Configuration,
+        commands: Sequence[LiteCommand] = (),
+        takers: Mapping[str, Taker] = MappingProxyType({}),
+    ) -> None:
+        """See `import_snapshot`.
+
+        Args:
+            folder: for the store.
+            configuration: of the new cluster.
+            commands: its first entries.
+            takers: put the states of these machines in their place at once. The others wait for `restore_machines`.
+        """
         report = self.report
         stored = begun_anew(
             Stored(HardState(report.term), report.snapshot, tuple(self.entries)), configuration, commands
         )
+        waiting = {name: index for name, index in report.machines.items() if name not in takers}
 
-        def copy() -> None:
-            with replacing(folder / STATES) as out:
-                self.source.seek(0)
-                for piece in _pieces(self.source, self.size):
-                    out.write(piece)
-                    self._progress("copying", self.source.tell(), self.size)
+        def copy_states(store_id: str) -> None:
+            self.source.seek(self._states)
+            with replacing(folder / STATES) if waiting else nullcontext(BytesIO()) as out:
+                header = header_part(_report(report.term, None, [], waiting))
+                out.writelines(sealed(chain([header], self._hand_out(takers, store_id))))
 
-        create_store(folder, stored, self.snapshot(), prepare=copy if report.machines else None)
+        create_store(folder, stored, self.snapshot(), prepare=copy_states)
+
+    def _hand_out(self, takers: Mapping[str, Taker], store_id: str) -> Iterator[bytes]:
+        """Give each state to its taker, and yield the bytes of those that have none."""
+        for name, index in self.report.machines.items():
+            if name in takers:
+                takers[name](store_id, index, self._next_state())
+            else:
+                yield from _framed(self._next_state())
+
+    def _next_state(self) -> Iterator[bytes]:
+        for piece in pieces_in(self.source):
+            self._progress("copying", self.source.tell(), self.size)
+            yield piece
 
 
 def is_backup(path: Path) -> bool:
     """Return whether a file begins like a backup. Raises StoreFailed."""
     with as_store_failure(path), path.open("rb") as source:
         return _ANY_MAGIC.fullmatch(source.readline(2 * len(_MAGIC))) is not None
-
-
-def add_keys(path: Path, keys: str) -> None:
-    """Put keys into a backup that was just checked and has none, and that nobody else uses yet. Raises OSError."""
-    with path.open("r+b") as file:
-        size, data = file.seek(-_DIGEST_BYTES, os.SEEK_END), keys.encode()
-        file.write(added := data + _LENGTH.pack(len(data)) + _KEYS)
-        file.write(_digest_of(file, size + len(added), lambda *_: None))
 
 
 def _keys_in(source: BinaryIO, begin: int, end: int) -> str:
@@ -359,8 +481,8 @@ def _keys_in(source: BinaryIO, begin: int, end: int) -> str:
 def _digest_of(source: BinaryIO, size: int, progress: Progress) -> bytes:
     """Return the hash of a file's first bytes. Afterwards the file is behind them."""
     source.seek(0)
-    digest = blake2b(digest_size=_DIGEST_BYTES)
-    for piece in _pieces(source, size):
+    digest = new_digest()
+    for piece in pieces_of(source, size):
         digest.update(piece)
         progress("checking", source.tell(), size)
     return digest.digest()
@@ -371,32 +493,22 @@ def _read(path: Path, source: BinaryIO, progress: Progress) -> tuple[BackupRepor
 
     Afterwards the file is at the first state of a large machine.
     """
-    try:
-        content_bytes = source.seek(0, os.SEEK_END) - _DIGEST_BYTES
+    with as_damage(path):
+        content_bytes = source.seek(0, os.SEEK_END) - DIGEST_BYTES
         source.seek(0)
-        if (magic := _ANY_MAGIC.fullmatch(source.readline(2 * len(_MAGIC)))) is None:
-            raise StoreCorrupt(f"{path}: it is no backup")
+        _read_format(path, source)  # all formats begin with such a line, and end with the hash
         if content_bytes < 0 or _digest_of(source, content_bytes, progress) != source.read():
             raise StoreCorrupt(f"{path}: it is not what was written; take another backup")
-        check_format(str(path), int(magic[1]), _VERSION)  # all formats begin with such a line, and end with the hash
-        source.seek(len(_MAGIC))
-        (header_bytes,) = _LENGTH.unpack(source.read(_LENGTH.size))
-        header = parse_json(source.read(header_bytes))
-        meta = None if header["snapshot"] is None else load_snapshot(header["snapshot"])
+        source.seek(0)
+        header = read_header(path, source)
         begin = source.tell()
-        source.seek(0 if meta is None else meta.size, os.SEEK_CUR)
-        entries = list(islice(_load_entries(source), header["entries"]))
-        machines = header.get("machines", {})  # missing in backups of earlier versions
-        report = _report(header["term"], meta, entries, machines)
-        taken_ms = header.get("taken_ms") or max((entry.timestamp_ms for entry in entries), default=0)
-        return replace(report, taken_ms=taken_ms, is_in_database=header.get("is_in_database")), entries, begin
-    except (OSError, StoreCorrupt, ConfigurationError):
-        raise
-    except (OrbitError, struct.error, ValueError, TypeError, LookupError) as error:
-        raise StoreCorrupt(f"{path}: {error}") from error
+        source.seek(0 if header.snapshot is None else header.snapshot.size, os.SEEK_CUR)
+        entries = list(islice(_load_entries(source), header.entries))
+        return header.report(entries), entries, begin
 
 
-def _pieces(source: BinaryIO, size: int) -> Iterator[bytes]:
+def pieces_of(source: IO[bytes], size: int) -> Iterator[bytes]:
+    """Yield the next bytes of a file, a megabyte at a time."""
     while size > 0 and (piece := source.read(min(size, _PIECE))):
         size -= len(piece)
         yield piece

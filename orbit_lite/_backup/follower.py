@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 from orbit_lite._backup.archive import Archive, ArchiveWriter, Base, Batch, NotKept, is_archive
 from orbit_lite._backup.file import Progress, read_backup
 from orbit_lite._backup.moments import is_intact
-from orbit_lite._backup.take import KeyPlace, download
+from orbit_lite._backup.take import KeyPlace, backup_file, download
 from orbit_lite._files import as_io_error, make_directory
 from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, Status, TimeoutError
 from orbit_lite.raft import StoreCorrupt, StoreFailed
@@ -319,8 +319,8 @@ class Follower:
         archive, source, authority, before = self._archive, self._source, self._authority, self._changes_bytes
         self._begins_segment = True  # so that the earlier entries can be deleted by themselves
         try:
-            with self.meter() as progress:
-                taken = await download(self.node.at(source), archive.draft, self.place, progress)
+            with self.meter() as progress, backup_file(archive.draft) as out:
+                taken = await download(self.node.at(source), out, self.place, progress)
             if taken.has_authority and not taken.keys:
                 self._warn("keys", _NO_KEYS)
             base = archive.add_base(taken.report.through, self._now())

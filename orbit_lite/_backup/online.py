@@ -2,23 +2,33 @@
 
 from __future__ import annotations
 
-import asyncio
-import tempfile
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple
 
-from orbit_lite._backup.file import begin_writing, states_for_backup
+from orbit_lite._backup.file import (
+    States,
+    entry_parts,
+    header_part,
+    plan_backup,
+    sealed,
+    state_parts,
+    states_for_backup,
+)
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import NodeId
-from orbit_lite.raft import RaftConsensus, StateMachines
+from orbit_lite.raft import LogStore, RaftConsensus, SnapshotMeta, StateMachines
+from orbit_lite.raft._streams import unless_stalled
 from orbit_lite.raft.driver import unix_ms
+from orbit_lite.raft.pieces import close, size_of
+from orbit_lite.raft.replica import parts_of
+from orbit_lite.raft.transfer import in_thread
 from orbit_lite.rpc import FailedPrecondition, Unavailable
 from orbit_lite.services.callers import refuse_remote
-from orbit_lite.storage.files import as_store_failure
 from orbit_lite.storage.rows import _dump_entries
 from orbit_lite.telemetry.metrics import Sample
 from orbit_proto.orbit import lite
@@ -26,6 +36,8 @@ from orbit_proto.orbit import lite
 __all__ = ["LogFeedService", "backup"]
 
 _PIECE: Final = 256 * 1024
+#: A snapshot of up to these bytes is read at once. The log grows until a larger one has been sent.
+_MAX_BUFFERED_SNAPSHOT = 16 << 20
 #: Seconds for a follower to catch up. Without a leader, what the node has is better than no backup.
 _CATCH_UP: Final = 3.0
 #: Limits of one response. The event loop packs it without a pause.
@@ -38,30 +50,68 @@ _KEPT_BYTES: Final = 64 << 20
 _BACKUPS: Final = 16
 
 
-async def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes of a backup of everything that the node has applied, in pieces.
+def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[lite.BackupChunk, None]:
+    """Yield the bytes of a backup of everything that the node has applied, as fast as the caller takes them.
 
-    The backup goes to a temporary file first, so that a slow receiver does not block the store. That file is not beside
-    the store, because the store's disk must not fill up. machines: the node's state machines.
-
-    Raises StoreCorrupt, StoreFailed, and ConfigurationError when the store is empty.
+    None of them touches a disk. machines: the node's state machines. Raises StoreCorrupt, StoreFailed;
+    ConfigurationError when the store is empty; TimeoutError after the caller has stalled.
     """
+    return unless_stalled(_chunks(consensus, machines))
+
+
+async def _chunks(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[lite.BackupChunk, None]:
     with suppress(OrbitError):
         await consensus.read(_CATCH_UP)
-    with tempfile.TemporaryFile() as file:
-        with as_store_failure("the backup's temporary file"):
-            async with consensus.hold_log() as snapshot:
-                states = await asyncio.to_thread(states_for_backup, consensus.store, snapshot, machines)
-                # Everything applied is durable and committed, but the store may not know that yet.
-                through = consensus.applied_index or None
-                begin = partial(
-                    begin_writing, out=file, through=through, states=states, machines=machines, now_ms=unix_ms()
-                )
-                finish = await consensus.with_store(begin)
-            await asyncio.to_thread(finish)
-            file.seek(0)
-        while piece := await asyncio.to_thread(file.read, _PIECE):
-            yield piece
+    async with AsyncExitStack() as opened:
+        hold = await opened.enter_async_context(AsyncExitStack())
+        meta = await hold.enter_async_context(consensus.hold_log())
+
+        def open_states() -> States:
+            states = states_for_backup(consensus.store, meta, machines)
+            for _, pieces in states.values():
+                opened.callback(close, pieces)  # also if the receiver has left meanwhile
+            return states
+
+        states = await in_thread(open_states)
+        # Everything applied is durable and committed, but the store may not know that yet.
+        through = consensus.applied_index or None
+        plan = partial(plan_backup, through=through, states=states, machines=machines, now_ms=unix_ms())
+        report, entries = await consensus.with_store(plan)
+        snapshot: Iterable[bytes] = _snapshot_parts(consensus.store, report.snapshot)
+        snapshot_bytes = 0 if report.snapshot is None else report.snapshot.size
+        if snapshot_bytes <= _MAX_BUFFERED_SNAPSHOT:
+            snapshot = await in_thread(partial(list, snapshot))
+            await hold.aclose()
+        header = header_part(report)
+        log_bytes = len(header) + snapshot_bytes + await in_thread(lambda: sum(map(len, entry_parts(entries))))
+        sizes = [size_of(pieces) for _, pieces in states.values()]
+        size = log_bytes + sum(sizes) if all(sizes) else 0
+        parts = sealed(chain([header], snapshot, entry_parts(entries), state_parts(states)))
+        meter = opened.enter_context(consensus._meters.measure("sends", "a backup"))
+        while data := await in_thread(partial(_gather, parts)):
+            for start in range(0, len(data), _PIECE):
+                piece = data[start : start + _PIECE]
+                meter.advance(len(piece), size)
+                yield lite.BackupChunk(data=piece, size=meter.total)
+            if meter.done >= log_bytes:
+                await hold.aclose()
+
+
+def _snapshot_parts(store: LogStore, meta: SnapshotMeta | None) -> Iterator[bytes]:
+    try:
+        yield from () if meta is None else parts_of(store, meta)
+    except LookupError as error:
+        raise Unavailable("the node has fallen behind, and got the leader's snapshot: back up another one") from error
+
+
+def _gather(parts: Iterator[bytes]) -> bytes:
+    """Join the next parts, so that small ones need no thread and no message each. Return nothing after the last."""
+    data = bytearray()
+    for part in parts:
+        data += part
+        if len(data) >= _PIECE:
+            break
+    return bytes(data)
 
 
 class _Backup(NamedTuple):

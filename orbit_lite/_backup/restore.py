@@ -12,8 +12,9 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from orbit_lite._backup.file import IN_DATABASE, BackupReport
@@ -21,6 +22,8 @@ from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, KeySources, with_keys
 from orbit_lite._backup.machine import RESTORES, restored
 from orbit_lite._backup.moments import Moment
 from orbit_lite._backup.past import Past
+from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._store.sqlite.opening import UNFINISHED, discard_unfinished
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Identity, LiteCommand, NodeId
 from orbit_lite.model._limits import check_cluster_id
@@ -69,19 +72,20 @@ def restore(
     others: the other founders. The newest keys and revocations of the moment's archive count.
     Raises ConfigurationError, IoError, and the errors of `import_snapshot`.
     """
-    backup, (newer, records) = moment.backup, moment.newest()
+    backup, (newer, certificates) = moment.backup, moment.newest()
     keys, later = sources.find(backup, newer)
     since = (
         "the end of the backup" if newer else "the newest source of keys" if later else f"the backup ({moment.text})"
     )
+    past = Past.of_backup(backup)
     beginning = _plan(
-        Past.of_backup(backup),
+        past,
         backup.report.configuration,
         {node_id, *others},
         cluster_id,
         suffix=backup.digest[:6] if others else secrets.token_hex(3),
         keys=keys,
-        later=later + records,
+        later=later + certificates,
         is_paused=is_paused,
     )
     store = raft_directory(data_dir)
@@ -90,19 +94,33 @@ def restore(
     if keys is not None and (data_dir / AUTHORITY_FILE).exists() and not _was_killed(data_dir, keys):
         raise ConfigurationError(f"{data_dir} has keys already, which nothing may replace: name another folder")
     files = [data_dir / name for name in (ORIGIN_FILE, NAME_FILE, AUTHORITY_FILE) if not (data_dir / name).exists()]
-    folders = [folder for folder in (store, data_dir) if not folder.exists()]
+    records = data_dir / ACTORS
+    takers = {ACTORS: partial(_restore_records, records)} if past.is_of_nodes else {}
+    folders = [folder for folder in (records, store, data_dir) if not folder.exists()]
     try:  # the store comes last, since it makes the other files count
         beginning.origin.write(data_dir)
         keep_name(data_dir, KeptName(node_id, is_member=True))
         if keys is not None:
             keys.authority.write(data_dir / AUTHORITY_FILE)
-        backup.create_store(store, beginning.configuration, beginning.commands)
+        discard_unfinished(records)
+        backup.create_store(store, beginning.configuration, beginning.commands, takers)
     except BaseException:
         if not exists(store):
-            _remove([*files, *(store.glob("*") if store in folders else ())], folders)
+            with suppress(OSError):  # the first error is the one to report
+                discard_unfinished(records)
+            made = [file for folder in (records, store) if folder in folders for file in folder.glob("*")]
+            _remove([*files, *made], folders)
         raise
+    _remove([records / UNFINISHED], ())
     warnings = *moment.warnings, *_about_state(backup.report, beginning), *_about_certificates(beginning, since)
     return replace(beginning, warnings=warnings)
+
+
+def _restore_records(folder: Path, store_id: str, index: int, pieces: Iterator[bytes]) -> None:
+    """Write the file of the actors' records, so that the node's first start needs no second copy of them."""
+    with closing(RecordsMachine(folder, owner=store_id)) as machine:
+        (folder / UNFINISHED).touch()
+        machine.restore_pieces(index, pieces)
 
 
 def _was_killed(data_dir: Path, keys: Keys) -> bool:

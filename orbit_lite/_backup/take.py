@@ -3,21 +3,40 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import glob
+import os
+import stat
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, aclosing, closing
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import ExitStack, aclosing, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from pathlib import Path
 from typing import IO
 
-from orbit_lite._backup.file import Backup, Progress, add_keys, begin_writing, states_for_backup
+from orbit_lite._backup.file import (
+    Progress,
+    entry_parts,
+    header_part,
+    plan_backup,
+    sealed,
+    state_parts,
+    states_for_backup,
+)
 from orbit_lite._backup.keys import Keys
+from orbit_lite._backup.passage import Passage
 from orbit_lite._backup.past import Past
 from orbit_lite._backup.verify import Checked
-from orbit_lite._files import as_io_error, replacing
+from orbit_lite._files import as_io_error, free_bytes, replacing
 from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._text import megabytes
 from orbit_lite.background import create_task
 from orbit_lite.errors import ConfigurationError, ConnectError, OrbitError, TimeoutError
+from orbit_lite.raft._streams import consume_in_thread
+from orbit_lite.raft.pieces import size_of
+from orbit_lite.raft.replica import parts_of
+from orbit_lite.raft.transfer import in_thread
 from orbit_lite.rpc import Channel
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.cluster_file import write_private
@@ -27,8 +46,10 @@ from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
 from orbit_lite.storage import BackupReport, SqliteLogStore, describe
 from orbit_lite.storage._data_dir import CLUSTER_FILE, raft_directory
+from orbit_lite.storage.files import take_lock
+from orbit_proto.orbit import lite
 
-#: Seconds in which a node must have copied its state, before it sends anything; and for the whole transfer.
+#: Seconds in which a node must have checked its state, before it sends anything; and for the whole transfer.
 _PREPARATION, _TRANSFER = 3600.0, 86_400.0
 
 
@@ -44,42 +65,85 @@ class KeyPlace:
         return self.file is not None or self.passphrase is not None
 
 
-async def download(node: Remote, out: Path, place: KeyPlace, progress: Progress) -> Checked:
-    """Write a checked backup of a running node, or nothing. An existing file is replaced.
+@contextmanager
+def backup_file(path: Path) -> Iterator[IO[bytes]]:
+    """Open a file that gets this name once it is whole. Delete what killed backups to it have left. Raises IoError."""
+    with as_io_error(path):
+        target = path.resolve()
+        for draft in target.parent.glob(f"{glob.escape(target.name)}.{'[0-9a-f]' * 8}.new"):
+            with suppress(OSError):  # it is in use, or somebody else's
+                if stat.S_ISREG(draft.lstat().st_mode):
+                    with draft.open("rb") as leftover:
+                        take_lock(leftover.fileno())
+                    draft.unlink()
+        with replacing(path) as file:
+            with suppress(OSError):  # without locks, no draft is deleted
+                take_lock(file.fileno())
+            yield file
 
-    Once the node has begun to send, it may be silent for its timeout. Raises OrbitError.
+
+async def download(node: Remote, out: IO[bytes], place: KeyPlace, progress: Progress) -> Checked:
+    """Write a backup of a running node. Its end, without which no reader accepts it, follows once it is checked.
+
+    Once the node has begun to send, it may be silent for its timeout. Raises OrbitError, OSError.
     """
+    passage = Passage(out)
     async with node.connect() as channel:
-        with as_io_error(out), replacing(out) as file:
-            await _receive(RaftAdminClient(channel), file, node.timeout, progress)
-            taken, record = await asyncio.to_thread(_check, file, place, progress)
-            if taken.keys:
-                await asyncio.to_thread(_keep, await _fetch_keys(node, channel, taken.report, record), file, place)
-    return taken
+        client = RaftAdminClient(channel)
+        await client.status()  # so that a node that hangs is not taken for one that prepares
+
+        async def pass_on() -> AsyncGenerator[bytes, None]:
+            async with aclosing(_receive(client, node.timeout, progress)) as chunks:
+                async for chunk in chunks:
+                    if not passage.size:
+                        _check_room(out, chunk.size)
+                    yield passage.add(chunk.data)
+                    progress("receiving", passage.size, chunk.size)
+
+        async with aclosing(pass_on()) as written:
+            report, past = await consume_in_thread(written, passage.check)
+        keys = None
+        if past.certificates.newest and place.is_wanted:
+            keys = await _fetch_keys(node, channel, report, past.certificates)
+    return await in_thread(lambda: _finish(passage, report, past, keys, place))
 
 
-async def _receive(client: RaftAdminClient, file: IO[bytes], timeout: float, progress: Progress) -> None:
-    await client.status()  # so that a node that hangs is not taken for one that copies
-    async with aclosing(client.backup(timeout=_TRANSFER)) as pieces:
-        waiting = create_task(_count_seconds(progress))
-        try:
-            async with asyncio.timeout(_PREPARATION) as silence:
-                async for piece in pieces:
-                    waiting.cancel()
-                    file.write(piece)
-                    progress("receiving", file.tell())
-                    silence.reschedule(asyncio.get_running_loop().time() + timeout)
-        except asyncio.TimeoutError as error:  # noqa: UP041  # the name is that of our own error here
-            raise TimeoutError("the node has stopped sending the backup") from error
-        finally:
-            waiting.cancel()
+async def _receive(
+    client: RaftAdminClient, timeout: float, progress: Progress
+) -> AsyncGenerator[lite.BackupChunk, None]:
+    waiting = create_task(_count_seconds(progress))
+    try:
+        async with aclosing(client._backup_chunks(_TRANSFER)) as chunks:
+            patience = _PREPARATION
+            while True:
+                async with asyncio.timeout(patience):
+                    chunk = await anext(chunks, None)
+                if chunk is None:
+                    return
+                waiting.cancel()
+                patience = timeout
+                yield chunk
+    except asyncio.TimeoutError as error:  # noqa: UP041  # the name is that of our own error here
+        raise TimeoutError("the node has stopped sending the backup") from error
+    finally:
+        waiting.cancel()
+
+
+def _check_room(out: IO[bytes], size: int) -> None:
+    """Raise OSError before a file fills its disk, which may be a node's."""
+    if isinstance(out.name, str) and os.path.isfile(out.name):
+        free = free_bytes(Path(out.name).parent)
+        if free < size:
+            raise OSError(
+                errno.ENOSPC, f"the backup needs {megabytes(size)}, and the disk has room for {megabytes(free)}"
+            )
 
 
 async def _count_seconds(progress: Progress) -> None:
     began = time.monotonic()
     while True:
         await asyncio.sleep(1.0)
-        progress(f"the node copies its state, {time.monotonic() - began:.0f} s")
+        progress(f"the node checks its state, {time.monotonic() - began:.0f} s")
 
 
 async def _fetch_keys(node: Remote, channel: Channel, report: BackupReport, record: SecurityRecord) -> Keys:
@@ -99,47 +163,43 @@ async def _fetch_keys(node: Remote, channel: Channel, report: BackupReport, reco
     return Keys(authority, roots, record._realm)
 
 
-def copy_store(data_dir: Path, out: Path, place: KeyPlace, *, everything: bool, progress: Progress) -> Checked:
-    """Write a checked backup of a stopped node, or nothing. everything: include entries that may be uncommitted."""
+def copy_store(data_dir: Path, out: IO[bytes], place: KeyPlace, *, everything: bool, progress: Progress) -> Checked:
+    """Write a backup of a stopped node, as `download` does. everything: include entries that may be uncommitted."""
     before = describe(raft_directory(data_dir))
     if before.configuration is not None and len(before.configuration.members) == 1:
         everything = True  # what a lone node has written is committed, though a crash keeps it from noting that
+    passage = Passage(out)
     with SqliteLogStore.open(raft_directory(data_dir), create=False) as store, ExitStack() as stack:
         machines = {}
         if (folder := data_dir / ACTORS).is_dir():  # the node has records of actors
             machines[ACTORS] = stack.enter_context(closing(RecordsMachine(folder, owner=store.store_id)))
-        stack.enter_context(as_io_error(out))
-        file = stack.enter_context(replacing(out))
-        states = {
-            name: (index, _metered(pieces, lambda: progress("writing", file.tell())))
-            for name, (index, pieces) in states_for_backup(store, before.snapshot, machines).items()
-        }
+        states = states_for_backup(store, before.snapshot, machines)
         through = before.last_index if everything else None
-        begin_writing(store, file, through=through, states=states, machines=machines)()
-        taken, _ = _check(file, place, progress)
-        if taken.keys:
-            if (keys := Keys.of_node(data_dir / CLUSTER_FILE)) is None:
-                raise ConfigurationError(f"{data_dir} has no keys: back up a voter")
-            _keep(keys, file, place)
-    return replace(taken, left_out=range(taken.report.through + 1, before.last_index + 1))
+        report, entries = plan_backup(store, through=through, states=states, machines=machines)
+        snapshot = () if report.snapshot is None else parts_of(store, report.snapshot)
+        size = sum(map(len, entry_parts(entries))) + sum(size_of(pieces) for _, pieces in states.values())
+        size += 0 if report.snapshot is None else report.snapshot.size
+        _check_room(out, size)
+
+        def pass_on() -> Iterator[bytes]:
+            for part in sealed(chain([header_part(report)], snapshot, entry_parts(entries), state_parts(states))):
+                yield passage.add(part)
+                progress("writing", passage.size, max(size, passage.size))
+
+        checked, past = passage.check(pass_on())
+    keys = None
+    if past.certificates.newest and place.is_wanted:
+        keys = Keys.of_node(data_dir / CLUSTER_FILE)
+        if keys is None:
+            raise ConfigurationError(f"{data_dir} has no keys: back up a voter")
+    taken = _finish(passage, checked, past, keys, place)
+    return replace(taken, left_out=range(checked.through + 1, before.last_index + 1))
 
 
-def _metered(pieces: Iterator[bytes], tell: Callable[[], None]) -> Iterator[bytes]:
-    for piece in pieces:
-        tell()
-        yield piece
-
-
-def _check(file: IO[bytes], place: KeyPlace, progress: Progress) -> tuple[Checked, SecurityRecord]:
-    file.flush()
-    with Backup(Path(file.name), progress) as backup:
-        record = Past.of_backup(backup).certificates
-    keys = f"in {place.file or 'the backup'}" if record.newest and place.is_wanted else ""
-    return Checked(backup.report, bool(record.newest), keys), record
-
-
-def _keep(keys: Keys, backup: IO[bytes], place: KeyPlace) -> None:
-    if place.file is None:
-        add_keys(Path(backup.name), keys.dump(place.passphrase))
-    else:
+def _finish(passage: Passage, report: BackupReport, past: Past, keys: Keys | None, place: KeyPlace) -> Checked:
+    """Put the keys in their place, and end the backup."""
+    if keys is not None and place.file is not None:
         write_private(place.file, keys.dump(place.passphrase), follows=True)
+    passage.finish(keys.dump(place.passphrase) if keys is not None and place.file is None else "")
+    where = "" if keys is None else f"in {place.file or 'the backup'}"
+    return Checked(report, bool(past.certificates.newest), where, size=passage.size)

@@ -19,13 +19,14 @@ class Checked:
     """A checked backup file.
 
     has_authority: its cluster has its own CA. keys: what there is to say of its keys, if it has any. left_out: entries
-    that its store has, and it has not.
+    that its store has, and it has not. size: its bytes, if it was just written.
     """
 
     report: BackupReport
     has_authority: bool
     keys: str = ""
     left_out: range = range(0)
+    size: int = 0
 
 
 class CheckedArchive(NamedTuple):

@@ -10,25 +10,30 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, closing, nullcontext
+from functools import partial
 from itertools import chain
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, BinaryIO, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 from orbit_lite._store.dump import Snapshot
 from orbit_lite._store.entry import Entry, homes_in, read_entry
 from orbit_lite._store.ports import Counts
 from orbit_lite._store.reading import answer
 from orbit_lite._store.rules import Recent, RecordsState, Result, StoredCall
-from orbit_lite._store.sqlite.opening import distrust, draft_in, open_draft, open_tables
+from orbit_lite._store.sqlite.copies import PIECE_BYTES, Copy
+from orbit_lite._store.sqlite.opening import distrust, open_tables, trust_again
+from orbit_lite._store.sqlite.pages import Header
+from orbit_lite._store.sqlite.receiving import delete, draft_in, must_delete, put_in_place, write_draft
 from orbit_lite._store.sqlite.snapshot import reading
-from orbit_lite._store.sqlite.tables import Damaged, SqliteTables, dump_head, index_of
+from orbit_lite._store.sqlite.tables import Damaged, SqliteTables, dump_head
 from orbit_lite.converters.records import ENTRY_VERSION
 from orbit_lite.errors import InternalError, StateUnavailable
 from orbit_lite.model import Life, LiteCommand, LogEntry, TransactionEnd
 from orbit_lite.model._limits import LARGEST_TRANSACTION
 from orbit_lite.model._rows import Page, Question
 from orbit_lite.raft import StoreCorrupt, StoreFailed
+from orbit_lite.raft.pieces import SizedPieces
 from orbit_lite.storage.database import is_damage
 from orbit_proto.orbit import lite
 
@@ -39,6 +44,7 @@ _Answer = TypeVar("_Answer")
 #: The machine's name in the log.
 ACTORS: Final = "actors"
 MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
+_EMPTIED: Final = "this node gets the records of actors from another member, and has none until then"
 
 #: Bytes of buffered changes that trigger a write, that make this node's journal wait for the write before, and that
 #: make the event loop wait for it.
@@ -49,8 +55,6 @@ _MOST_BYTES: Final = 2 * LARGEST_TRANSACTION
 _BACKLOG_PATIENCE: Final = 1.0
 #: Outdated keys that scans may pass before that triggers a write, too.
 _MOST_SKIPPED: Final = 10_000
-#: Bytes of a piece of a snapshot.
-_PIECE: Final = 1 << 20
 #: The first byte of an entry that has only the field `move`.
 _MOVE: Final = bytes(lite.RecordsEntry(move=lite.RecordsMove("-")))[:1]
 _TRANSACTION, _CHANGES, _ACTOR = map(attrgetter, ("transaction", "changes", "stored_actor"))
@@ -79,6 +83,7 @@ class RecordsMachine:
         self.state = RecordsState(self._tables, self._tables.head()[0])
         self._thread = None if folder is None else ThreadPoolExecutor(1, "records")
         self._lock = threading.Lock()  # protects `state`, from which other threads take pending changes
+        self._file_lock = threading.Lock()  # held to open the file by its name, or to replace it; before `_lock`
         self._writing: Future[Any] = Future()
         self._writing.set_result(None)
         self._erasing: Future[str] | None = None  # it takes the place of a write
@@ -86,6 +91,7 @@ class RecordsMachine:
         self._clock_ms = self._advanced_ms = 0
         self._is_whole = True  # no entry was applied in part
         self._is_restored = True  # no other member's records are about to replace these
+        self._is_emptied = False  # the records have made room for those
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
         #: Called after an entry that has scheduled or changed calls.
         self.on_recorded: Callable[[], None] | None = None
@@ -187,13 +193,18 @@ class RecordsMachine:
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """See Store."""
-        return self.ask(question)
+        return self.ask(lambda state: question(self._unless_emptied(state)))
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
         """See Store."""
         if self.state.head.moved_to:
             raise StateUnavailable(MOVED)
-        return self.ask(lambda state: [answer(state, question) for question in questions])
+        return self.ask(lambda state: [answer(self._unless_emptied(state), question) for question in questions])
+
+    def _unless_emptied(self, state: RecordsState) -> RecordsState:
+        if self._is_emptied:
+            raise StateUnavailable(_EMPTIED)
+        return state
 
     async def take_due(self, now_ms: int, limit: int, under_way: Container[int]) -> list[StoredCall]:
         """See Store."""
@@ -301,19 +312,57 @@ class RecordsMachine:
         """See LargeStateMachine."""
         self.flush()
         try:
-            self._tables.sync()
+            with self._file_lock:
+                self._tables.sync()
         except OSError as error:
             self._fail(error)
 
     def snapshot(self) -> tuple[int, Iterator[bytes]]:
-        """See LargeStateMachine."""
-        self.flush()
-        with draft_in(self._folder) as copy:
+        """See LargeStateMachine. The pieces raise StoreFailed if the disk has no room for what changes meanwhile."""
+        while True:
+            self.flush()  # which also deletes some garbage
+            begun = self._in_turn(partial(self._submit, self._begin_copy))
+            if isinstance(begun, Exception):
+                self._fail(begun)
+            if begun is not None:
+                return begun
+
+    def _submit(self, work: Callable[[], _Answer]) -> Future[_Answer]:
+        """Run work on the tables: in their thread, or at once if they are in memory."""
+        if self._thread is not None:
+            return self._thread.submit(work)
+        done = Future[_Answer]()
+        done.set_result(work())
+        return done
+
+    def _begin_copy(self) -> tuple[int, SizedPieces] | Exception | None:
+        """Return a snapshot; None while it would have dropped rows. An error is returned, so that writes go on."""
+        try:
+            if self._tables.has_garbage():
+                return None
+            if self._folder is None:
+                return _copy_of_memory(self._tables)
+            index, copy = self._tables.begin_copy()
+        except (Damaged, sqlite3.Error, OSError) as error:
+            return error
+        return index, SizedPieces(self._pieces_of(copy), copy.size, copy.close)
+
+    def _pieces_of(self, copy: Copy) -> Iterator[bytes]:
+        with closing(copy):
             try:
-                self._tables.copy_to(copy)
-                return index_of(copy), _pieces_of(open_draft(copy))
-            except (Damaged, sqlite3.Error, OSError) as error:
+                yield from copy.pieces()
+            except (Damaged, OSError) as error:
                 self._fail(error)
+
+    def _check_records(self) -> None:
+        """Read the whole file, for a copy that nobody checks on its arrival. Raises as `apply` does."""
+        if self._folder is None:
+            return
+        try:
+            with closing(self._reopen()) as tables:
+                tables.check()
+        except (Damaged, sqlite3.Error) as error:
+            self._fail(error)
 
     def export(self) -> Iterator[Recent]:
         """Yield all rows in batches, once the records are sealed. Not for the event loop. Raises as `apply` does."""
@@ -326,32 +375,66 @@ class RecordsMachine:
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
         """See Store. Records in memory have one connection, which only this thread uses, so they are copied."""
-
-        def reopen() -> SqliteTables:
-            self.flush()
-            return SqliteTables(self._tables.path)
-
         if self._folder is not None:
-            return reading(reopen)
-        copy = reopen()
-        self._tables._writer.backup(copy._writer)
+            return reading(self._reopen)
+        copy = self._reopen()
+        self._tables.copy_into(copy)
         return reading(lambda: copy)
 
+    def _reopen(self) -> SqliteTables:
+        """Open the file again, with everything that was applied, for another thread. In memory, return empty tables."""
+        self.flush()
+        with self._file_lock:
+            self._unless_emptied(self.state)
+            return SqliteTables(self._tables.path)
+
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
-        """See LargeStateMachine."""
+        """See LargeStateMachine. The old records go first if the disk is short of room for both."""
         self._is_restored = False
         self.flush()
-        with draft_in(self._folder) as copy:
-            with copy.open("wb") as file:
-                file.writelines(pieces)
-            try:
-                head = self._tables.replace_with(copy, self._owner)
-            except (Damaged, sqlite3.Error, OSError) as error:
-                raise StoreFailed(f"the records from another member: {error}") from error
-        if head.index != index:
-            raise InternalError(f"the records from another member are as of entry {head.index}, not {index}")
-        self.state = RecordsState(self._tables, head)
+        try:
+            start = next(pieces, b"")
+            size = Header.parse(start).size
+            if self._tables.path is not None and must_delete(self._tables.path, size) and self.applied_index:
+                self._replace_with(None)
+            with draft_in(self._folder) as draft:
+                write_draft(draft, chain([start], pieces))
+                with closing(SqliteTables(draft)) as tables:
+                    head = tables.adopt(self._owner)
+                if head.index != index:
+                    raise InternalError(f"the copy of the records is as of entry {head.index}, not {index}")
+                self._replace_with(draft)
+        except (Damaged, sqlite3.Error) as error:
+            kind = StoreCorrupt if is_damage(error) else StoreFailed
+            raise kind(f"the copy of the records: {error}") from error
         self._is_restored = True
+
+    def _replace_with(self, draft: Path | None) -> None:
+        """Take the records of a closed draft, or none."""
+
+        def replace_at_once() -> Future[Any]:
+            self._replace_tables(draft)  # under the lock, so that the event loop asks no closed tables
+            return self._writing
+
+        with self._file_lock:
+            self._in_turn(replace_at_once)
+
+    def _replace_tables(self, draft: Path | None) -> None:
+        path = self._tables.path
+        if path is not None:
+            self._tables.close()
+            if draft is None:
+                delete(path)
+                self._tables = SqliteTables.create(path, self._owner)
+            else:
+                put_in_place(draft, path)
+                self._tables = SqliteTables(path)
+            trust_again(path.parent)
+        else:
+            with closing(SqliteTables(draft)) as tables:
+                tables.copy_into(self._tables)
+        self.state = RecordsState(self._tables, self._tables.head()[0])
+        self._is_emptied = draft is None
 
     def close(self) -> None:
         """Write everything out, unless `apply` has failed, and release the file. Raises StoreFailed."""
@@ -364,10 +447,15 @@ class RecordsMachine:
             self._tables.close()
 
 
-def _pieces_of(file: BinaryIO) -> Iterator[bytes]:
-    with file:
-        while piece := file.read(_PIECE):
-            yield piece
+def _copy_of_memory(tables: SqliteTables) -> tuple[int, SizedPieces]:
+    """Return a snapshot of records that are in memory. Only a file gives their bytes with every SQLite."""
+    with draft_in(None) as draft:
+        with closing(SqliteTables(draft)) as copy:
+            tables.copy_into(copy)
+            index = copy.head()[0].index
+        data = draft.read_bytes()
+    pieces = (data[start : start + PIECE_BYTES] for start in range(0, len(data), PIECE_BYTES))
+    return index, SizedPieces(pieces, len(data))
 
 
 class LoneLog:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, redirect_stdout
+from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 from typing import IO, Any
 
@@ -112,8 +112,8 @@ def text_in(file: Path) -> str:
 
 
 @contextmanager
-def seekable(file: Path, *, is_output: bool = False) -> Iterator[Path]:
-    """Yield the path itself; for a stream, a temporary file that comes from it, or goes to it at the end."""
+def seekable(file: Path) -> Iterator[Path]:
+    """Yield the path itself; for a stream, a temporary file with its content."""
     if not is_stream(file):
         yield file
         return
@@ -122,19 +122,16 @@ def seekable(file: Path, *, is_output: bool = False) -> Iterator[Path]:
 
     from orbit_lite._files import as_io_error
 
-    if is_output and is_stdout(file) and is_terminal():
-        raise ParseError("stdout is a terminal: name a file, or a pipe")
-    with as_io_error(tempfile.gettempdir(), "TMPDIR names another folder"), ExitStack() as stack:
-        copy = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="orbit-")), "pipe")
-        if not is_output:
-            with opened(file) as source, copy.open("wb") as out:
-                shutil.copyfileobj(source, out)
+    with (
+        as_io_error(tempfile.gettempdir(), "TMPDIR names another folder"),
+        tempfile.TemporaryDirectory(prefix="orbit-") as folder,
+    ):
+        copy = Path(folder, "pipe")
+        with opened(file) as source, copy.open("wb") as out:
+            shutil.copyfileobj(source, out)
         try:
             yield copy
         except OrbitError as error:
-            if not is_output:
-                error.message = error.message.replace(str(copy), "stdin" if file == STANDARD else str(file))
-                error.args = (error.message,)
+            error.message = error.message.replace(str(copy), "stdin" if file == STANDARD else str(file))
+            error.args = (error.message,)
             raise
-        if is_output:
-            shutil.copyfileobj(stack.enter_context(copy.open("rb")), stack.enter_context(writing(file)))

@@ -18,6 +18,7 @@ from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft._members.peers import Peers
+from orbit_lite.raft._meters import Meters
 from orbit_lite.raft.core.errors import NotLeader
 from orbit_lite.raft.core.messages import Member, Request, Response, Role, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -252,7 +253,7 @@ class RaftConsensus:
             return []
         applied, pending = self.applied_index, self.pending_proposals
         samples = self.metrics.samples(self.status(), is_running=self.is_running, applied=applied, pending=pending)
-        return list(samples)
+        return [*samples, *self._meters.samples()]
 
     # ------------------------------------------------------------ observers
 
@@ -447,6 +448,11 @@ class RaftConsensus:
     def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
         """Yield a large machine's state for another member; see `StateSource.send`."""
         return self._running().states.send(machine, index)
+
+    @property
+    def _meters(self) -> Meters:
+        """The transfers that are under way. Raises ConfigurationError before `start`."""
+        return self._begun.states.meters
 
     @property
     def peers(self) -> Peers:

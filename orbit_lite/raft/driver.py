@@ -12,7 +12,6 @@ already, so they wait only for a quick write of the same Ready, whose answer is 
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 import math
 import time
@@ -38,7 +37,7 @@ from orbit_lite.raft.ports import LogStore, RaftTransport
 from orbit_lite.raft.proposals import Proposal, Proposals
 from orbit_lite.raft.replica import Replica
 from orbit_lite.raft.store_thread import StoreThread
-from orbit_lite.raft.transfer import StateFetcher, StateSource
+from orbit_lite.raft.transfer import NO_ROOM, StateFetcher, StateSource
 from orbit_lite.telemetry.tracing import Moment, finished, moment
 
 __all__ = ["Driver", "unix_ms"]
@@ -46,8 +45,6 @@ __all__ = ["Driver", "unix_ms"]
 _log = logging.getLogger("orbit_lite.raft")
 
 T = TypeVar("T")
-
-_NO_ROOM = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 class Driver:
@@ -86,6 +83,7 @@ class Driver:
         self.peers = Peers(
             core, cluster_id, transport, store, in_thread=self.in_thread, spawn=self.spawn, kinds=machines.kinds
         )
+        self.states = StateSource(core.node_id, machines.large, self.check)
         self.exchange = Exchange(
             transport,
             self.in_thread,
@@ -94,8 +92,9 @@ class Driver:
             chunk_bytes=core.config.snapshot_chunk_bytes,
             metrics=metrics,
             placed=self.place,
+            meters=self.states.meters,
         )
-        self.fetcher = StateFetcher(core, transport)
+        self.fetcher = StateFetcher(core, transport, self.states.meters)
         self.replica = Replica(
             core,
             machines,
@@ -108,7 +107,6 @@ class Driver:
             spawn=self.spawn,
             wake=self.wake,
         )
-        self.states = StateSource(core.node_id, machines.large, self.check)
         self._observers = observers
         self._transport = transport
         self._store = store
@@ -286,6 +284,9 @@ class Driver:
             for entry in ready.entries:
                 if (since := self._moments.pop(entry.index, None)) is not None:
                     finished("fsync", seconds, since)
+        if ready.chunk is not None:
+            chunk = ready.chunk
+            self.states.meters.note_chunk("receives", "a snapshot", chunk.offset, len(chunk.data), chunk.meta.size)
         if ready.install is not None and not is_intact:
             self.replica.kept()
         if not self.is_running:
@@ -383,7 +384,7 @@ class Driver:
 
 
 def _is_disk(error: BaseException | None) -> bool:
-    return isinstance(error, StoreFailed) or (isinstance(error, OSError) and error.errno in _NO_ROOM)
+    return isinstance(error, StoreFailed) or (isinstance(error, OSError) and error.errno in NO_ROOM)
 
 
 def unix_ms() -> int:

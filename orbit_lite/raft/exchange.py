@@ -17,6 +17,7 @@ from orbit_lite._runtime.futures import settle
 from orbit_lite.background import create_task
 from orbit_lite.errors import ConnectionLost, Executed, InternalError, NetworkError, OrbitError, OverloadedError
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, LiteCommand, NodeId, VoteRequest
+from orbit_lite.raft._meters import Meters
 from orbit_lite.raft.core.log import wire_bytes
 from orbit_lite.raft.core.messages import (
     Answer,
@@ -88,6 +89,7 @@ class Exchange:
     chunk_bytes: int
     metrics: RaftMetrics
     placed: Callable[[Proposal, int, int], object]  # gets the term and index of a forwarded proposal
+    meters: Meters | None = None  # show the progress of snapshots
 
     def __post_init__(self) -> None:
         self._lite = self.transport if isinstance(self.transport, LiteRaftTransport) else None
@@ -199,7 +201,10 @@ class Exchange:
                 return await lite.send_pre_vote(to, request)
             case InstallSnapshotRequest(meta=meta, offset=offset):
                 data: bytes = await self.in_thread(lambda: self.store.read_snapshot(meta, offset, self.chunk_bytes))
-                return await lite.send_install_snapshot(to, dataclasses.replace(request, data=data))
+                response = await lite.send_install_snapshot(to, dataclasses.replace(request, data=data))
+                if self.meters is not None:
+                    self.meters.note_chunk("sends", f"a snapshot to {to}", offset, len(data), meta.size)
+                return response
             case TimeoutNowRequest():
                 return await lite.send_timeout_now(to, request)
             case ReadIndexRequest():

@@ -106,15 +106,18 @@ class LargeStateMachine(Protocol):
         """Return the state at one moment in pieces of at most 1 MiB, and its `applied_index`.
 
         It contains everything that was applied before the call. Called in another thread; other threads apply entries
-        and take further snapshots while the pieces are read. A generator is closed when nobody wants the rest.
+        and take further snapshots while the pieces are read, which takes as long as the receiver does. A generator is
+        closed when nobody wants the rest.
         """
         ...
 
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
         """Replace the whole state with the pieces of a `snapshot` at `index`, completely or not at all.
 
-        Called in another thread while nothing is applied. Let exceptions from `pieces` propagate: they mean that the
-        rest will not arrive, and another attempt follows. Until then the state is the old one, or empty with index 0.
+        Called in another thread while nothing is applied. The pieces come as they arrive, and the last one only if all
+        are undamaged. Let exceptions from `pieces` propagate: they mean that the rest will not arrive, and another
+        attempt follows, as it does after StoreCorrupt and the OSError of a full disk. Until then the state is the old
+        one, or empty with index 0.
         """
         ...
 

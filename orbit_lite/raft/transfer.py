@@ -1,28 +1,32 @@
 """Sends the states of large machines to members that lack them, and fetches them from members.
 
 Snapshots of the log do not contain these states, see `LargeStateMachine`. So a node that joins, falls behind the log or
-loses a machine's file asks one member after the other until it has the whole state. The pieces go to a temporary file
-first: a machine only gets a state that is complete and undamaged.
+loses a machine's file asks one member after the other until it has the whole state.
+
+Neither side stores the pieces: they go from one machine to the other. The receiving one gets the last piece only when
+all of them are known to be undamaged, and the log has reached the state. So it cannot complete any other state.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
-import tempfile
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, aclosing, suppress
 from functools import partial
 from hashlib import blake2b
-from typing import IO, TypeVar
+from typing import Final, TypeVar
 
 from orbit_lite.background import create_task
 from orbit_lite.errors import ClusterError, InternalError, OrbitError, OverloadedError, ParseError, Status
 from orbit_lite.model import NodeId
+from orbit_lite.raft._meters import Meter, Meters
+from orbit_lite.raft._streams import consume_in_thread, unless_stalled
 from orbit_lite.raft.core.errors import StoreCorrupt
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.machines import as_failure_of
-from orbit_lite.raft.pieces import END, StatePiece, close, head_of, pieces_in
+from orbit_lite.raft.pieces import StatePiece, close, head_of, size_of
 from orbit_lite.raft.ports import LargeStateMachine, LiteRaftTransport, RaftTransport
 
 __all__ = ["StateFetcher", "StateSource", "in_thread"]
@@ -41,6 +45,10 @@ _PATIENCE = 30.0
 _SIGN = 5.0
 #: Seconds until all members are asked again, and between two checks of our log.
 _PAUSE, _GLANCE = 1.0, 0.02
+#: Seconds until they are asked again after a state was damaged or too large: each attempt costs them work.
+_LONG_PAUSE = 10.0
+#: The errors of a full disk.
+NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 async def in_thread(work: Callable[[], T]) -> T:
@@ -57,13 +65,18 @@ class StateSource:
     """Sends the states of this node's machines. check: raises when the node cannot send any."""
 
     def __init__(self, node_id: NodeId, machines: Mapping[str, LargeStateMachine], check: Callable[[], None]) -> None:
+        #: All that this node sends and receives.
+        self.meters = Meters(node_id)
         self._node_id = node_id
         self._machines = machines
         self._check = check
         self._sending = 0
 
-    async def send(self, name: str, index: int) -> AsyncGenerator[StatePiece, None]:
+    def send(self, name: str, index: int) -> AsyncGenerator[StatePiece, None]:
         """Yield a machine's state, which contains at least the entry at index. Raises ClusterError if there is none."""
+        return unless_stalled(self._send(name, index))
+
+    async def _send(self, name: str, index: int) -> AsyncGenerator[StatePiece, None]:
         self._check()
         machine = self._machines.get(name)
         if machine is None or machine.applied_index < index:
@@ -73,45 +86,65 @@ class StateSource:
             raise OverloadedError(f"{self._node_id} is sending {self._sending} states already")
         self._sending += 1
         try:
-            async with aclosing(self._pieces(name, machine)) as pieces:
-                async for piece in pieces:
-                    yield piece
+            with self.meters.measure("sends", f"the state of {name!r}") as meter:
+                async with aclosing(self._pieces(name, machine)) as pieces:
+                    async for piece in pieces:
+                        if piece.data:
+                            meter.advance(len(piece.data), piece.size)
+                        yield piece
         finally:
             self._sending -= 1
 
     async def _pieces(self, name: str, machine: LargeStateMachine) -> AsyncGenerator[StatePiece, None]:
         digest = blake2b(digest_size=32)
-        copying = create_task(in_thread(machine.snapshot))
-        try:
-            while not (await asyncio.wait([copying], timeout=_SIGN))[0]:
-                yield StatePiece(0)
-        finally:
-            copying.cancel()  # no effect on one that is done
-            await asyncio.wait([copying])
-        index, pieces = copying.result()
-        try:
-            while (piece := await in_thread(partial(next, pieces, None))) is not None:
+
+        def take(pieces: Iterator[bytes]) -> bytes | None:
+            piece = next(pieces, None)
+            if piece is not None:
+                _add(digest, piece)
+            return piece
+
+        with ExitStack() as opened:
+
+            def begin() -> tuple[int, Iterator[bytes]]:
+                index, pieces = machine.snapshot()
+                opened.callback(close, pieces)  # also if the receiver has left meanwhile
+                return index, pieces
+
+            copying = create_task(in_thread(begin))
+            try:
+                while not (await asyncio.wait([copying], timeout=_SIGN))[0]:
+                    yield StatePiece(0)
+            finally:
+                copying.cancel()  # no effect on one that is done
+                await asyncio.wait([copying])
+            index, pieces = copying.result()
+            while (piece := await in_thread(partial(take, pieces))) is not None:
                 self._check()
                 if len(piece) > _MOST_BYTES:
                     raise InternalError(f"state machine {name!r} gave a piece of {len(piece)} bytes")
-                digest.update(head_of(piece))
-                digest.update(piece)
-                yield StatePiece(index, piece)
-        finally:
-            close(pieces)
+                yield StatePiece(index, piece, size=size_of(pieces))
         yield StatePiece(index, checksum=digest.hexdigest())
 
 
 class StateFetcher:
-    """Gets the states that this node's machines lack."""
+    """Gets the states that this node's machines lack. meters: show the progress."""
 
-    def __init__(self, core: RaftCore, transport: RaftTransport) -> None:
+    def __init__(self, core: RaftCore, transport: RaftTransport, meters: Meters | None = None) -> None:
         self._core = core
         self._transport = transport if isinstance(transport, LiteRaftTransport) else None
-        #: What the node waits for; empty when no machine lacks its state.
-        self.waits = ""
+        self._meters = meters or Meters(core.node_id)
+        self._waits = ""  # between transfers
+        self._meter: Meter | None = None
         #: The last entry in the latest state that has arrived.
         self.index = 0
+
+    @property
+    def waits(self) -> str:
+        """What the node waits for; empty when no machine lacks its state."""
+        if self._meter is not None and self._meter.done:
+            return f"it gets {self._meter.subject}: {self._meter}"
+        return self._waits
 
     async def fetch(self, name: str, machine: LargeStateMachine, last: int) -> None:
         """Ask the other members until one has sent the machine's state with the entry `last`, and restore it.
@@ -120,33 +153,56 @@ class StateFetcher:
         """
         loop = asyncio.get_running_loop()
         self._core.hesitate(loop.time(), is_reluctant=True)
-        index, file = await self._receive(name, last)
-        with file:
-            self.index = index
-            # After a crash, a state that is ahead of its log would look like another log's.
-            while self._core.applied < index:  # noqa: ASYNC110  (the core has no events)
-                await asyncio.sleep(_GLANCE)
-            await in_thread(partial(_restore, name, machine, index, file))
-        self.waits = ""
+        while True:
+            waits, pause = await self._ask_all(name, machine, last)
+            if not waits:
+                break
+            if waits != self._waits:
+                _log.warning("node %s applies nothing: %s", self._core.node_id, waits)
+                self._waits = waits
+            await asyncio.sleep(pause)
+        self._waits = ""
         self._core.hesitate(loop.time(), is_reluctant=False)
 
-    async def _receive(self, name: str, last: int) -> tuple[int, IO[bytes]]:
-        """Return the state in a file, and the index that it covers."""
-        while True:
-            reasons = []
-            for transport, peer in self._sources(name, last):
-                try:
-                    index, file = await _received(transport.fetch_state(peer, name, last), last)
-                except (OrbitError, OSError) as error:
-                    reasons.append(f"{peer}: {error}")
-                else:
-                    _log.info("node %s got the state of %r up to entry %d: %s", self._core.node_id, name, index, peer)
-                    return index, file
-            waits = f"no member sends it the state of {name!r}; {'; '.join(reasons)}"
-            if waits != self.waits:
-                _log.warning("node %s applies nothing: %s", self._core.node_id, waits)
-                self.waits = waits
-            await asyncio.sleep(_PAUSE)
+    async def _ask_all(self, name: str, machine: LargeStateMachine, last: int) -> tuple[str, float]:
+        """Ask each member once. Return why the machine still lacks its state or "", and the seconds until a retry."""
+        reasons = []
+        pause = _PAUSE
+        for transport, peer in self._sources(name, last):
+            try:
+                await self._receive(name, machine, last, peer, transport.fetch_state(peer, name, last))
+            except _MachineFailed as error:
+                raise error.failure from error.failure.__cause__
+            except (OrbitError, OSError) as error:
+                if isinstance(error, OSError) and error.errno in NO_ROOM:
+                    return f"it has no room for the state of {name!r}: {error.strerror}", _LONG_PAUSE
+                if isinstance(error, StoreCorrupt):
+                    pause = _LONG_PAUSE
+                reasons.append(f"{peer}: {error}")
+            else:
+                return "", 0.0
+        return f"no member sends it the state of {name!r}; {'; '.join(reasons)}", pause
+
+    async def _receive(
+        self, name: str, machine: LargeStateMachine, last: int, peer: NodeId, answer: AsyncGenerator[StatePiece, None]
+    ) -> None:
+        """Restore the state in a member's answer. Raises as `_restore` does."""
+
+        async def await_log() -> None:
+            self.index = arrival.index
+            # After a crash, a state that is ahead of its log would look like another log's.
+            while self._core.applied < arrival.index:  # noqa: ASYNC110  (the core has no events)
+                await asyncio.sleep(_GLANCE)
+
+        try:
+            with self._meters.measure("receives", f"the state of {name!r} from {peer}") as self._meter:
+                async with aclosing(answer):
+                    arrival = _Arrival(answer, last, self._meter)
+                    await arrival.begin()
+                    async with aclosing(arrival.pieces(await_log)) as pieces:
+                        await consume_in_thread(pieces, partial(_restore, name, machine, arrival))
+        finally:
+            self._meter = None
 
     def _sources(self, name: str, last: int) -> Iterator[tuple[LiteRaftTransport, NodeId]]:
         """Yield the other members, the leader last: it has the most to do. Raises StoreCorrupt if there is none."""
@@ -158,44 +214,113 @@ class StateFetcher:
                 "log no longer has them, and no other member can send them. Restore a backup: `orbit-lite restore`"
             )
         for peer in sorted(peers, key=lambda peer: peer == core.leader):
-            self.waits = self.waits or f"it gets the state of {name!r} from {peer}"
+            self._waits = self._waits or f"it gets the state of {name!r} from {peer}"
             yield self._transport, peer
 
 
-async def _received(pieces: AsyncGenerator[StatePiece, None], last: int) -> tuple[int, IO[bytes]]:
-    """Write the pieces to a temporary file. Raises ParseError when they are not a whole state with the entry `last`."""
-    digest, index = blake2b(digest_size=32), 0
-    file = tempfile.TemporaryFile()  # noqa: SIM115  (the caller closes it)
-    try:
-        async with aclosing(pieces):
-            while True:
+class _MachineFailed(Exception):
+    """This node's machine has failed. A member's failure may arrive as the same error, and must not stop this node."""
+
+    def __init__(self, failure: InternalError) -> None:
+        super().__init__(failure)
+        self.failure = failure
+
+
+class _Arrival:
+    """The answer of one member.
+
+    Attributes:
+        index: the last entry in the state, once `begin` has returned.
+        error: why the rest of the state will not arrive, once `pieces` has raised it.
+    """
+
+    def __init__(self, messages: AsyncIterator[StatePiece], last: int, meter: Meter) -> None:
+        """last: the entry that the state must contain."""
+        self.index = 0
+        self.error: Exception | None = None
+        self._messages = messages
+        self._last = last
+        self._meter = meter
+        self._message = StatePiece(0)  # the latest one, whose data nobody has got yet
+
+    async def begin(self) -> None:
+        """Wait until the member says which state it sends. Raises OrbitError, OSError."""
+        self._message = await self._next()
+
+    async def pieces(self, before_last: Callable[[], Awaitable[None]]) -> AsyncGenerator[bytes, None]:
+        """Yield the pieces, or raise OrbitError or OSError. before_last: awaited once the checksum has proved right."""
+        digest = blake2b(digest_size=32)
+        held: list[bytes] = []
+        try:
+            while not self._message.checksum:
+                held = [self._message.data]
+                _add(digest, self._message.data)
+                self._message = await self._next()
+                if not self._message.checksum:
+                    yield held.pop()
+            if self._message.checksum != digest.hexdigest():
+                raise ParseError("the state was damaged on its way")
+        except (OrbitError, OSError) as error:
+            self.error = error
+            raise
+        await before_last()
+        for piece in held:
+            yield piece
+
+    async def _next(self) -> StatePiece:
+        while True:
+            try:
                 async with asyncio.timeout(_PATIENCE):
-                    piece = await anext(pieces, None)
-                if piece is None:
-                    raise ParseError("the state ended early")
-                if not piece.index:
-                    continue  # the member is still working
-                if piece.index < last or index not in (0, piece.index):
-                    raise ParseError(f"received the state at log index {piece.index}, but expected {index or last}")
-                index = piece.index
-                if piece.checksum:
-                    break
-                framed = head_of(piece.data) + piece.data
-                digest.update(framed)
-                await in_thread(partial(file.write, framed))
-        if piece.checksum != digest.hexdigest():
-            raise ParseError("the state was damaged on its way")
-        file.write(END)
-        file.seek(0)
-    except BaseException:
-        file.close()
-        raise
-    return index, file
+                    message = await anext(self._messages, None)
+            except TimeoutError as error:
+                raise TimeoutError(str(error) or f"it sent nothing for {_PATIENCE:.0f} s") from error
+            if message is None:
+                raise ParseError("the state ended early")
+            if message.index:  # else the member is still working
+                break
+        if message.index < self._last or self.index not in (0, message.index):
+            raise ParseError(
+                f"received the state at log index {message.index}, but expected {self.index or self._last}"
+            )
+        self.index = message.index
+        self._meter.advance(len(message.data), message.size or self._meter.total)
+        return message
 
 
-def _restore(name: str, machine: LargeStateMachine, index: int, file: IO[bytes]) -> None:
-    with as_failure_of(name, f"restore its state at {index}"):
-        machine.restore_pieces(index, pieces_in(file))
-        machine.sync()  # the other members may leave
-    if machine.applied_index != index:
-        raise InternalError(f"state machine {name!r} is at {machine.applied_index} after its state at {index}")
+def _add(digest: blake2b, piece: bytes) -> None:
+    digest.update(head_of(piece))
+    digest.update(piece)
+
+
+def _restore(name: str, machine: LargeStateMachine, arrival: _Arrival, pieces: Iterator[bytes]) -> None:
+    """Give a machine its state. Raises _MachineFailed; OrbitError or OSError if another attempt may succeed."""
+    index = arrival.index
+    action = f"restore its state at {index}"
+    try:
+        with as_failure_of(name, action):
+            machine.restore_pieces(index, pieces)
+    except InternalError as failure:
+        cause = failure.__cause__
+        if isinstance(cause, StoreCorrupt) or (isinstance(cause, OSError) and cause.errno in NO_ROOM):
+            raise cause from None
+        _skip(pieces)  # it may have failed at a piece that was damaged on its way
+        raise arrival.error or _MachineFailed(failure) from None
+    _skip(pieces)
+    if arrival.error is not None and machine.applied_index != index:
+        raise arrival.error
+    try:
+        if arrival.error is not None:
+            raise InternalError(f"state machine {name!r} has taken a state that did not arrive whole: {arrival.error}")
+        with as_failure_of(name, action):
+            machine.sync()  # the other members may leave
+        if machine.applied_index != index:
+            raise InternalError(f"state machine {name!r} is at {machine.applied_index} after its state at {index}")
+    except InternalError as failure:
+        raise _MachineFailed(failure) from None
+
+
+def _skip(pieces: Iterator[bytes]) -> None:
+    """Read the pieces that a machine has left, so that it is known whether all have arrived."""
+    with suppress(OrbitError, OSError):
+        for _ in pieces:
+            pass

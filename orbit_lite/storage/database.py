@@ -67,7 +67,7 @@ DATABASE: Final = "raft.db"
 MARK: Final = "mark"
 _TAIL: Final = "tail"
 LOCK: Final = "lock"
-#: A copy of the backup from which the store was made, until the large machines have their states from it.
+#: A backup file with states of large machines, from the making of the store until the machines have them.
 STATES: Final = "restored"
 
 #: "ORBT" in SQLite's header, for `file` and for people who open the wrong file.

@@ -20,12 +20,14 @@ __all__ = ["Lock", "make_directory", "replacing", "sync", "sync_directory"]
 if sys.platform == "win32":
     import msvcrt
 
-    def _take(descriptor: int) -> None:
+    def take_lock(descriptor: int) -> None:
+        """Lock an open file until it is closed. Raises OSError if somebody else has the lock."""
         msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
 else:
     import fcntl
 
-    def _take(descriptor: int) -> None:
+    def take_lock(descriptor: int) -> None:
+        """Lock an open file until it is closed. Raises OSError if somebody else has the lock."""
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
@@ -52,7 +54,7 @@ class Lock:
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
             opened.callback(self.release)
             try:
-                _take(self._descriptor)
+                take_lock(self._descriptor)
             except (BlockingIOError, PermissionError):  # Windows: PermissionError
                 problem = f"{path.parent} is open in another process, or twice in this one: close it there first"
                 raise StoreLocked(problem) from None  # the system's error says less

@@ -253,18 +253,18 @@ class SqliteLogStore:
 
 
 def create_store(
-    folder: Path, stored: Stored, data: Iterable[bytes], *, prepare: Callable[[], None] | None = None
+    folder: Path, stored: Stored, data: Iterable[bytes], *, prepare: Callable[[str], None] | None = None
 ) -> None:
     """Create a store that begins with `stored`, completely or not at all. data: the bytes of its snapshot.
 
-    prepare: writes other files into the folder, before the store exists.
+    prepare: writes other files, before the store exists. It gets the store's id.
 
     Raises ConfigurationError when there is a store already, StoreLocked, StoreFailed, InternalError.
     """
 
     def fill(transaction: Transaction) -> None:
         if prepare is not None:
-            prepare()
+            prepare(transaction.state.store_id.hex())
         transaction.state = transaction.state._replace(hard_state=stored.hard_state)
         if (meta := stored.snapshot) is not None:
             number, at = transaction.state.next_number, 0

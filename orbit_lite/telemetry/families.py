@@ -50,6 +50,8 @@ HELP: Mapping[str, str] = {
     "orbit_raft_snapshot_save_duration_seconds": "Time to save a snapshot.",
     "orbit_raft_peer_round_trip_time_seconds": "Time until another member answers this node.",
     "orbit_backup_complete_timestamp_seconds": "Latest moment that the backup in `folder` can restore, in Unix time.",
+    "orbit_transfer_done_bytes": "Bytes so far of a state, snapshot or backup that this node sends or receives now.",
+    "orbit_transfer_size_bytes": "Bytes of that transfer in all, if they are known.",
     # the directory on etcd or PostgreSQL
     "orbit_directory_has_lease": "1 while the directory confirms this node, so that it may run actors.",
     "orbit_directory_leases_lost_total": "Times that this node had to end all its actors.",

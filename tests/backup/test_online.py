@@ -48,7 +48,7 @@ async def node(tmp_path: Path) -> AsyncIterator[OrbitNode]:
 async def test_a_backup_goes_as_far_as_the_node_has_applied(node: OrbitNode, tmp_path: Path) -> None:
     """Further than the store itself knows to be committed."""
     applied = node.consensus.applied_index
-    pieces = [piece async for piece in backup(node.consensus, {})]
+    pieces = [chunk.data async for chunk in backup(node.consensus, {})]
     assert len(pieces) > 1
     assert max(map(len, pieces)) <= 256 * 1024
     (tmp_path / "backup").write_bytes(b"".join(pieces))
@@ -60,7 +60,7 @@ async def test_a_backup_goes_as_far_as_the_node_has_applied(node: OrbitNode, tmp
 
 async def test_a_backup_that_is_given_up_harms_nothing(node: OrbitNode) -> None:
     async with aclosing(backup(node.consensus, {})) as pieces:
-        assert await anext(pieces)
+        assert (await anext(pieces)).data
     await node.consensus.propose("data", b"afterwards", timeout=30)
     assert node.consensus.failure is None
 

@@ -6,31 +6,28 @@ No records are lost: the log and the other members have them. The old file is ke
 from __future__ import annotations
 
 import logging
-import os
 import sqlite3
-import tempfile
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
 from orbit_lite._files import make_directory, replacing, sync_directory
+from orbit_lite._store.sqlite.copies import DRAFT
+from orbit_lite._store.sqlite.receiving import COMPANIONS, delete
 from orbit_lite._store.sqlite.tables import Damaged, SqliteTables
 from orbit_lite.raft import StoreFailed
 from orbit_lite.storage.database import is_damage
 
-__all__ = ["DRAFT", "distrust", "draft_in", "open_draft", "open_tables"]
+__all__ = ["UNFINISHED", "discard_unfinished", "distrust", "open_tables", "trust_again"]
 
 _log = logging.getLogger("orbit_lite.records")
 
-#: Prefix of files that can be deleted after a crash.
-DRAFT: Final = "draft-"
 _FILE: Final = "actors.db"
+#: Marks records that a restore has written, until the log that they belong to exists. Any opening removes it.
+UNFINISHED: Final = f"{DRAFT}restore"
 _ASIDE: Final = "actors.db.damaged"
 #: Describes damage found while the file was in use.
 _FINDING: Final = "damage.txt"
-#: The suffixes of a database's file and of the files that SQLite puts beside it.
-_COMPANIONS: Final = ("", "-wal", "-shm")
 
 
 def open_tables(folder: Path, owner: str) -> SqliteTables:
@@ -76,11 +73,19 @@ def _set_aside(folder: Path, problem: str) -> None:
         problem,
         _ASIDE,
     )
-    for ending in _COMPANIONS:
+    for ending in COMPANIONS:
         (folder / f"{_ASIDE}{ending}").unlink(missing_ok=True)
         if (file := folder / f"{_FILE}{ending}").exists():
             file.rename(folder / f"{_ASIDE}{ending}")
     (folder / _FINDING).unlink(missing_ok=True)
+
+
+def discard_unfinished(folder: Path) -> None:
+    """Delete the records if they are what a restore has left before it made their log. Raises OSError."""
+    if (folder / UNFINISHED).exists():
+        delete(folder / _FILE)
+        for draft in folder.glob(f"{DRAFT}*"):
+            draft.unlink()
 
 
 def distrust(folder: Path, problem: str) -> None:
@@ -89,21 +94,6 @@ def distrust(folder: Path, problem: str) -> None:
         file.write(problem.encode())
 
 
-@contextmanager
-def draft_in(folder: Path | None) -> Iterator[Path]:
-    """Yield an empty file, and delete it at the end. folder: None for the system's. Raises OSError.
-
-    The file is closed, because Windows lets nobody open a temporary file a second time.
-    """
-    descriptor, name = tempfile.mkstemp(prefix=DRAFT, dir=folder)
-    os.close(descriptor)
-    try:
-        yield Path(name)
-    finally:
-        with suppress(PermissionError):  # Windows: `open_draft` has it
-            os.unlink(name)
-
-
-def open_draft(path: Path) -> BinaryIO:
-    """Open a file from `draft_in`, to read it after that block. Windows deletes it when it is closed."""
-    return open(path, "rb", opener=lambda name, flags: os.open(name, flags | getattr(os, "O_TEMPORARY", 0)))
+def trust_again(folder: Path) -> None:
+    """Forget what `distrust` has noted, since the file was replaced. Raises OSError."""
+    (folder / _FINDING).unlink(missing_ok=True)

@@ -2,7 +2,8 @@
 
 The first write that needs them creates them in its own transaction. Until then older releases can open the file.
 
-Each write deletes garbage of twice its own size, so the file does not grow while there is any. Copies omit it.
+Each write deletes garbage of twice its own size, so the file does not grow while there is any. A copy begins once
+there is none.
 """
 
 # ruff: noqa: S608  # statements are put together from constants
@@ -41,27 +42,15 @@ _ALL: Final = b"\xff" * (max(LONGEST_ROW_KEY, LONGEST_INDEX_KEY) + 1)
 _LEAST_SWEPT: Final = 1 << 20
 
 
-def has_rows(connection: sqlite3.Connection, schema: str = "main") -> bool:
-    """Return whether a file has these tables. schema: SQLite's name for it."""
-    return bool(first(connection, f"PRAGMA {schema}.user_version")[0] >= 2)
+def has_rows(connection: sqlite3.Connection) -> bool:
+    """Return whether a file has these tables."""
+    return bool(first(connection, "PRAGMA user_version")[0] >= 2)
 
 
 def add_tables(connection: sqlite3.Connection) -> None:
     """Raise a file to format 2, within the caller's transaction."""
     for statement in (*SCHEMA, "PRAGMA user_version=2", f"{COPY} entries {_SIGNATURES} ORDER BY actor"):
         connection.execute(statement).fetchall()
-
-
-def copy_rows(connection: sqlite3.Connection, source: str, target: str) -> None:
-    """Replace the content of these tables, after that of `records`. source, target: SQLite's names for the files."""
-    execute, is_full = connection.execute, has_rows(connection, source)
-    for table in ("spaces", "rows", "garbage", "index_keys", "entries"):
-        execute(f"DELETE FROM {target}.{table}").fetchall()
-        if is_full and table != "garbage":
-            live = f"WHERE {_IS_LIVE.replace('FROM ', f'FROM {source}.')}" if table == "rows" else ""
-            execute(f"{COPY} {target}.{table} SELECT * FROM {source}.{table} {live}").fetchall()
-    if not is_full:
-        execute(f"{COPY} {target}.entries {_SIGNATURES}").fetchall()
 
 
 class RowTables:
@@ -200,6 +189,10 @@ class RowTables:
         self._write_packed("index_keys", changed)
         self._writer.executemany("DELETE FROM entries WHERE name = ? AND key = ? AND actor = ?", removed).fetchall()
         put(self._writer, "INSERT OR IGNORE INTO entries VALUES", sorted(added))
+
+    def has_garbage(self) -> bool:
+        """Return whether rows wait to be deleted. Call it in place of a `write`."""
+        return has_rows(self._writer) and first(self._writer, "SELECT 1 FROM garbage LIMIT 1") is not None
 
     def _sweep(self, budget: int) -> None:
         """Delete about so many bytes of garbage."""

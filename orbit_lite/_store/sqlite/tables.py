@@ -6,8 +6,8 @@ entries since.
 
 **What is noticed.** The head names the file's owner and its last entry, and has a checksum. So does each record and
 each row, which is checked when it is read. SQLite detects damaged pages when it uses them. The whole file is only
-checked when it comes from another member, because that takes a second for a million records. A file that was found
-damaged is never used again: see opening.py.
+checked when it comes from another member or goes into a backup, because that takes a second for a million records. A
+file that was found damaged is never used again: see opening.py.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ import json
 import sqlite3
 import weakref
 from binascii import crc32
-from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager, nullcontext
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import closing
 from dataclasses import fields
 from itertools import chain, product
 from operator import add
@@ -27,8 +27,9 @@ from typing import Any, Final
 
 from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite._store.rules import Answer, Head, Recent, Record, Result, StoredCall
-from orbit_lite._store.sqlite.rows import SCHEMA, RowTables, add_tables, copy_rows, has_rows
-from orbit_lite._store.sqlite.sql import COPY, ROWS, batches, first, for_keys, put, transaction
+from orbit_lite._store.sqlite.copies import Copies, Copy
+from orbit_lite._store.sqlite.rows import SCHEMA, RowTables
+from orbit_lite._store.sqlite.sql import ROWS, batches, first, for_keys, put, transaction
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._formats import check_format
 from orbit_lite.storage._vacuum import vacuum
@@ -36,7 +37,7 @@ from orbit_lite.storage.files import sync
 from orbit_lite.storage.rows import Damaged
 from orbit_proto.orbit import lite
 
-__all__ = ["Damaged", "SqliteTables", "dump_head", "index_of"]
+__all__ = ["Damaged", "SqliteTables", "dump_head"]
 
 #: "ORBA" in SQLite's header.
 _APPLICATION: Final = 0x4F524241
@@ -55,17 +56,17 @@ _SCHEMA: Final = (
     "CREATE INDEX due ON calls (at_ms) WHERE at_ms > 0",
     "CREATE INDEX parked ON calls (number) WHERE at_ms = 0",
 )
-_TABLES: Final = ("records", "repeated", "results", "calls")
 _HEAD: Final = [field.name for field in fields(Head)]
 _WRITER: Final = (
     "journal_mode=WAL",
     "synchronous=NORMAL",
     "fullfsync=1",  # macOS: through the drive's cache
     "checkpoint_fullfsync=1",
-    "wal_autocheckpoint=0",
+    "wal_autocheckpoint=0",  # copies must know of each checkpoint
     "cache_size=-2048",  # KiB
     "temp_store=MEMORY",
-    "journal_size_limit=67108864",  # shrinks the -wal file again after a state from another member
+    "journal_size_limit=67108864",  # shrinks the -wal file again after a long read
+    "secure_delete=ON",  # else a page that is used again may keep deleted data behind its end, also in a copy
 )
 #: Prepared statements that a connection keeps. Each of the writer's is for a number of rows, and takes up to 500 KB.
 _STATEMENTS, _WRITER_STATEMENTS = 128, 4
@@ -94,6 +95,7 @@ class SqliteTables(RowTables):
             )
         self.path = path
         self._is_interrupted = False
+        self._copies = None if path is None else Copies(path)
         self._writer = self._reader = self._connect(_STATEMENTS if path is None else _WRITER_STATEMENTS)
         try:
             for pragma in _WRITER:
@@ -122,12 +124,14 @@ class SqliteTables(RowTables):
     def close(self) -> None:
         for connection in (self._writer, self._reader):
             connection.close()
+        if self._copies is not None:
+            self._copies.close()
 
     # ------------------------------------------------------------ reading
 
     def head(self) -> tuple[Head, str]:
         """Return the head and the file's owner. Raises Damaged; ConfigurationError for a newer format."""
-        return _read_head(self._reader, "main")
+        return _read_head(self._reader)
 
     def record(self, actor: str) -> Record | None:
         row = first(self._reader, "SELECT epoch, version, state, checksum FROM records WHERE actor = ?", actor)
@@ -201,7 +205,7 @@ class SqliteTables(RowTables):
             execute(_FORGET, (forget_before, max(ROWS, 2 * len(recent.results)))).fetchall()
             execute("DELETE FROM repeated WHERE span < ?", (forget_before,)).fetchall()
             self._write_head(head)
-        execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+        self._checkpoint()
 
     def _write_head(self, head: str) -> None:
         self._writer.execute("REPLACE INTO head VALUES (1, ?, ?)", (head, crc32(head.encode()))).fetchall()
@@ -244,13 +248,15 @@ class SqliteTables(RowTables):
         """
         writer, self._is_interrupted = self._writer, False
         try:
-            while has_rows(writer) and first(writer, "SELECT 1 FROM garbage LIMIT 1") and not self._is_interrupted:
+            while self.has_garbage() and not self._is_interrupted:
                 with transaction(writer):
                     self._sweep(_SWEPT)
-                first(writer, "PRAGMA wal_checkpoint(PASSIVE)")
+                self._checkpoint()
             writer.execute("DELETE FROM results WHERE span < ?", (forget_before,)).fetchall()
             if with_answers:
                 self._erase_answers()
+            if self._copies is not None and self._copies.are_open:  # it would have to save every page
+                return f"a backup or another member is reading {self.path}"
             if not self._is_interrupted:
                 return "" if self.path is None else vacuum(writer, self.path)
         except sqlite3.OperationalError:
@@ -280,24 +286,43 @@ class SqliteTables(RowTables):
             with open(f"{self.path}-wal", "r+b") as file:
                 sync(file.fileno())
 
-    def copy_to(self, path: Path) -> None:
-        """Write a copy to an empty file, in any thread, while others continue reading and writing."""
-        with nullcontext(self._writer) if self.path is None else closing(_connect(self.path)) as connection:
-            while not _copy_file(connection, path):
-                pass
+    def _checkpoint(self) -> range | None:
+        """Move the -wal file's frames to the database.
 
-    def replace_with(self, path: Path, owner: str) -> Head:
-        """Replace all rows with those of a copy, and return their head. Raises Damaged, sqlite3.Error."""
-        with _attached(self._writer, path):
-            head, _ = _read_head(self._writer, "copy")
-            if (finding := first(self._writer, "PRAGMA copy.quick_check(1)")[0]) != "ok":
-                raise Damaged(f"its pages do not fit together: {finding}")
-            with transaction(self._writer):
-                if has_rows(self._writer, "copy") and not has_rows(self._writer):
-                    add_tables(self._writer)
-                _copy_tables(self._writer, _TABLES, "copy", "main")
-                self._write_head(dump_head(head, owner))
-        first(self._writer, "PRAGMA wal_checkpoint(TRUNCATE)")
+        Return the positions of those that a reader holds back; None if another program makes a checkpoint.
+        """
+        if self._copies is not None:
+            self._copies.prepare_checkpoint()
+        is_busy, frames, moved = first(self._writer, "PRAGMA wal_checkpoint(PASSIVE)")
+        return None if is_busy else range(moved, frames)
+
+    # ------------------------------------------------------------ copies
+
+    def begin_copy(self) -> tuple[int, Copy]:
+        """Return the file's last entry and a copy. Call it in place of a `write`. Raises sqlite3.Error, OSError."""
+        waiting = self._checkpoint()
+        if self._copies is None or waiting is None:
+            raise sqlite3.OperationalError("the records are in memory, or another program writes to their file")
+        page_bytes = first(self._writer, "PRAGMA page_size")[0]
+        pages = first(self._writer, "PRAGMA page_count")[0]
+        return _read_head(self._writer)[0].index, self._copies.begin(page_bytes, pages, waiting)
+
+    def copy_into(self, other: SqliteTables) -> None:
+        """Replace everything in other tables with these. Nothing may use either meanwhile. Raises sqlite3.Error."""
+        self._writer.backup(other._writer)
+        other._is_format_2 = False
+
+    def check(self) -> None:
+        """Read every page. Raises Damaged, sqlite3.Error."""
+        finding = first(self._reader, "PRAGMA quick_check(1)")[0]
+        if finding != "ok":
+            raise Damaged(f"its pages do not fit together: {finding}")
+
+    def adopt(self, owner: str) -> Head:
+        """Check a file from another node, make it this owner's, and return its head. Raises Damaged, sqlite3.Error."""
+        head, _ = self.head()
+        self.check()
+        self._write_head(dump_head(head, owner))
         return head
 
 
@@ -318,41 +343,6 @@ def _create_tables(connection: sqlite3.Connection) -> None:
         connection.execute(statement).fetchall()
 
 
-def _copy_file(connection: sqlite3.Connection, path: Path) -> bool:
-    """Copy all tables to another file, in the same format. Return False if the format has changed meanwhile."""
-    with closing(_connect(path)) as copy, transaction(copy):
-        if not first(copy, "PRAGMA user_version")[0]:
-            _create_tables(copy)
-        if has_rows(connection):
-            add_tables(copy)
-    with _attached(connection, path):  # VACUUM INTO needs SQLite 3.27
-        first(connection, "PRAGMA copy.synchronous=OFF")
-        with transaction(connection, "DEFERRED"):  # others go on writing the original
-            if has_rows(connection) != has_rows(connection, "copy"):
-                return False
-            _copy_tables(connection, ("head", *_TABLES), "main", "copy")
-    return True
-
-
-@contextmanager
-def _attached(connection: sqlite3.Connection, path: Path) -> Iterator[None]:
-    """Attach a file under the name `copy`."""
-    connection.execute("ATTACH ? AS copy", (str(path),)).fetchall()
-    try:
-        yield
-    finally:
-        connection.execute("DETACH copy").fetchall()
-
-
-def _copy_tables(connection: sqlite3.Connection, tables: Iterable[str], source: str, target: str) -> None:
-    """Replace the rows of these tables. source, target: SQLite's names for the files."""
-    for table in tables:
-        connection.execute(f"DELETE FROM {target}.{table}").fetchall()  # noqa: S608  # constants
-        connection.execute(f"{COPY} {target}.{table} SELECT * FROM {source}.{table}").fetchall()  # noqa: S608
-    if has_rows(connection, target):
-        copy_rows(connection, source, target)
-
-
 def _connect(path: Path | None, statements: int = _STATEMENTS) -> sqlite3.Connection:
     return sqlite3.connect(
         ":memory:" if path is None else path,
@@ -362,15 +352,14 @@ def _connect(path: Path | None, statements: int = _STATEMENTS) -> sqlite3.Connec
     )
 
 
-def _read_head(connection: sqlite3.Connection, schema: str) -> tuple[Head, str]:
-    """schema: SQLite's name for the file."""
-    [(application,)] = connection.execute(f"PRAGMA {schema}.application_id").fetchall()
-    [(version,)] = connection.execute(f"PRAGMA {schema}.user_version").fetchall()
+def _read_head(connection: sqlite3.Connection) -> tuple[Head, str]:
+    [(application,)] = connection.execute("PRAGMA application_id").fetchall()
+    [(version,)] = connection.execute("PRAGMA user_version").fetchall()
     if application != _APPLICATION:
         raise Damaged(f"it holds no records of actors (application id {application:#x})")
     check_format("the file with the records of actors", max(version, 1), _VERSION)
-    statements = connection.execute(f"SELECT sql FROM {schema}.sqlite_master WHERE sql IS NOT NULL").fetchall()  # noqa: S608
-    rows = connection.execute(f"SELECT body, checksum FROM {schema}.head").fetchall()  # noqa: S608
+    statements = connection.execute("SELECT sql FROM sqlite_master WHERE sql IS NOT NULL").fetchall()
+    rows = connection.execute("SELECT body, checksum FROM head").fetchall()
     expected = {*_SCHEMA, *(SCHEMA if version >= 2 else ())}
     if {sql for (sql,) in statements} != expected or len(rows) != 1 or crc32(rows[0][0].encode()) != rows[0][1]:
         raise Damaged("its head is not what was written")
@@ -387,12 +376,6 @@ def checked_record(actor: str, epoch: int, version: int, state: bytes | None, ch
     if checksum != _checksum_of(epoch, version, state):
         raise Damaged(f"the record of {actor} is not what was written")
     return epoch, version, state
-
-
-def index_of(path: Path) -> int:
-    """Return the index of the last entry in a copy. Raises Damaged, sqlite3.Error."""
-    with closing(_connect(path)) as connection:
-        return _read_head(connection, "main")[0].index
 
 
 def dump_head(head: Head, owner: str) -> str:

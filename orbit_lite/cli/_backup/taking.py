@@ -18,13 +18,13 @@ from orbit_lite._text import moment
 from orbit_lite.background import create_task
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli._backup.shared import key_sources, members_document, names, read_passphrase, span
-from orbit_lite.cli._paths import DataDir, UserPath, is_stdout, is_stream, seekable, warn_of_data_dir
+from orbit_lite.cli._paths import DataDir, UserPath, is_stdout, is_stream, seekable, warn_of_data_dir, writing
 from orbit_lite.cli._telling import Meter, warn
 from orbit_lite.cli.options import ended_by_sigterm, run
-from orbit_lite.cli.output import print_json, print_pairs
+from orbit_lite.cli.output import is_terminal, print_json, print_pairs
 from orbit_lite.cli.places import place_of
 from orbit_lite.cli.problems import Problem
-from orbit_lite.errors import ConfigurationError, IoError, OrbitError, Status, quote
+from orbit_lite.errors import ConfigurationError, IoError, OrbitError, ParseError, Status, quote
 
 if TYPE_CHECKING:
     from orbit_lite._backup.keys import KeySources
@@ -114,26 +114,27 @@ def take(
     source: Remote | Path, file: Path, place: KeyPlace | None = None, *, replace: bool, everything: bool, as_json: bool
 ) -> int:
     """Write a backup of a running node, or of the data_dir of a stopped one, and print what it holds."""
-    from orbit_lite._backup.take import KeyPlace, copy_store, download
+    from orbit_lite._backup.take import KeyPlace, backup_file, copy_store, download
 
     place = place or KeyPlace()
     for path in filter(None, (file, place.file)):
         if os.path.exists(path) and not replace and not is_stream(path):
             raise IoError(f"{path} exists: name another file, or let --replace replace it")
+    if is_stdout(file) and is_terminal():
+        raise ParseError("stdout is a terminal: name a file, or a pipe")
     try:
-        with seekable(file, is_output=True) as out, Meter(as_json=as_json) as meter:
+        with (writing if is_stream(file) else backup_file)(file) as out, Meter(as_json=as_json) as meter:
             if isinstance(source, Path):
                 taken = copy_store(source, out, place, everything=everything, progress=meter)
             else:
                 taken = run(download(source, out, place, meter))
-            size = out.stat().st_size
     except ConfigurationError as error:
         return Problem.of(error).show(as_json=as_json)
     except OrbitError as error:
         if error.code is not Status.UNIMPLEMENTED:
             raise
         return dataclasses.replace(Problem.of(error), hint=_NO_LOG).show(as_json=as_json)
-    _print_checked(taken, file, size, as_json=as_json)
+    _print_checked(taken, file, taken.size, as_json=as_json)
     if place.is_wanted and not taken.keys:
         warn("no keys were written, since the cluster has no CA of its own")
     return 0

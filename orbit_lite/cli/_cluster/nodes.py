@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
 from orbit_lite import _compat
-from orbit_lite._text import duration
+from orbit_lite._text import duration, share_of
 from orbit_lite.cli._asking import ask, asks_node, remote
 from orbit_lite.cli.options import DEFAULT_TIMEOUT, Duration, endpoint_option, json_option, run
 from orbit_lite.cli.output import print_json, print_pairs, print_table
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from orbit_lite._admin.status.reports import NodeReport, NodeView
     from orbit_lite.model import Json
@@ -56,6 +56,7 @@ def _status_document(report: NodeReport) -> Json:
         "shards": [dict(row) for row in _shards(report)],
         "shed_calls": _shed(report),
         "breakers": dict(_breakers(report)),
+        "transfers": [transfer._asdict() for transfer in _transfers(report.samples)],
         "transport": {
             "connections": transport.total_connections,
             "requests": transport.total_requests,
@@ -140,6 +141,7 @@ def _print_status(report: NodeReport) -> None:
             ("actors", report.active_actors),
             ("in flight", f"{report.in_flight_calls} calls"),
             *_directory(report.samples),
+            *(("transfer", str(transfer)) for transfer in _transfers(report.samples)),
             *([("shed", f"{shed} calls, under overload")] if (shed := _shed(report)) else []),
             *(("breaker", f"{state}: {endpoint}") for endpoint, state in _breakers(report)),
             *_certificate(report.samples),
@@ -159,6 +161,26 @@ def _print_status(report: NodeReport) -> None:
         print("\nConnections to others; latencies in milliseconds")
         columns = ["endpoint", ">open", ">streams", ">requests", ">errors", ">average"]
         print_table(columns, [(*list(row.values())[:-1], f"{row['average_latency_ms']:.1f}") for row in endpoints])
+
+
+class _Transfer(NamedTuple):
+    """A copy that the node sends or receives. size_bytes: None if it is unknown."""
+
+    direction: str
+    subject: str
+    done_bytes: int
+    size_bytes: int | None
+
+    def __str__(self) -> str:
+        return f"{self.direction} {self.subject}: {share_of(self.done_bytes, self.size_bytes or 0)}"
+
+
+def _transfers(samples: Sequence[Sample]) -> Iterator[_Transfer]:
+    """Yield the transfers that are under way."""
+    labels = {sample.labels["transfer"]: sample.labels for sample in samples if "transfer" in sample.labels}
+    for number, row in _rows(samples, "orbit_transfer_", "transfer").items():
+        size = int(row.get("size_bytes", 0)) or None
+        yield _Transfer(labels[number]["direction"], labels[number]["subject"], int(row["done_bytes"]), size)
 
 
 def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:

@@ -103,7 +103,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         consensus: RaftConsensus,
         *,
         allow_remote: bool = False,
-        backup: Callable[[], AsyncGenerator[bytes, None]] | None = None,
+        backup: Callable[[], AsyncGenerator[bytes | lite.BackupChunk, None]] | None = None,
         add: AddNode | None = None,
         removed: Callable[[NodeId], Awaitable[None]] | None = None,
         addresses: Callable[[], Mapping[NodeId, str]] = dict,
@@ -187,7 +187,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
             raise Unimplemented("this node makes no backups")
         async with aclosing(self._backup()) as pieces:
             async for piece in pieces:
-                yield lite.BackupChunk(data=piece)
+                yield piece if isinstance(piece, lite.BackupChunk) else lite.BackupChunk(data=piece)
 
     async def resume(self, resume_request: lite.ResumeRequest) -> lite.ResumeResponse:
         refuse_remote("resume its scheduled calls", allow=self._allow_remote)
@@ -245,7 +245,13 @@ class RaftAdminClient:
 
     async def backup(self, *, timeout: float | None = None) -> AsyncGenerator[bytes, None]:
         """Yield a backup file in pieces; its checksum shows whether it is complete. timeout: seconds for all pieces."""
+        async with aclosing(self._backup_chunks(timeout)) as chunks:
+            async for chunk in chunks:
+                yield chunk.data
+
+    async def _backup_chunks(self, timeout: float | None) -> AsyncGenerator[lite.BackupChunk, None]:
+        """Like `backup`, with the size of the whole."""
         chunks: Any = self._stub.backup(lite.BackupRequest(), timeout=timeout)
         async with aclosing(chunks):
             async for chunk in chunks:
-                yield chunk.data
+                yield chunk

@@ -222,7 +222,7 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
         asked = fetch_state_request
         async with aclosing(self._gate.node.send_state(asked.machine, asked.index)) as pieces:
             async for piece in pieces:
-                yield lite.StatePiece(index=piece.index, data=piece.data, checksum=piece.checksum)
+                yield lite.StatePiece(index=piece.index, data=piece.data, checksum=piece.checksum, size=piece.size)
 
     async def timeout_now(self, timeout_now_request: lite.TimeoutNowRequest) -> lite.TimeoutNowResponse:
         request = convert.TimeoutNowRequestConverter.from_proto(timeout_now_request)

@@ -229,7 +229,7 @@ class GrpcRaftTransport:
         request = lite.FetchStateRequest(machine=machine, index=index)
         async with aclosing(link.stream(us, _PEER + "FetchState", request, lite.StatePiece)) as replies:
             async for reply in replies:
-                yield StatePiece(reply.index, reply.data, reply.checksum)
+                yield StatePiece(reply.index, reply.data, reply.checksum, reply.size)
 
     async def send_timeout_now(self, target: NodeId, request: TimeoutNowRequest) -> TimeoutNowResponse:
         proto = convert.TimeoutNowRequestConverter.to_proto(request)

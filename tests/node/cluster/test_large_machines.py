@@ -149,7 +149,7 @@ async def test_a_cluster_that_is_founded_from_a_backup_has_the_state(cluster: Cl
     await one.consensus.take_snapshot()
     await write(one, b"second")
     file = cluster.folder / "backup"
-    file.write_bytes(b"".join([piece async for piece in backup(one.consensus, {"lines": cluster.lines[N1]})]))
+    file.write_bytes(b"".join([chunk.data async for chunk in backup(one.consensus, {"lines": cluster.lines[N1]})]))
     await write(one, b"behind the backup")
     await cluster.stop(N1)
 

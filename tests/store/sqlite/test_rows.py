@@ -171,12 +171,11 @@ async def test_dropped_rows_leave_the_file_in_pieces_and_never_reach_a_copy(open
     await store.change(list=SpaceChange({key(number): bytes(100_000) for number in range(50)}))
     store.write_out()
     await store.change(**drop)
-    copy.machine.restore_pieces(*store.machine.snapshot())
-    assert copy.sql("SELECT count(*) FROM rows") == [(0,)]
     assert not any(batch.rows for batch in store.machine.export())
     store = open_store()
     assert 0 < store.sql("SELECT count(*) FROM rows")[0][0] < 50
-    store.write_out()
+    copy.machine.restore_pieces(*store.machine.snapshot())
+    assert copy.sql("SELECT count(*) FROM rows") == [(0,)]
     assert store.sql("SELECT count(*) FROM rows UNION ALL SELECT count(*) FROM garbage") == [(0,), (0,)]
 
 
@@ -207,8 +206,7 @@ async def test_a_file_and_its_copies_keep_format_1_until_there_is_a_row_or_an_in
     await newer.change(map=SpaceChange({b"k": b"v"}))
     for copy in (older, newer):
         copy.machine.restore_pieces(*store.machine.snapshot())
-    assert [one.sql("PRAGMA user_version") for one in (store, older)] == [[(1,)], [(1,)]]
-    assert newer.sql("SELECT count(*) FROM rows") == [(0,)]
+    assert [one.sql("PRAGMA user_version") for one in (store, older, newer)] == [[(1,)]] * 3
 
     async def lacking(store):
         page = await store.read(ScanActors("Chat", ["city"], is_reversed=True))

@@ -3046,11 +3046,13 @@ class StatePiece(_orbit.Message):
     """index: the last entry in the state, the same in all messages; 0: the member is still at work, and more will come.
     checksum: only in the last message, which has no data: blake2b (32 bytes) over all data, hexadecimal. The size of each
     piece stands before it, in four bytes, the highest first.
+    size: the bytes of all data; 0: unknown.
     """
 
     index: int = _orbit.field(1, 'uint64')
     data: bytes = _orbit.field(2, 'bytes')
     checksum: str = _orbit.field(3, 'string')
+    size: int = _orbit.field(4, 'uint64')
 
 
 @_orbit.message('orbit.lite.TimeoutNowRequest')
@@ -3219,7 +3221,10 @@ class BackupRequest(_orbit.Message):
 
 @_orbit.message('orbit.lite.BackupChunk')
 class BackupChunk(_orbit.Message):
+    """size: about the bytes of all data; 0: unknown."""
+
     data: bytes = _orbit.field(1, 'bytes')
+    size: int = _orbit.field(2, 'uint64')
 
 
 class RaftPeerStub(_orbit.ServiceStub):

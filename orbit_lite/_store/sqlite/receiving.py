@@ -1,0 +1,90 @@
+"""Takes in a records file from another member or a backup: as a draft, which gets the file's name once it is whole."""
+
+from __future__ import annotations
+
+import errno
+import os
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from orbit_lite._files import free_bytes, sync_directory
+from orbit_lite._store.sqlite.copies import DRAFT
+from orbit_lite._text import megabytes
+from orbit_lite.storage.files import sync
+
+__all__ = ["COMPANIONS", "delete", "draft_in", "must_delete", "put_in_place", "write_draft"]
+
+#: The suffixes of a database's file and of the files that SQLite puts beside it.
+COMPANIONS: Final = ("", "-wal", "-shm")
+#: The share of a copy's size that must stay free beside it, for the log.
+_MARGIN: Final = 0.05
+#: Bytes of a draft between two syncs. One sync of all would hold up those of the log.
+_SYNC_BYTES: Final = 32 << 20
+
+
+@contextmanager
+def draft_in(folder: Path | None) -> Iterator[Path]:
+    """Yield an empty file, and delete it at the end. folder: None for the system's. Raises OSError.
+
+    The file is closed, because Windows lets nobody open a temporary file a second time.
+    """
+    descriptor, name = tempfile.mkstemp(prefix=DRAFT, dir=folder)
+    os.close(descriptor)
+    try:
+        yield Path(name)
+    finally:
+        delete(Path(name))
+
+
+def must_delete(path: Path, size: int) -> bool:
+    """Return whether a database must go before one of this size arrives. It stays if twice that size is free.
+
+    Raises OSError if the disk is too small either way.
+    """
+    free = free_bytes(path.parent)
+    if free >= 2 * size:
+        return False
+    room = free + sum(file.stat().st_size for file in _files_of(path) if file.exists())
+    needed = size * (1 + _MARGIN)
+    if room < needed:
+        raise OSError(
+            errno.ENOSPC,
+            f"the records of actors need {megabytes(needed)} in {path.parent}, and its disk has room for "
+            f"{megabytes(room)}: free some space, or use a larger disk",
+        )
+    return True
+
+
+def write_draft(draft: Path, pieces: Iterable[bytes]) -> None:
+    """Write the pieces to a file, durably. Raises OSError, and what `pieces` raises."""
+    with draft.open("wb") as file:
+        synced = 0
+        for piece in pieces:
+            file.write(piece)
+            if file.tell() - synced >= _SYNC_BYTES:
+                synced = file.tell()
+                sync(file.fileno())
+        file.flush()
+        sync(file.fileno())
+
+
+def put_in_place(draft: Path, path: Path) -> None:
+    """Give a closed, durable database the name of another, which its writer has closed. Raises OSError."""
+    if Path(f"{path}-wal").exists():  # an export still reads the old one, whose frames must not reach the new one
+        delete(path)
+        sync_directory(path.parent)
+    draft.replace(path)
+    sync_directory(path.parent)
+
+
+def delete(path: Path) -> None:
+    """Delete a database if it exists: first the file that would be incomplete without the others. Raises OSError."""
+    for file in _files_of(path):
+        file.unlink(missing_ok=True)
+
+
+def _files_of(path: Path) -> list[Path]:
+    return [Path(f"{path}{ending}") for ending in COMPANIONS]

@@ -1,0 +1,129 @@
+"""The progress of the copies that a node sends and receives, for its log, its metrics and `status`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
+from itertools import count
+from typing import Final, Literal, TypeAlias
+
+from orbit_lite._text import megabytes, share_of
+from orbit_lite.model import NodeId
+from orbit_lite.telemetry.metrics import Sample
+
+_log = logging.getLogger("orbit_lite.raft")
+
+Direction: TypeAlias = Literal["sends", "receives"]
+
+#: Seconds between two lines of the log about one transfer.
+_LOG_INTERVAL = 5.0
+#: Seconds without a chunk after which the transfer of a snapshot counts as given up.
+_MAX_SILENCE: Final = 30.0
+
+
+class Meter:
+    """One transfer.
+
+    Attributes:
+        done: the bytes so far.
+        total: the bytes in all; 0 while they are unknown.
+    """
+
+    def __init__(self, node_id: NodeId, direction: Direction, subject: str) -> None:
+        self.direction = direction
+        self.subject = subject
+        self.done = 0
+        self.total = 0
+        self._node_id = node_id
+        self._now = asyncio.get_running_loop().time
+        self._began = self._now()
+        self._moved = self._began
+        self._logged: float | None = None
+
+    @property
+    def silence(self) -> float:
+        """Seconds since the last bytes."""
+        return self._now() - self._moved
+
+    def __str__(self) -> str:
+        return share_of(self.done, self.total)
+
+    def advance(self, size: int, total: int) -> None:
+        """Count further bytes. Log the first ones, and later ones now and then. total: 0 if it is unknown."""
+        self.done += size
+        self.total = max(total, self.done) if total else 0
+        self._moved = self._now()
+        if self._logged is None or self._moved - self._logged >= _LOG_INTERVAL:
+            self._logged = self._moved
+            _log.info("node %s %s %s: %s", self._node_id, self.direction, self.subject, self)
+
+    def end(self, problem: str = "") -> None:
+        """Log the outcome, if anything was transferred. problem: why the transfer is incomplete."""
+        if self._logged is None:
+            return
+        if problem:
+            _log.info(
+                "node %s no longer %s %s, after %s: %s", self._node_id, self.direction, self.subject, self, problem
+            )
+        else:
+            verb = "sent" if self.direction == "sends" else "received"
+            seconds = self._now() - self._began
+            _log.info(
+                "node %s has %s %s: %s in %.1f s", self._node_id, verb, self.subject, megabytes(self.done), seconds
+            )
+
+
+class Meters:
+    """The transfers of one node that are under way. Use it in the event loop."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self._node_id = node_id
+        self._meters: dict[int, Meter] = {}  # by the lowest number that was free, so that metrics have few labels
+        self._chunked: dict[Hashable, int] = {}  # the numbers of the snapshots' transfers
+
+    @contextmanager
+    def measure(self, direction: Direction, subject: str) -> Iterator[Meter]:
+        """Show a transfer while the block runs. subject: completes "the node sends"."""
+        number = self._add(direction, subject)
+        try:
+            yield self._meters[number]
+        except BaseException as error:
+            self._meters.pop(number).end(str(error) or "it was cancelled")
+            raise
+        self._meters.pop(number).end()
+
+    def note_chunk(self, direction: Direction, subject: str, offset: int, size: int, total: int) -> None:
+        """Show the transfer of a snapshot that needs several chunks. Raft has no event for one that is given up."""
+        self._drop_silent()
+        key = direction, subject
+        if key not in self._chunked:
+            if offset + size >= total:
+                return
+            self._chunked[key] = self._add(direction, subject)
+        meter = self._meters[self._chunked[key]]
+        meter.done = offset
+        meter.advance(size, total)
+        if meter.done >= total:
+            self._meters.pop(self._chunked.pop(key)).end()
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield the bytes of each transfer, and its size if that is known."""
+        self._drop_silent()
+        for number, meter in self._meters.items():
+            labels = {"transfer": str(number), "direction": meter.direction, "subject": meter.subject}
+            yield Sample("orbit_transfer_done_bytes", float(meter.done), labels)
+            if meter.total:
+                yield Sample("orbit_transfer_size_bytes", float(meter.total), labels)
+
+    def _add(self, direction: Direction, subject: str) -> int:
+        number = next(number for number in count(1) if number not in self._meters)
+        self._meters[number] = Meter(self._node_id, direction, subject)
+        return number
+
+    def _drop_silent(self) -> None:
+        for key, number in list(self._chunked.items()):
+            if self._meters[number].silence > _MAX_SILENCE:
+                del self._chunked[key]
+                self._meters.pop(number).end("no further chunk has followed")
