@@ -73,6 +73,8 @@ async def _chunks(consensus: RaftConsensus, machines: StateMachines) -> AsyncGen
             return states
 
         states = await in_thread(open_states)
+        for name in states:
+            consensus._states.check_whole(name)
         # Everything applied is durable and committed, but the store may not know that yet.
         through = consensus.applied_index or None
         plan = partial(plan_backup, through=through, states=states, machines=machines, now_ms=unix_ms())
@@ -87,7 +89,7 @@ async def _chunks(consensus: RaftConsensus, machines: StateMachines) -> AsyncGen
         sizes = [size_of(pieces) for _, pieces in states.values()]
         size = log_bytes + sum(sizes) if all(sizes) else 0
         parts = sealed(chain([header], snapshot, entry_parts(entries), state_parts(states)))
-        meter = opened.enter_context(consensus._meters.measure("sends", "a backup"))
+        meter = opened.enter_context(consensus._states.meters.measure("sends", "a backup"))
         while data := await in_thread(partial(_gather, parts)):
             for start in range(0, len(data), _PIECE):
                 piece = data[start : start + _PIECE]

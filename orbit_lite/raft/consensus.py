@@ -18,7 +18,6 @@ from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
 from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft._members.peers import Peers
-from orbit_lite.raft._meters import Meters
 from orbit_lite.raft.core.errors import NotLeader
 from orbit_lite.raft.core.messages import Member, Request, Response, Role, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -35,6 +34,7 @@ from orbit_lite.raft.ports import BoundTransport, LiteRaftTransport, LogStore, R
 from orbit_lite.raft.requests import Requests, check_size
 from orbit_lite.raft.sessions import FirstSeen
 from orbit_lite.raft.store_thread import StoreThread
+from orbit_lite.raft.transfer import StateSource
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.telemetry.metrics import Sample
 
@@ -253,7 +253,7 @@ class RaftConsensus:
             return []
         applied, pending = self.applied_index, self.pending_proposals
         samples = self.metrics.samples(self.status(), is_running=self.is_running, applied=applied, pending=pending)
-        return [*samples, *self._meters.samples()]
+        return [*samples, *self._states.meters.samples()]
 
     # ------------------------------------------------------------ observers
 
@@ -450,9 +450,9 @@ class RaftConsensus:
         return self._running().states.send(machine, index)
 
     @property
-    def _meters(self) -> Meters:
-        """The transfers that are under way. Raises ConfigurationError before `start`."""
-        return self._begun.states.meters
+    def _states(self) -> StateSource:
+        """What sends this node's states. Raises ConfigurationError before `start`."""
+        return self._begun.states
 
     @property
     def peers(self) -> Peers:

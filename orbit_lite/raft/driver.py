@@ -94,7 +94,7 @@ class Driver:
             placed=self.place,
             meters=self.states.meters,
         )
-        self.fetcher = StateFetcher(core, transport, self.states.meters)
+        self.fetcher = StateFetcher(core, transport, self.states)
         self.replica = Replica(
             core,
             machines,

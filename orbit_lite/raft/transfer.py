@@ -67,6 +67,8 @@ class StateSource:
     def __init__(self, node_id: NodeId, machines: Mapping[str, LargeStateMachine], check: Callable[[], None]) -> None:
         #: All that this node sends and receives.
         self.meters = Meters(node_id)
+        #: The machines that get their states now. Until they are done, they may show a part of one.
+        self.restoring: set[str] = set()
         self._node_id = node_id
         self._machines = machines
         self._check = check
@@ -76,8 +78,14 @@ class StateSource:
         """Yield a machine's state, which contains at least the entry at index. Raises ClusterError if there is none."""
         return unless_stalled(self._send(name, index))
 
+    def check_whole(self, name: str) -> None:
+        """Raise ClusterError if a machine's `snapshot` may give a part of a state."""
+        if name in self.restoring:
+            raise ClusterError(f"{self._node_id} gets the state of {name!r} itself", code=Status.UNAVAILABLE)
+
     async def _send(self, name: str, index: int) -> AsyncGenerator[StatePiece, None]:
         self._check()
+        self.check_whole(name)
         machine = self._machines.get(name)
         if machine is None or machine.applied_index < index:
             there = "no such state machine" if machine is None else f"only entries up to {machine.applied_index}"
@@ -88,12 +96,13 @@ class StateSource:
         try:
             with self.meters.measure("sends", f"the state of {name!r}") as meter:
                 async with aclosing(self._pieces(name, machine)) as pieces:
-                    async for piece in pieces:
+                    while not (piece := await anext(pieces)).checksum:
                         if piece.data:
                             meter.advance(len(piece.data), piece.size)
                         yield piece
         finally:
             self._sending -= 1
+        yield piece  # the receiver may leave once it has this one
 
     async def _pieces(self, name: str, machine: LargeStateMachine) -> AsyncGenerator[StatePiece, None]:
         digest = blake2b(digest_size=32)
@@ -119,6 +128,7 @@ class StateSource:
                 copying.cancel()  # no effect on one that is done
                 await asyncio.wait([copying])
             index, pieces = copying.result()
+            self.check_whole(name)
             while (piece := await in_thread(partial(take, pieces))) is not None:
                 self._check()
                 if len(piece) > _MOST_BYTES:
@@ -128,12 +138,12 @@ class StateSource:
 
 
 class StateFetcher:
-    """Gets the states that this node's machines lack. meters: show the progress."""
+    """Gets the states that this node's machines lack. source: the node's."""
 
-    def __init__(self, core: RaftCore, transport: RaftTransport, meters: Meters | None = None) -> None:
+    def __init__(self, core: RaftCore, transport: RaftTransport, source: StateSource | None = None) -> None:
         self._core = core
         self._transport = transport if isinstance(transport, LiteRaftTransport) else None
-        self._meters = meters or Meters(core.node_id)
+        self._source = source or StateSource(core.node_id, {}, lambda: None)
         self._waits = ""  # between transfers
         self._meter: Meter | None = None
         #: The last entry in the latest state that has arrived.
@@ -195,14 +205,16 @@ class StateFetcher:
                 await asyncio.sleep(_GLANCE)
 
         try:
-            with self._meters.measure("receives", f"the state of {name!r} from {peer}") as self._meter:
+            with self._source.meters.measure("receives", f"the state of {name!r} from {peer}") as self._meter:
                 async with aclosing(answer):
                     arrival = _Arrival(answer, last, self._meter)
                     await arrival.begin()
+                    self._source.restoring.add(name)
                     async with aclosing(arrival.pieces(await_log)) as pieces:
                         await consume_in_thread(pieces, partial(_restore, name, machine, arrival))
         finally:
             self._meter = None
+            self._source.restoring.discard(name)
 
     def _sources(self, name: str, last: int) -> Iterator[tuple[LiteRaftTransport, NodeId]]:
         """Yield the other members, the leader last: it has the most to do. Raises StoreCorrupt if there is none."""

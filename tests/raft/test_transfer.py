@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
+import logging
 import random
+import re
 import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
 from dataclasses import dataclass, replace
 
 import pytest
 
-from orbit_lite.errors import ConnectError, InternalError, OrbitError
+from orbit_lite.errors import ConnectError, InternalError, OrbitError, OverloadedError
 from orbit_lite.model import AppendEntriesRequest, NodeId
 from orbit_lite.raft import (
     ChangeRefused,
@@ -24,7 +27,7 @@ from orbit_lite.raft import (
     StoreCorrupt,
     transfer,
 )
-from orbit_lite.raft.pieces import StatePiece
+from orbit_lite.raft.pieces import SizedPieces, StatePiece
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.clock import run
@@ -69,7 +72,8 @@ class Book:
 class Shop:
     """Three nodes, each with a store, and a book with its file."""
 
-    def __init__(self, config: RaftConfig = CONFIG) -> None:
+    def __init__(self, config: RaftConfig = CONFIG, kind: type[Book] = Book) -> None:
+        self.kind = kind
         self.network = MemoryNetwork()
         self.config = config
         self.stores = {name: MemoryLogStore() for name in NAMES}
@@ -261,7 +265,7 @@ async def robbed(shop: Shop, change: Callable[[NodeId, StatePiece], StatePiece |
         await node.take_snapshot()
     await shop.stop(C)
     shop.files[C] = File()
-    book = shop.books[C] = Book(shop.files[C])
+    book = shop.books[C] = shop.kind(shop.files[C])
     node = RaftConsensus(C, NAMES, shop.config, store=shop.stores[C], machines={"book": book})
     transport = Faulty(shop.network, C)
     transport.change = change
@@ -459,3 +463,153 @@ async def test_a_member_that_copies_a_very_large_state_shows_that_it_is_at_work(
         pieces.append(piece)
     assert pieces[0] == StatePiece(0)
     assert [piece.data for piece in pieces if piece.index == 7] == [b"one", b""]
+
+
+class Picky(Book):
+    """Refuses pieces that it did not write, reads no further than the last, and has a disk that may be full."""
+
+    is_full = False
+
+    def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
+        if self.is_full:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        super().restore_pieces(index, (b"%d" % int(next(pieces)) for _ in range(2)))
+
+
+@pytest.mark.parametrize("damaged", [b"?", b"7"])
+@pytest.mark.parametrize("piece", [b"1", b"2"])
+def test_no_machine_completes_a_damaged_state_or_stops_its_node_for_one(piece: bytes, damaged: bytes) -> None:
+    shop, faults = Shop(kind=Picky), [damaged]
+
+    def change(_: NodeId, sent: StatePiece) -> StatePiece:
+        return replace(sent, data=faults.pop()) if faults and sent.data == piece else sent
+
+    async def scenario() -> None:
+        node = await robbed(shop, change)
+        await node.read()
+        assert (shop.books[C].lines, faults) == ([b"1", b"2"], [])
+        await shop.stop(*NAMES)
+
+    run(scenario())
+
+
+def test_a_node_without_room_says_so_and_goes_on_once_it_has_some() -> None:
+    async def scenario() -> None:
+        shop = Shop(kind=Picky)
+        node = await robbed(shop, lambda _, piece: piece)
+        shop.books[C].is_full = True
+        await asyncio.sleep(5.0)
+        assert node.lacks == "it has no room for the state of 'book': No space left on device"
+        shop.books[C].is_full = False
+        await node.read()
+        assert shop.books[C].lines == [b"1", b"2"]
+        await shop.stop(*NAMES)
+
+    run(scenario())
+
+
+def test_a_machine_that_hides_a_broken_transfer_stops_its_node() -> None:
+    async def scenario() -> None:
+        shop = Shop()
+        node = await robbed(shop, lambda _, piece: None if piece.checksum else piece)
+
+        def restore_pieces(index: int, pieces: Iterator[bytes]) -> None:
+            shop.books[C].applied_index = index
+            with contextlib.suppress(OrbitError):
+                list(pieces)
+
+        shop.books[C].restore_pieces = restore_pieces
+        with pytest.raises(InternalError, match="did not arrive whole"):
+            await node.read()
+        await shop.stop(*NAMES)
+
+    run(scenario())
+
+
+def test_a_receiver_that_stalls_loses_its_place_and_the_state_that_was_kept_for_it() -> None:
+    closed = []
+
+    def pieces() -> Iterator[bytes]:
+        try:
+            yield from (b"1", b"2")
+        finally:
+            closed.append(True)
+
+    async def scenario() -> None:
+        book = Book(File(7))
+        book.snapshot = lambda: (7, pieces())
+        source = transfer.StateSource(A, {"book": book}, lambda: None)
+        stalled = [source.send("book", 7) for _ in range(4)]
+        for answer in stalled:
+            await anext(answer)
+        with pytest.raises(OverloadedError):
+            await anext(source.send("book", 7))
+        await asyncio.sleep(121.0)
+        assert len(closed) == 4
+        assert not [*source.meters.samples()]
+        assert [piece.data async for piece in source.send("book", 7)] == [b"1", b"2", b""]
+        for answer in stalled:
+            with pytest.raises(TimeoutError, match="took nothing for 120 s"):
+                await anext(answer)
+
+    run(scenario())
+
+
+def test_both_sides_log_their_progress_at_a_calm_rate(caplog: pytest.LogCaptureFixture) -> None:
+    class Slow(MemoryTransport):
+        async def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
+            async for piece in super().fetch_state(target, machine, index):
+                await asyncio.sleep(0.2)
+                yield piece
+
+    async def scenario() -> None:
+        shop = Shop()
+        one = await shop.start(A, founders=(A,))
+        await one.propose("book", b"x")
+        await one.take_snapshot()
+        book = shop.books[A]
+        book.snapshot = lambda: (book.applied_index, SizedPieces(iter([bytes(100_000)] * 60), 6_000_000))
+        two = RaftConsensus(B, (), CONFIG, store=shop.stores[B], machines={"book": Book(File())}, join=True)
+        shop.network.nodes[B] = two
+        await two.start(Slow(shop.network, B))
+        await one.add_node(B, learner=True)
+        await asyncio.sleep(6.0)
+        assert re.fullmatch(r"it gets the state of 'book' from \S+: [23]\.\d MB of 6\.0 MB, \d\d %", two.lacks)
+        await two.read()
+        await shop.stop(A, B)
+
+    with caplog.at_level(logging.INFO, "orbit_lite.raft"):
+        run(scenario())
+    for verb, end in (("sends", "has sent"), ("receives", "has received")):
+        assert len([line for line in caplog.messages if re.search(f"{verb} the state .* MB of 6.0 MB", line)]) == 3
+        assert len([line for line in caplog.messages if re.search(f"{end} the state .*: 6.0 MB in 12", line)]) == 1
+
+
+def test_a_snapshot_of_many_chunks_shows_its_progress(caplog: pytest.LogCaptureFixture) -> None:
+    class Blob:
+        def apply(self, index: int, data: bytes) -> bytes:
+            return b""
+
+        def snapshot(self) -> bytes:
+            return bytes(1_000_000)
+
+        def restore(self, data: bytes) -> None:
+            pass
+
+    async def scenario() -> None:
+        network = MemoryNetwork()
+        one = RaftConsensus(A, (A,), CONFIG, store=MemoryLogStore(), machines={"blob": Blob()})
+        two = RaftConsensus(B, (), CONFIG, store=MemoryLogStore(), machines={"blob": Blob()}, join=True)
+        for node in (one, two):
+            await network.start(node)
+        await one.propose("blob", b"x")
+        await one.take_snapshot()
+        await one.add_node(B)
+        for node in (two, one):
+            assert not [sample for sample in node.samples() if sample.name.startswith("orbit_transfer")]
+            await network.stop(node)
+
+    with caplog.at_level(logging.INFO, "orbit_lite.raft"):
+        run(scenario())
+    for text in (f"sends a snapshot to {B}: 0.3 MB of 1.0 MB", "has received a snapshot: 1.0 MB"):
+        assert any(text in line for line in caplog.messages)
