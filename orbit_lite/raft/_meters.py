@@ -47,7 +47,9 @@ class Meter:
         """Seconds since the last bytes."""
         return self._now() - self._moved
 
-    def __str__(self) -> str:
+    @property
+    def progress(self) -> str:
+        """How far it is, for people."""
         return share_of(self.done, self.total)
 
     def advance(self, size: int, total: int) -> None:
@@ -57,7 +59,7 @@ class Meter:
         self._moved = self._now()
         if self._logged is None or self._moved - self._logged >= _LOG_INTERVAL:
             self._logged = self._moved
-            _log.info("node %s %s %s: %s", self._node_id, self.direction, self.subject, self)
+            _log.info("node %s %s %s: %s", self._node_id, self.direction, self.subject, self.progress)
 
     def end(self, problem: str = "") -> None:
         """Log the outcome, if anything was transferred. problem: why the transfer is incomplete."""
@@ -65,7 +67,12 @@ class Meter:
             return
         if problem:
             _log.info(
-                "node %s no longer %s %s, after %s: %s", self._node_id, self.direction, self.subject, self, problem
+                "node %s no longer %s %s, after %s: %s",
+                self._node_id,
+                self.direction,
+                self.subject,
+                self.progress,
+                problem,
             )
         else:
             verb = "sent" if self.direction == "sends" else "received"

@@ -153,7 +153,7 @@ class StateFetcher:
     def waits(self) -> str:
         """What the node waits for; empty when no machine lacks its state."""
         if self._meter is not None and self._meter.done:
-            return f"it gets {self._meter.subject}: {self._meter}"
+            return f"it gets {self._meter.subject}: {self._meter.progress}"
         return self._waits
 
     async def fetch(self, name: str, machine: LargeStateMachine, last: int) -> None:

@@ -31,6 +31,7 @@ from benchmarks.cluster.containers import containers
 from benchmarks.cluster.directory import directory
 from benchmarks.cluster.etcd import etcd
 from benchmarks.cluster.failover import CASES, failover
+from benchmarks.cluster.join import join
 from benchmarks.cluster.raft import raft
 from benchmarks.network.balancing import balancing
 from benchmarks.network.codec import codec
@@ -93,6 +94,7 @@ SCENARIOS = {
     "state": state_in_database,
     "failover": failover,
     "containers": containers,
+    "join": join,
     "foreign": foreign,
     "balancing": balancing,
     "telemetry": telemetry,
@@ -123,7 +125,11 @@ def arguments() -> argparse.Namespace:
     add("--case", action="append", default=[], metavar="TEXT", help="only cases with this in their name")
     add("--tls", action="store_true", help="nodes and clients use certificates")
     add("--load-minutes", type=float, default=1.0, metavar="M", help="of the case with load (default: %(default)s)")
+    add = parser.add_argument_group("the scenario join").add_argument
+    add("--megabytes", type=int, default=1000, metavar="MB", help="of the store, on 4 nodes (default: %(default)s)")
     found = parser.parse_args()
+    if found.megabytes < 1:
+        parser.error("--megabytes must be positive")
     if found.repeats < 1 or found.seconds <= 0 or found.load_minutes <= 0:
         parser.error("--repeats, --seconds and --load-minutes must be positive")
     if found.against and not shutil.which(found.against):
@@ -174,6 +180,7 @@ def main() -> int:
     if options.etcd is None and (found := shutil.which("etcd")) is not None:
         options.etcd = Path(found)
     run.etcd, run.cases, run.tls, run.load_minutes = options.etcd, options.case, options.tls, options.load_minutes
+    run.megabytes = options.megabytes
     run.against = options.against and os.path.abspath(shutil.which(options.against) or "")
     if options.quick:
         run.repeats, run.seconds, run.quick = QUICK_REPEATS, QUICK_SECONDS, True

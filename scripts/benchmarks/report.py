@@ -79,6 +79,15 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("failed", "failed calls", 0),
         ("lost", "leases that healthy nodes lost", 0),
     ),
+    "join": (
+        ("failed", "failed calls", 0),
+        ("longest_s", "longest wait, s", 2),
+        ("sender", "sender's extra disk ÷ store", 3),
+        ("receiver", "receiver's disk ÷ store", 3),
+        ("store_mb", "store, MB", 0),
+        ("s", "until it serves, s", 1),
+        ("calls_per_s", "calls/s", 0),
+    ),
     "stages": tuple((metric, heading, 0 if metric == "python_calls" else 1) for metric, heading in COUNTS.items()),
     "steady": (
         ("mib", "memory, MiB", 1),
@@ -148,6 +157,7 @@ ALONE = {
     "commands",
     "data",
     "failover",
+    "join",
     "page",
     "layers",
     "live",

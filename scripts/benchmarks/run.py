@@ -38,6 +38,8 @@ class Run:
     tls: bool = False
     load_minutes: float = 1.0
     """These three are the options of the scenario `failover`."""
+    megabytes: int = 1000
+    """The size of the store in the scenario `join`."""
     against: str | None = None
     """The interpreter of another installation of orbit-lite."""
     closing: list[Callable[[], None]] = field(default_factory=list)

@@ -50,8 +50,8 @@ class Served:
     def url(self, node: int) -> str:
         return f"{'https' if self._tls else 'http'}://{HOST}:{self.advertised[node]}"
 
-    async def start(self, node: int) -> None:
-        """Start a node, and return when it is ready. Raises SideFailed."""
+    async def start(self, node: int, *, patience: float = PATIENCE) -> None:
+        """Start a node, and return when it is ready. patience: seconds. Raises SideFailed."""
         flags = f"--node-id n{node} --grpc-port {self._ports[node]} --advertise {HOST}:{self.advertised[node]}"
         if self._directory:
             flags += f" --directory {self._directory}"
@@ -75,7 +75,7 @@ class Served:
             )
         line = b""
         with contextlib.suppress(TimeoutError):
-            line = await asyncio.wait_for(process.stdout.readline(), PATIENCE) if process.stdout else b""
+            line = await asyncio.wait_for(process.stdout.readline(), patience) if process.stdout else b""
         if b'"pid"' not in line:
             raise SideFailed(f"n{node} does not start: {line!r} {self._log(node).read_text('utf-8')[-1000:]}")
 
@@ -107,12 +107,16 @@ class Served:
             raise SideFailed(f"orbit-lite {' '.join(words)} ended with status {process.returncode}")
         return output.decode()
 
+    async def cut_logs(self) -> None:
+        """Make all nodes drop their logs, so that a new one needs a copy of the state."""
+        await self._command("raft", "snapshot", "--timeout", "600s")
+
     async def leader(self) -> int:
         """Return the leader, once all nodes vote."""
         async with asyncio.timeout(PATIENCE):
             while True:
                 status = json.loads(await self._command("raft", "status"))
-                if status.get("leader") and sum(member["voter"] for member in status["members"]) == len(self._ports):
+                if status.get("leader") and sum(member["voter"] for member in status["members"]) == len(self.processes):
                     return int(NodeId.parse(status["leader"]).key[1:])
 
     async def client(self) -> OrbitClient:
@@ -137,15 +141,16 @@ async def serving(
     etcd: Path | None = None,
     python: str | None = None,
     count: int = len(NODES),
+    spares: int = 0,
     actors: str = "benchmarks.cluster.failover_side",
 ) -> AsyncIterator[Served]:
     """Run a cluster. etcd: the program, to keep the directory there. python: that of another installation.
 
-    count: its nodes. actors: the module that they host.
+    count: its nodes. spares: further ones, which the caller starts. actors: the module that they host.
     """
     async with contextlib.AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-failover-")))
-        ports = [stack.enter_context(reserve()).getsockname()[1] for _ in range(count)]
+        ports = [stack.enter_context(reserve()).getsockname()[1] for _ in range(count + spares)]
         directory = ""
         if etcd is not None:
             server = await stack.enter_async_context(LocalEtcd(folder / "etcd", program=str(etcd), election_timeout=1))

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import chain
 
 from benchmarks.actors import burst, commit, durable, live, queues, rows, shards, workflows
-from benchmarks.cluster import containers, failover
+from benchmarks.cluster import containers, failover, join
 from benchmarks.network import balancing, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
@@ -146,6 +147,13 @@ def _data_targets() -> Iterator[Target]:
             yield Target(f"{command} of 1,000,000 actors against 100,000: {text}", found, most, goal, more=False)
 
 
+def _join_targets() -> Iterator[Target]:
+    failed, sender, receiver = (value(join.SCENARIO, join.CASE, name) for name in ("failed", "sender", "receiver"))
+    yield Target("failed calls while a node joins a large cluster", failed, 0, 0, more=False, unit="calls")
+    yield Target("extra disk for that copy, against the store: sender", sender, 0.2, 0.05, more=False)
+    yield Target("extra disk for that copy, against the store: receiver", receiver, 1.2, 1, more=False)
+
+
 def _live_targets() -> Iterator[Target]:
     yield Target(live.WAY, value(live.SCENARIO, live.WAY, "figure"), 1.5, 1.1, more=False)
     for case in live.DELIVERIES.values():
@@ -236,7 +244,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from durable_targets()
     yield from _row_targets()
     yield from _live_targets()
-    yield from _data_targets()
+    yield from chain(_data_targets(), _join_targets())
     yield from _workflow_targets()
     yield from _shard_targets()
     yield from _balancing_targets()
