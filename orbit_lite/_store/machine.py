@@ -26,7 +26,7 @@ from orbit_lite._store.sqlite.opening import distrust, open_tables, trust_again
 from orbit_lite._store.sqlite.pages import Header
 from orbit_lite._store.sqlite.receiving import delete, draft_in, must_delete, put_in_place, write_draft
 from orbit_lite._store.sqlite.snapshot import reading
-from orbit_lite._store.sqlite.tables import Damaged, SqliteTables, dump_head
+from orbit_lite._store.sqlite.tables import Damaged, SqliteTables, dump_head, index_of
 from orbit_lite.converters.records import ENTRY_VERSION
 from orbit_lite.errors import InternalError, StateUnavailable
 from orbit_lite.model import Life, LiteCommand, LogEntry, TransactionEnd
@@ -452,7 +452,7 @@ def _copy_of_memory(tables: SqliteTables) -> tuple[int, SizedPieces]:
     with draft_in(None) as draft:
         with closing(SqliteTables(draft)) as copy:
             tables.copy_into(copy)
-            index = copy.head()[0].index
+        index = index_of(draft)
         data = draft.read_bytes()
     pieces = (data[start : start + PIECE_BYTES] for start in range(0, len(data), PIECE_BYTES))
     return index, SizedPieces(pieces, len(data))

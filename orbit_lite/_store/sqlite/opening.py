@@ -18,7 +18,7 @@ from orbit_lite._store.sqlite.tables import Damaged, SqliteTables
 from orbit_lite.raft import StoreFailed
 from orbit_lite.storage.database import is_damage
 
-__all__ = ["UNFINISHED", "discard_unfinished", "distrust", "open_tables", "trust_again"]
+__all__ = ["DRAFT", "UNFINISHED", "discard_unfinished", "distrust", "open_tables", "trust_again"]
 
 _log = logging.getLogger("orbit_lite.records")
 

@@ -37,7 +37,7 @@ from orbit_lite.storage.files import sync
 from orbit_lite.storage.rows import Damaged
 from orbit_proto.orbit import lite
 
-__all__ = ["Damaged", "SqliteTables", "dump_head"]
+__all__ = ["Damaged", "SqliteTables", "dump_head", "index_of"]
 
 #: "ORBA" in SQLite's header.
 _APPLICATION: Final = 0x4F524241
@@ -376,6 +376,12 @@ def checked_record(actor: str, epoch: int, version: int, state: bytes | None, ch
     if checksum != _checksum_of(epoch, version, state):
         raise Damaged(f"the record of {actor} is not what was written")
     return epoch, version, state
+
+
+def index_of(path: Path) -> int:
+    """Return the index of the last entry in a copy. Raises Damaged, sqlite3.Error."""
+    with closing(_connect(path)) as connection:
+        return _read_head(connection)[0].index
 
 
 def dump_head(head: Head, owner: str) -> str:
