@@ -13,10 +13,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
+from orbit_lite._actors.runs.failures import Failure, run_failure_key, step_failures_prefix
 from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.runs.spaces import KEYS, OPEN, RUNS, STEPS, key_row, steps_range
-from orbit_lite._actors.runs.states import ENDED
+from orbit_lite._actors.runs.spaces import FAILURES, KEYS, OPEN, RUNS, STEPS, key_row, steps_range
+from orbit_lite._actors.runs.states import ENDED, RunState, StepKind
+from orbit_lite._store.keys import after
 from orbit_lite.errors import ClusterError, CommitRefused, ParseError, quote
 from orbit_lite.model import AddressableReference, Records
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
@@ -69,6 +71,27 @@ async def saved_steps(records: Records, actor: AddressableReference, run: RunRow
         for _, data in rows:
             yield StepRow.read(cast(bytes, data))
         start = rows[-1][0] + b"\0"
+
+
+async def saved_traceback(records: Records, actor: AddressableReference, run: RunRow) -> str:
+    """Return the traceback of a failed run, if it has one. Raises OrbitError."""
+    if run.status is not RunState.FAILED:
+        return ""
+    page = await latest_rows(records, actor, partial(GetRows, space=FAILURES, keys=[run_failure_key(run)]))
+    failures = [Failure.read(data) for _, data in page.rows if data is not None]
+    # After a retry, a node that keeps no tracebacks may have ended the run.
+    return failures[0].traceback if failures and failures[0].ended == run.ended else ""
+
+
+async def saved_failures(records: Records, actor: AddressableReference, run: RunRow, step: StepRow) -> list[Failure]:
+    """Return the failed attempts that a step has kept, in order. Raises OrbitError."""
+    may_have_failed = step.attempts > 1 or step.problem or step.spent
+    if step.kind is not StepKind.STEP or not may_have_failed:
+        return []
+    prefix = step_failures_prefix(run, step)
+    page = await latest_rows(records, actor, partial(ScanRows, space=FAILURES, start=prefix, end=after(prefix)))
+    failures = [Failure.read(data) for _, data in page.rows if data is not None]
+    return sorted(failures, key=lambda failure: failure.serial)
 
 
 async def find_runs(

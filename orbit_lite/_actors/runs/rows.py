@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from hashlib import sha256
 from itertools import compress
 from json.encoder import encode_basestring_ascii
 from operator import attrgetter
@@ -319,6 +320,21 @@ _STEP: Final = (
 _usual_values = attrgetter(*re.findall(r'(\w+)":"?%', _STEP)[1:-1])
 _RARE: Final = StepRow.__match_args__[StepRow.__match_args__.index("result") + 1 :]
 _rare_values = attrgetter(*_RARE)
+
+
+def full_name(run: RunRow, kind: StepKind, name: str, count: int) -> str:
+    """Return what tells a step from all others, in all runs."""
+    return f"{run.uid} {run.first} {kind} {count} {name}"
+
+
+def key_for(step_name: str) -> str:
+    """Return the `step_key` for a `full_name`."""
+    return sha256(step_name.encode()).digest()[:16].hex()
+
+
+def child_id(run: RunRow, name: str, count: int) -> str:
+    """Return the id of the run that a step starts."""
+    return f"{name[:64]}-{key_for(full_name(run, StepKind.CHILD, name, count))}"
 
 
 @dataclass(slots=True)

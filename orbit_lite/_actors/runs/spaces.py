@@ -4,6 +4,7 @@
     RUNS        the run's id                a `RunRow`                  how many runs are open
     OPEN        the run's id                its uid and `since`
     STEPS       uid, number                 a `StepRow`
+    FAILURES    see `failures`              a `Failure`
     INBOX       position                    a `Signal`                  the first position and the next one
     SIGNALS     uid, name, position         a `Signal`
     KEYS        an idempotency key's mark   the id of its last run
@@ -23,6 +24,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.runs.encoding import to_json
+from orbit_lite._actors.runs.failures import Failure, run_failure_key, step_failure_key
 from orbit_lite._actors.runs.links import CLAIM
 from orbit_lite._actors.runs.rows import CANCEL, CHILD, RunRow, Signal, StepRow
 from orbit_lite._actors.runs.states import ENDED, StepKind
@@ -36,6 +38,7 @@ from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
 RUNS: Final = "workflow runs"
 OPEN: Final = "workflow open"
 STEPS: Final = "workflow steps"
+FAILURES: Final = "workflow failures"
 INBOX: Final = "workflow inbox"
 SIGNALS: Final = "workflow signals"
 KEYS: Final = "workflow keys"
@@ -181,6 +184,8 @@ class RunRows(Spaces):
             ends = {STEPS: after(start), SIGNALS: after(start)}
         else:
             ends = {STEPS: _step_key(run.uid, run.first), SIGNALS: start + b"\1"}
+        if self._buffer.header(FAILURES):
+            ends[FAILURES] = after(start) if has_ended else run_failure_key(run)
         for space, end in ends.items():
             keys = [key async for key, _ in self.reader(space).scan(start, end, limit=PAGE_ITEMS)]
             if keys:
@@ -195,7 +200,7 @@ class RunRows(Spaces):
 
     async def is_all_gone(self) -> bool:
         """Return whether the actor has neither a run nor other rows."""
-        if {*self._buffer.names()} - {RUNS, OPEN, STEPS, INBOX, SIGNALS, KEYS}:
+        if {*self._buffer.names()} - {RUNS, OPEN, STEPS, FAILURES, INBOX, SIGNALS, KEYS}:
             return False
         return not [key async for key, _ in self.reader(RUNS).scan(b"", None, limit=1)]
 
@@ -235,6 +240,16 @@ class RunRows(Spaces):
     def drop_step(self, run: RunRow, step: StepRow) -> None:
         """Delete a step."""
         self.write(STEPS, {_step_key(run.uid, step.number): None})
+
+    # ------------------------------------------------------------ failures
+
+    def save_run_failure(self, run: RunRow, failure: Failure) -> None:
+        """Save the exception that has ended a run."""
+        self.write(FAILURES, {run_failure_key(run): failure.to_bytes()})
+
+    def save_step_failure(self, run: RunRow, step: StepRow, failure: Failure) -> None:
+        """Save a failed attempt, which may take the place of an earlier one."""
+        self.write(FAILURES, {step_failure_key(run, step, failure): failure.to_bytes()})
 
     # ------------------------------------------------------------ signals
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -12,11 +13,12 @@ from typing import Any, cast
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
 from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.queues.messages import QueueOperation
+from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.query import FindRuns
-from orbit_lite._actors.runs.reading import find_runs, latest_rows, saved_run
-from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.reading import find_runs, latest_rows, saved_failures, saved_run, saved_traceback
+from orbit_lite._actors.runs.rows import RunRow, StepRow, child_id
 from orbit_lite._actors.runs.spaces import STEPS, steps_range
-from orbit_lite._actors.runs.states import ENDED
+from orbit_lite._actors.runs.states import ENDED, StepKind, StepState
 from orbit_lite._actors.workflows.messages import Action
 from orbit_lite._actors.workflows.stops import ask_by_node, stop_run
 from orbit_lite._admin.data.records import RecordsAdministration
@@ -36,6 +38,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, Json, Records
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model._rows import ScanRows
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.rpc import current_call
@@ -48,6 +51,8 @@ _log = logging.getLogger("orbit_lite.node")
 
 #: The most steps in an answer.
 _PAGE = 100
+#: Bytes of tracebacks after which an answer takes no more steps.
+_MAX_TRACEBACK_BYTES = 1 << 20
 _MOST_COUNTED = 10_000
 #: Milliseconds for which metrics and the page use a count.
 _RECOUNT = 15_000
@@ -121,9 +126,19 @@ class Runs(lite.RunsBase):
         page = await self._rows(
             actor, partial(ScanRows, space=STEPS, start=start, end=end, limit=limit, is_reversed=True)
         )
-        steps = [_step(StepRow.read(data)) for _, data in reversed(page.rows) if data is not None]
-        earlier = page.rows[-1][0] if page.has_more else b""
-        return lite.GetRunResponse(_run(actor, run), run.arguments, run.result, steps, earlier)
+        steps: list[lite.RunStep] = []
+        traceback_bytes = 0
+        for _, data in page.rows:
+            step = StepRow.read(cast(bytes, data))
+            failures = await saved_failures(self._records, actor, run, step)
+            steps.append(_step(run, step, failures))
+            traceback_bytes += sum(len(failure.traceback.encode()) for failure in failures)
+            if traceback_bytes > _MAX_TRACEBACK_BYTES:
+                break
+        has_earlier = page.has_more or len(steps) < len(page.rows)
+        earlier = page.rows[len(steps) - 1][0] if has_earlier else b""
+        traceback = await saved_traceback(self._records, actor, run)
+        return lite.GetRunResponse(_run(actor, run), run.arguments, run.result, steps[::-1], earlier, traceback)
 
     async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:
         """Cancel an open run, or resume one that has a problem. Raises OrbitError."""
@@ -256,12 +271,45 @@ def _actor(message: Any) -> AddressableReference:
 def _run(actor: AddressableReference, run: RunRow) -> lite.Run:
     signals = [name for name in run.waits if not name.startswith("\0")]  # the others come from child runs
     reference = AddressableReferenceConverter.to_proto(actor)
-    return lite.Run(reference, run.id, run.method, run.status, run.created, run.ended, run.due, signals, run.problem)
+    shown = lite.Run(reference, run.id, run.method, run.status, run.created, run.ended, run.due, signals, run.problem)
+    if run.parent is not None:
+        shown.parent_actor = AddressableReferenceConverter.to_proto(actor_from_text(run.parent.actor))
+        shown.parent_id = run.parent.run
+    return shown
 
 
-def _step(step: StepRow) -> lite.RunStep:
+def _step(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> lite.RunStep:
     times = step.began, step.at, step.due
-    return lite.RunStep(step.name, step.count, step.kind, step.status, step.attempts, *times, step.problem, step.result)
+    shown = lite.RunStep(
+        step.name, step.count, step.kind, step.status, step.attempts, *times, step.problem, step.result
+    )
+    shown.failed_attempts = [
+        lite.FailedAttempt(failure.attempt, failure.began, failure.ended, failure.problem, failure.traceback)
+        for failure in failures
+    ]
+    if step.kind is StepKind.STEP and step.status is not StepState.RETRYING:
+        shown.attempt_began_ms = _attempt_began(run, step, failures)
+    if step.kind is StepKind.CHILD:
+        shown.child_id = child_id(run, step.name, step.count)
+    if step.child is not None:
+        shown.child_actor = AddressableReferenceConverter.to_proto(step.child.reference)
+    return shown
+
+
+def _attempt_began(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> int:
+    """Return when a step's last attempt fell due: the latest cause of an attempt before the step's outcome."""
+    causes = [step.began]
+    for failure in failures:
+        causes += failure.began, failure.due or failure.began
+    if step.spent:
+        causes.append(run.retried)
+    return max((time for time in causes if time <= step.at or not step.is_outcome), default=step.at)
+
+
+def _address(message: Any, field: str) -> str | None:
+    """Return the actor in a field as text that `actor_from_text` reads."""
+    actor = optional(fields(message), field, AddressableReferenceConverter.from_proto)
+    return None if actor is None else actor_to_text(actor)
 
 
 def run_document(run: lite.Run) -> dict[str, Any]:
@@ -280,12 +328,13 @@ def run_document(run: lite.Run) -> dict[str, Any]:
         "due_ms": run.due_ms or None,
         "signals": list(run.signals),
         "problem": run.problem or None,
+        "parent": {"address": _address(run, "parent_actor"), "id": run.parent_id} if run.parent_id else None,
     }
 
 
-def step_document(step: lite.RunStep) -> dict[str, Any]:
-    """Return a step as JSON, without its result."""
-    return {
+def step_document(step: lite.RunStep, *, with_values: bool = False) -> dict[str, Any]:
+    """Return a step as JSON. with_values: with its result and its tracebacks, which may hold the users' data."""
+    document = {
         "name": step.name,
         "count": step.count,
         "kind": step.kind,
@@ -295,4 +344,22 @@ def step_document(step: lite.RunStep) -> dict[str, Any]:
         "changed_ms": step.changed_ms or None,
         "due_ms": step.due_ms or None,
         "problem": step.problem or None,
+        "attempt_began_ms": step.attempt_began_ms or None,
+        "failed_attempts": [_attempt_document(attempt, with_values=with_values) for attempt in step.failed_attempts],
+        "child": {"address": _address(step, "child_actor"), "id": step.child_id} if step.child_id else None,
     }
+    if with_values:
+        document["result"] = json.loads(step.result or "null")
+    return document
+
+
+def _attempt_document(attempt: lite.FailedAttempt, *, with_values: bool) -> dict[str, Any]:
+    document = {
+        "number": attempt.number,
+        "began_ms": attempt.began_ms,
+        "ended_ms": attempt.ended_ms,
+        "problem": attempt.problem,
+    }
+    if with_values:
+        document["traceback"] = attempt.traceback
+    return document

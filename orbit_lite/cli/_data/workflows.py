@@ -127,7 +127,7 @@ def _why(one: dict[str, Any]) -> str:
 @asks_node
 @click.option("--limit", type=WholeNumber(1, _MOST), default=_SHOWN, show_default=True, help="Show the last N steps.")
 def show(*, actor: AddressableReference, id: str, limit: int, node: Remote, as_json: bool) -> None:
-    """Show the run ID of the actor TYPE:KEY with its steps. A step appears when its first attempt has ended."""
+    """Show the run ID of the actor TYPE:KEY with its steps, and the tracebacks of its failed attempts."""
     from orbit_lite._admin.data.runs import run_document, step_document
     from orbit_proto.orbit import lite
 
@@ -147,12 +147,33 @@ def show(*, actor: AddressableReference, id: str, limit: int, node: Remote, as_j
     one = run_document(found.run)
     if as_json:
         values = {"arguments": json.loads(found.arguments or "null"), "result": json.loads(found.result or "null")}
-        listed = [step_document(step) | {"result": json.loads(step.result or "null")} for step in steps]
+        values["traceback"] = found.traceback or None
+        listed = [step_document(step, with_values=True) for step in steps]
         print_json(one | values | {"steps": listed, "has_earlier_steps": bool(found.earlier)})
         return
     print_pairs((name, value) for name, value in _pairs(one, found) if value)
     print("\n… earlier steps are left out: raise --limit" if found.earlier else "")
     print_table(["step", "kind", "status", ">attempts", "began", ">took", "outcome"], map(_row, steps), empty="no step")
+    for step in steps:
+        _print_failed_attempts(step)
+    if found.traceback:
+        _print_traceback("the run has failed:", found.traceback)
+
+
+def _print_failed_attempts(step: lite.RunStep) -> None:
+    """Print each traceback of a step once, with the attempts that have it."""
+    numbers: dict[str, list[str]] = {}
+    for attempt in step.failed_attempts:
+        numbers.setdefault(attempt.traceback, []).append(str(attempt.number))
+    for traceback, attempts in numbers.items():
+        noun = "attempt" if len(attempts) == 1 else "attempts"
+        _print_traceback(f"{quote(_name_of(step))} has failed in {noun} {', '.join(attempts)}:", traceback)
+
+
+def _print_traceback(title: str, traceback: str) -> None:
+    print(f"\n{title}")
+    for line in traceback.split("\n"):
+        print(f"  {quote(line, len(line))}".rstrip())
 
 
 def _pairs(one: dict[str, Any], found: lite.GetRunResponse) -> Iterator[tuple[str, str]]:
@@ -172,8 +193,12 @@ def _pairs(one: dict[str, Any], found: lite.GetRunResponse) -> Iterator[tuple[st
         yield "fix", "correct the cause, then `orbit-lite workflows retry`; or `terminate` it"
 
 
+def _name_of(step: lite.RunStep) -> str:
+    return step.name if step.count <= 1 else f"{step.name} ({step.count})"
+
+
 def _row(step: lite.RunStep) -> tuple[object, ...]:
-    name = step.name if step.count <= 1 else f"{step.name} ({step.count})"
+    name = _name_of(step)
     outcome, took = step.problem or quote(step.result, _LONGEST), ""
     if step.status not in ("started", "retrying"):
         took = duration(max(0, step.changed_ms - step.began_ms) / 1000) if step.began_ms else ""

@@ -178,7 +178,9 @@ async def test_a_failed_run_shows_as_text_and_in_metrics_and_one_trace(
             told = (await asker(orbit, node)("workflows", *words)).out
             assert "Parcel:[red]" in told
             assert "\x1b" not in told
-            assert "[2J\n" not in told
+            tables, _, tracebacks = told.partition("\n\nweigh has failed")
+            assert "[2J\n" not in tables
+        assert tracebacks.count("[2J\n") == tracebacks.count("[2J\n  id") == 3  # a text's further lines are indented
         assert "ValueError: [red]" in told
         assert metric(node, "runs_started_total") == {"Parcel.send": 1}
         assert metric(node, "runs_ended_total") == {"Parcel.send failed": 1}

@@ -4392,6 +4392,11 @@ class Run(_orbit.Message):
     problem: str = _orbit.field(9, 'string')
     """Why it is paused, or has not completed."""
 
+    parent_actor: '_in_orbit_shared.AddressableReferenceProto' = _orbit.field(10, 'message')
+    """The run whose step has started it, if any."""
+
+    parent_id: str = _orbit.field(11, 'string')
+
 
 @_orbit.message('orbit.lite.RunStep')
 class RunStep(_orbit.Message):
@@ -4416,6 +4421,31 @@ class RunStep(_orbit.Message):
     problem: str = _orbit.field(9, 'string')
     result: str = _orbit.field(10, 'string')
     """JSON."""
+
+    failed_attempts: 'list[FailedAttempt]' = _orbit.field(11, 'message')
+    """The first one and up to nine of the latest, in order."""
+
+    attempt_began_ms: int = _orbit.field(12, 'uint64')
+    """When the attempt fell due that runs now, or has given the step its outcome."""
+
+    child_id: str = _orbit.field(13, 'string')
+    """The run that a child step has started. Its actor is absent once the step has completed."""
+
+    child_actor: '_in_orbit_shared.AddressableReferenceProto' = _orbit.field(14, 'message')
+
+
+@_orbit.message('orbit.lite.FailedAttempt')
+class FailedAttempt(_orbit.Message):
+    number: int = _orbit.field(1, 'uint64')
+    """From 1. It begins anew when the run is retried."""
+
+    began_ms: int = _orbit.field(2, 'uint64')
+    """When it fell due."""
+
+    ended_ms: int = _orbit.field(3, 'uint64')
+    problem: str = _orbit.field(4, 'string')
+    traceback: str = _orbit.field(5, 'string')
+    """At most 8,000 characters, without the values of variables."""
 
 
 @_orbit.message('orbit.lite.ListRunsRequest')
@@ -4465,6 +4495,9 @@ class GetRunResponse(_orbit.Message):
 
     earlier: bytes = _orbit.field(5, 'bytes')
     """Empty if no steps are before these."""
+
+    traceback: str = _orbit.field(6, 'string')
+    """Of the exception that has ended a failed run."""
 
 
 @_orbit.message('orbit.lite.ChangeRunRequest')

@@ -23,6 +23,7 @@ from typing import Final
 
 from orbit_lite._actors.backlog.waits import current_waits
 from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.runs.states import StepEvent, StepState
@@ -42,6 +43,7 @@ from orbit_lite.backoff import Backoff
 from orbit_lite.errors import SerializationError, TimeoutError, has_met_outage, quote
 from orbit_lite.model import Attempt
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
+from orbit_lite.telemetry._tracebacks import traceback_text
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -75,6 +77,8 @@ class StepAttempt(ABC):
 
     _call: StepCall
     _limit: asyncio.Timeout
+    #: The exception as it was raised. That of a time limit shows where the function was.
+    _exception: BaseException
     _call_class = StepCall
     _holds_actors = False
     _failed_at = 0
@@ -261,6 +265,7 @@ class StepAttempt(ABC):
         return error
 
     async def _fail(self, error: BaseException) -> None:
+        self._exception = error
         error = self._as_told(error)
         self._failed_at = self._host.now()
         while not await self._host.turn(partial(self._write_failure, error)):
@@ -286,14 +291,15 @@ class StepAttempt(ABC):
         min_pause = MIN_OUTAGE_PAUSE if self._waits_for_child else self._outage_pause(error)
         if (self.waits.has_met_outage or has_met_outage(error)) and not is_applied:  # that was no attempt
             self._progress.doubtful.add(request)  # its calls come again under the same ids
-            self._postpone(error, calls or [], attempts=self._number - 1, now=now, pause=_PAUSE_AFTER_OUTAGE)
+            self._put_off(error, calls or [], now=now, pause=_PAUSE_AFTER_OUTAGE)
         elif min_pause:  # nor was that
             pause = min(max((now - request.began) // 2, min_pause), _MAX_OUTAGE_PAUSE)
-            self._postpone(error, calls or [], attempts=self._number - 1, now=now, pause=pause)
+            self._put_off(error, calls or [], now=now, pause=pause)
         elif self._number <= self._retries() and not is_applied and self._is_worth_retry(error):
             backoff = Backoff(self._step.backoff, max(self._step.backoff, _MAX_BACKOFF), growth=2.0)
             pause = int(1000 * backoff.after(self._number, random.random()))
-            self._postpone(error, calls or [], attempts=self._number, now=now, pause=pause)
+            row = self._postpone(error, calls or [], attempts=self._number, due=now + pause)
+            self._keep_failure(row, f"it is tried again in {pause / 1000:.1f} s")
         else:
             row = self._outcome(StepEvent.FAIL)
             told = SerializationError(error.message) if isinstance(error, _Unsaved) else error
@@ -302,8 +308,29 @@ class StepAttempt(ABC):
             row.is_applied = is_applied
             self._ledger.date(request, row, self._failed_at)
             self._write(row)
+            self._keep_failure(row, "the workflow gets its exception")
         self._progress.tasks.note_written(request)
         return True
+
+    def _keep_failure(self, row: StepRow, sequel: str) -> None:
+        """Log the attempt's traceback, and write it beside the step's row. sequel: what happens next, for the log."""
+        host = self._host
+        request = self.request
+        run = self._ledger.run
+        facts = str(host), quote(run.id), self._number, str(request), sequel, row.problem
+        _log.warning("%s, run %s: attempt %d of the %s has failed, and %s: %s", *facts, exc_info=self._exception)
+        if not host.engine.is_upgraded():
+            return
+        failure = Failure(
+            traceback_text(self._exception),
+            ended=self._failed_at,
+            attempt=self._number,
+            spent=row.spent,
+            began=min(max(request.began, request.due, run.retried), self._failed_at),
+            due=row.due,
+            problem=row.problem,
+        )
+        host.rows.save_step_failure(run, row, failure)
 
     async def _let_earlier_event_pass(self) -> bool:
         """Let the run first take what came before the failure. Return False if there is nothing. In a turn.
@@ -330,15 +357,20 @@ class StepAttempt(ABC):
             _log.exception("`retry_if` of the %s has raised, so the step is not tried again", self.request)
             return False
 
-    def _postpone(self, error: BaseException, calls: list[MadeCall], *, attempts: int, now: int, pause: int) -> None:
-        """Write that the step runs again after a pause, in milliseconds."""
+    def _put_off(self, error: BaseException, calls: list[MadeCall], *, now: int, pause: int) -> None:
+        """Write that the same attempt is made again after a pause, in milliseconds."""
+        row = self._postpone(error, calls, attempts=self._number - 1, due=now + pause)
+        facts = str(self._host), quote(self._ledger.run.id), self.request, pause / 1000, row.problem
+        _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *facts)
+
+    def _postpone(self, error: BaseException, calls: list[MadeCall], *, attempts: int, due: int) -> StepRow:
+        """Write that the step runs again at a time, and return its row."""
         run = self._ledger.run
         row = self._ledger.row_for(self.request, StepEvent.POSTPONE)
         row.attempts = attempts
-        row.due = now + pause
+        row.due = due
         row.problem, _ = texts_of(error)
         row.calls = calls
         self._host.rows.save_step(run, row, self.request.row)
         self._row = row
-        facts = str(self._host), quote(run.id), self.request, pause / 1000, row.problem
-        _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *facts)
+        return row

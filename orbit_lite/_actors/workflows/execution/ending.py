@@ -9,6 +9,7 @@ from typing import Final
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.failures import method_failed
+from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.rows import CANCEL, RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState, StepKind
 from orbit_lite._actors.workflows.activation.children import stop_children
@@ -23,6 +24,7 @@ from orbit_lite._actors.workflows.replay.requests import named
 from orbit_lite._actors.workflows.replay.sizes import result_text
 from orbit_lite._values.arguments import parse_arguments
 from orbit_lite.errors import InvocationFailed, OrbitError, quote
+from orbit_lite.telemetry._tracebacks import traceback_text
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -141,16 +143,20 @@ class Ending:
 
     def write_end(self, ledger: Ledger) -> None:
         """Write how the code has ended, with its last rows, in a turn."""
-        self._mark_outcome(ledger.replay)
+        run = self._run
+        error = self._mark_outcome(ledger.replay)
         ledger.write_rows()
-        self._halting.write(self._run)
+        self._halting.write(run)
+        if error is not None and self._host.engine.is_upgraded():
+            self._host.rows.save_run_failure(run, Failure(traceback_text(error), run.ended))
         self._leave()
 
-    def _mark_outcome(self, replay: Replay) -> None:
+    def _mark_outcome(self, replay: Replay) -> BaseException | None:
+        """Put into the run's row how its code has ended. Return the exception if it has failed."""
         run = self._run
         if replay.misuse is None and replay.main.cancelled():
             self._halting.mark_cancelled(run, "cancelled")
-            return
+            return None
         error = replay.misuse or replay.main.exception()
         if error is None:
             try:
@@ -161,10 +167,13 @@ class Ending:
                 run.advance(RunEvent.COMPLETE)
                 run.problem = ""
                 run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
-                return
+                return None
         replay.mark_failure(run, error)
         replay.results.reveal_causes()
         failed = method_failed(self._host.cell.actor_type, self._host.reference, run.method, error)
         run.advance(RunEvent.FAIL)
         run.problem = quote(failed.message, _MAX_FAILURE_PROBLEM)
         run.raised = failed.raised
+        if failed.raised or isinstance(error, InvocationFailed):  # `method_failed` has logged any other
+            _log.warning("run %s of %s has failed: %s", quote(run.id), str(self._host), run.problem, exc_info=error)
+        return error

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from hashlib import sha256
 from typing import Final, cast
 
 from orbit_lite._actors.runs.links import CLAIM, ChildRun, Placement
-from orbit_lite._actors.runs.rows import CHILD, RunRow, Signal, StepRow
+from orbit_lite._actors.runs.rows import CHILD, RunRow, Signal, StepRow, child_id, full_name, key_for
 from orbit_lite._actors.runs.states import STEP_TRANSITIONS, RunState, StepEvent, StepKind
 from orbit_lite._actors.workflows.activation.children import start_child, stop_child, view_in
 from orbit_lite._actors.workflows.activation.host import RunHost
@@ -39,11 +38,6 @@ _PATCH: Final = StepKind.PATCH
 
 #: A new row, and the row that it replaces.
 _RowChange = tuple[StepRow, StepRow | None]
-
-
-def key_for(name: str) -> str:
-    """Return the `step_key` for a `Ledger.name_of`."""
-    return sha256(name.encode()).digest()[:16].hex()
 
 
 class Ledger:
@@ -75,7 +69,7 @@ class Ledger:
 
     def name_of(self, request: Request) -> str:
         """Return what tells a request from all others, in all runs."""
-        return f"{self.run.uid} {self.run.first} {request.kind} {request.count} {request.name}"
+        return full_name(self.run, request.kind, request.name, request.count)
 
     def key_of(self, request: Request) -> str:
         """Return the `step_key` of a request."""
@@ -112,7 +106,7 @@ class Ledger:
         return ChildRun(
             actor=actor_to_text(target.reference),
             method=target.method.name,
-            id=f"{request.name[:64]}-{self.key_of(request)}",
+            id=child_id(self.run, request.name, request.count),
             signal=request.signal or self.signal_of(request),
             key=target.keyed_id(None, request.child.arguments),
             placement=placement,

@@ -6,9 +6,9 @@ from hashlib import sha256
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.idempotency import is_from_key, origin_of
+from orbit_lite._actors.runs.rows import key_for
 from orbit_lite._actors.threads import Job
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.execution.ledger import key_for
 from orbit_lite.model.participation import PROTECTED
 
 __all__ = ["ReceiptedStepCall", "StepCall", "step_key"]

@@ -1,0 +1,63 @@
+"""What is kept of a failure for operators: its times and its traceback.
+
+These rows lie apart from those of runs and steps. So a replay never reads them, a step that succeeds has none, and no
+caller or workflow gets them. Earlier releases would never delete them, so they belong to `STEPS_VERSION` 3.
+
+    key                                 the row is that of
+    uid, `RunRow.first`                 the workflow's own code
+    uid, `RunRow.first`, step, slot     an attempt of a step
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import Final
+
+from orbit_lite._actors.runs.encoding import Row
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.turns.declared import key_of_position
+
+#: The failed attempts that a step keeps: the first one, and the latest ones.
+MAX_FAILURES: Final = 10
+
+
+@dataclass(slots=True)
+class Failure(Row):
+    """A failed attempt of a step, or the exception that has ended a run. Times are Unix milliseconds."""
+
+    TEXTS = ()
+    ADDED = frozenset()
+
+    traceback: str
+    ended: int
+    #: The attempt's number, from 1. It begins anew when the run is retried.
+    attempt: int = 0
+    #: The `StepRow.spent` at that time.
+    spent: int = 0
+    #: When the attempt fell due.
+    began: int = 0
+    #: When the next attempt was to begin; 0: none follows.
+    due: int = 0
+    problem: str = ""
+
+    @property
+    def serial(self) -> int:
+        """Orders all attempts of a step, from 1."""
+        return self.spent + self.attempt
+
+
+def run_failure_key(run: RunRow) -> bytes:
+    """Return the key of a run's own failure. The keys from before the run last started over are lower."""
+    return bytes.fromhex(run.uid) + key_of_position(run.first)
+
+
+def step_failures_prefix(run: RunRow, step: StepRow) -> bytes:
+    """Return how the keys of a step's failures begin. A step keeps its name and count, but not its number."""
+    return run_failure_key(run) + sha256(f"{step.count} {step.name}".encode()).digest()[:16]
+
+
+def step_failure_key(run: RunRow, step: StepRow, failure: Failure) -> bytes:
+    """Return the key of a failed attempt. The later attempts take turns in their slots, so none must be deleted."""
+    slot = 0 if failure.serial == 1 else 1 + failure.serial % (MAX_FAILURES - 1)
+    return step_failures_prefix(run, step) + bytes([slot])
