@@ -20,6 +20,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+from orbit_lite._runtime.django import close_connections, close_stale_connections
 from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import CommitRefused, Executed
 from orbit_lite.telemetry import Sample
@@ -102,10 +103,12 @@ class Job:
     def run(self) -> None:
         """Run the function in this thread."""
         work, self._work = self._work, None  # its context would keep the turn alive
+        close_stale_connections()
         try:
             self._result = work and work()
         except BaseException as error:  # noqa: BLE001  # `result` raises it
             self.fail(error)
+        close_stale_connections()
 
     def fail(self, error: BaseException) -> None:
         """Let `result` raise an error."""
@@ -299,6 +302,7 @@ class Threads:
                 job.run()
                 job.loop.call_soon_threadsafe(self._ended, job, context=Context())
                 del job
+        close_connections()
 
     def _ended(self, job: Job) -> None:
         del self._started[job]

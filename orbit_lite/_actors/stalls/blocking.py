@@ -18,6 +18,7 @@ from orbit_lite._actors.idempotency import origin_of
 from orbit_lite._actors.system import threads_of
 from orbit_lite._actors.threads import Lane, Threads
 from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._runtime.django import close_stale_connections
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.records import is_scheduled
 
@@ -43,12 +44,20 @@ def blocking(function: Callable[_P, _Result]) -> Callable[_P, Coroutine[Any, Any
         work = partial(function, *args, **named)
         call = current_call.get()
         threads = None if call is None else threads_of(call)
-        if call is None or threads is None:
-            return await asyncio.to_thread(work)  # no node hosts the instance, or a blocking method waits for this one
+        if call is None or threads is None:  # no node hosts the instance, or a blocking method waits for this one
+            return await asyncio.to_thread(_run_outside_pool, work)
         result: _Result = await _run(threads, call, work)
         return result
 
     return on_thread
+
+
+def _run_outside_pool(work: Callable[[], _Result]) -> _Result:
+    close_stale_connections()
+    try:
+        return work()
+    finally:
+        close_stale_connections()
 
 
 async def _run(threads: Threads, call: ActorCall, work: Callable[[], Any]) -> Any:

@@ -36,6 +36,7 @@ from orbit_lite._actors.workflows.execution.progress import Progress
 from orbit_lite._actors.workflows.execution.step_calls import ReceiptedStepCall
 from orbit_lite._actors.workflows.replay.failures import texts_of
 from orbit_lite._actors.workflows.replay.requests import Request, Step
+from orbit_lite._runtime.django import AsyncStep
 from orbit_lite.errors import (
     AddressableNotFound,
     InvocationFailed,
@@ -214,9 +215,10 @@ class MethodAttempt(_InTurn):
             self._identify(call)
             self._made = MadeCalls(host.cell.shared.find_type, host.records, earlier_calls)
             call.intercept = self._made.make
-            result = self._step.call()
-            if inspect.isawaitable(result):
-                result = await result
+            async with AsyncStep():
+                result = self._step.call()
+                if inspect.isawaitable(result):
+                    result = await result
             self._write(self._result_row(self._text_of(result)))
             # The driver runs before the journal does, so the code's next requests join this turn's entry of the log.
             self._progress.notifications.notify()
@@ -281,7 +283,9 @@ class _Transacting(_ClusterAttempt):
             self._ledger.settle(self.request, None)
             self._progress.notifications.notify()
             self._row = None
-            await self._add_outcome(transaction, self._text_of(await self._step.call()))
+            async with AsyncStep():
+                result = await self._step.call()
+            await self._add_outcome(transaction, self._text_of(result))
 
         await self._host.engine.system.run_transaction(step, (), timeout=_TRANSACTION_TIMEOUT)
 

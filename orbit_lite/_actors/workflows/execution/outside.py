@@ -12,6 +12,7 @@ from typing import cast
 from orbit_lite._actors.threads import Lane
 from orbit_lite._actors.workflows.activation.effects import Effect
 from orbit_lite._actors.workflows.execution.attempt import StepAttempt
+from orbit_lite._runtime.django import AsyncStep
 from orbit_lite.errors import InvocationFailed
 
 
@@ -70,7 +71,7 @@ class OutsideAttempt(StepAttempt):
     async def _call_function(self) -> None:
         step = self._step
         self.has_outside_effect = step.is_async
-        work = step.call if step.is_async else self._run_on_thread
+        work = self._run_on_loop if step.is_async else self._run_on_thread
         try:
             if step.timeout is None:
                 self._result = self._text_of(await work())
@@ -81,6 +82,10 @@ class OutsideAttempt(StepAttempt):
             self._result = result
         except _NotBegun:
             pass
+
+    async def _run_on_loop(self) -> object:
+        async with AsyncStep():
+            return await self._step.call()
 
     async def _run_on_thread(self) -> object:
         threads = self._host.cell.shared.threads
@@ -106,7 +111,10 @@ class OutsideAttempt(StepAttempt):
         if not self.has_outside_effect:
             raise _NotBegun
         result = job.result()
-        return await result if inspect.isawaitable(result) else result
+        if not inspect.isawaitable(result):
+            return result
+        async with AsyncStep():
+            return await result
 
     def _is_own(self, error: BaseException) -> bool:
         return True
