@@ -54,13 +54,14 @@ class Run:
     as_saved: once an upgrade has run, the objects from before by their `id`, each with its text.
     is_checking: reading refuses what violates a constraint, unless it is among the `violations`; else it adds to them.
     is_read_back: the value is read only to see whether it comes back.
+    is_new: it is a caller's JSON that is about to be saved, so no change of its class excuses a misfit.
     """
 
     stamp: str | None = None
     state: object = None
     upgraded: object = None
     as_saved: dict[int, tuple[object, str]] | None = None
-    is_checking = is_read_back = False
+    is_checking = is_read_back = is_new = False
     doubts: tuple[str, ...] = ()
 
     def __init__(self, use: Use, is_verbatim: bool = False) -> None:
@@ -84,6 +85,11 @@ class Run:
     def is_saved(self) -> bool:
         """Whether an earlier class may have written the value."""
         return (self.stamp is not None or self.use is STATE) and not self.is_read_back
+
+    @property
+    def is_earlier(self) -> bool:
+        """Whether the value may have been valid for an earlier class."""
+        return self.is_saved and not self.is_new
 
     def loss(self) -> str:
         """Return how an object has lost a field while another took its default, as after a rename; empty: none has."""

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Final, Literal, LiteralString, NewType, TypeV
 
 from orbit_lite._values.base import Converter, Load, Run
 from orbit_lite._values.changes.members import narrowing
+from orbit_lite._values.changes.models import Migration
 from orbit_lite._values.changes.stamps import BLANK, cut, word_for
 from orbit_lite._values.changes.upgrades import Owners, owners_of, upgrading
 from orbit_lite._values.classes import of_class, of_message, of_named_tuple, of_typed_dict
@@ -86,6 +87,8 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
         return not builder.is_mixed
 
     def may_adapt(run: Run) -> bool:
+        if builder.has_migrations and run.is_earlier:
+            return True
         may_have_tag = builder.has_maps or any(len(gap.unknown) == 1 for gap in run.gaps)
         return may_have_tag or any(any(table.values()) for table in owners)
 
@@ -120,7 +123,7 @@ class Builder:
 
     def __init__(self, *, is_adapting: bool = False) -> None:
         self.is_adapting, self.is_exact = is_adapting, True
-        self.has_hooks = self.has_maps = self.is_mixed = self._is_pydantic = False
+        self.has_hooks = self.has_maps = self.has_migrations = self.is_mixed = self._is_pydantic = False
         self.owners: list[Owners] = []
         self.field, self._depth = "", 0
         self.words: dict[str, int] = {}
@@ -219,11 +222,7 @@ class Builder:
             return of_enum(cls)
         if is_record(cls):
             self.owners.append(owners_of(cls))
-            own = (
-                of_model(cls, self)
-                if is_model(cls)
-                else of_class(annotation, cls, [*self._fields(annotation, cls)], self)
-            )
+            own = of_model(cls, self) if is_model(cls) else self._dataclass(annotation, cls)
             is_upgraded = self.is_adapting and not getattr(cls, "__pydantic_root_model__", False)
             return replace(own, load=upgrading(cls, own.load)) if is_upgraded else own
         if issubclass(cls, tuple) and hasattr(cls, "_fields"):
@@ -241,6 +240,22 @@ class Builder:
             generic = next(filter(get_args, (annotation, *getattr(cls, "__orig_bases__", ()))), None)
             return self._map(annotation, cls, get_args(generic), None)
         raise _unknown(annotation)
+
+    def _dataclass(self, annotation: Any, cls: Any) -> Converter:
+        """Return the converter of a dataclass or of an attrs class."""
+        parts = [*self._fields(annotation, cls)]
+        converter = of_class(annotation, cls, parts, self)
+        if not hasattr(cls, "__pydantic_fields__"):
+            return converter
+        return self.migrating(cls, {field.name: part for field, part in parts}, converter)
+
+    def migrating(self, cls: type, parts: dict[str, Converter], converter: Converter) -> Converter:
+        """Return the converter of a pydantic class, with its aliases and before-validators for saved values."""
+        migration = Migration(cls, parts)
+        if migration.is_empty:
+            return converter
+        self.has_migrations = True
+        return replace(converter, load=migration.around(converter.load)) if self.is_adapting else converter
 
     def _fields(self, annotation: Any, cls: Any) -> Iterator[tuple[Field, Converter]]:
         types = {attribute.name: attribute.type for attribute in getattr(cls, "__attrs_attrs__", ())}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import MISSING, is_dataclass
 from functools import partial
 from types import MemberDescriptorType
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NotRequired, Required, get_arg
 
 from orbit_lite._values.base import STATE, Converter, Gap, Run, misfit, placed
 from orbit_lite._values.changes.unknown import UNKNOWN, keep, with_unknown
+from orbit_lite._values.changes.violations import new_problems, problems_in, run_after_validators
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import computed_fields, has_constant_default, may_generate
 from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
@@ -81,13 +82,29 @@ def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]
         try:
             made = cls(**{str(field.keyword): given[field.name] for field in taken})
         except Exception as error:  # noqa: BLE001  # it is raised again, with its place
-            if not run.is_forced:
-                raise refusal(error, fields)  # noqa: B904  # `refusal` keeps the cause
-            made = object.__new__(cls)
+            is_pydantic = hasattr(cls, "__pydantic_fields__")
+            check_excused(error, cls, fields, given if is_pydantic else (), run)
+            made = object.__new__(cls) if run.is_forced else _unvalidated(cls, fields, given)
         set_fields(made, fields, given, run)
         return made
 
     return Converter(dump, load, cls)
+
+
+def _unvalidated(cls: Any, fields: Sequence[Field], given: Mapping[str, Any]) -> Any:
+    """Return an object of a pydantic dataclass, without the checks of its single fields."""
+    made = object.__new__(cls)
+    for field in fields:
+        if field.name in given:
+            object.__setattr__(made, field.name, given[field.name])
+        elif field.factory is not None:
+            object.__setattr__(made, field.name, field.factory())
+        elif field.default is not MISSING:
+            object.__setattr__(made, field.name, field.default)
+    if hasattr(made, "__post_init__"):
+        made.__post_init__()
+    run_after_validators(made)
+    return made
 
 
 def _is_simple(cls: type, fields: Sequence[Field]) -> bool:
@@ -107,9 +124,27 @@ def generated_fields(fields: Sequence[Field]) -> set[str]:
 
 def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:
     """Return the error for fields that a constructor has refused. pydantic says which one."""
-    if not type(error).__module__.startswith("pydantic") or not hasattr(error, "errors"):
-        return placed(error, "")
-    first = error.errors()[0]
+    problems = problems_in(error)
+    return _misfit_for(problems[0], fields) if problems else placed(error, "")
+
+
+def check_excused(error: Exception, cls: type, fields: Sequence[Field], loaded: Container[str], run: Run) -> None:
+    """Raise a constructor's refusal, unless the run is forced, or all are violations that a saved value may keep.
+
+    Args:
+        loaded: see `new_problems`.
+    """
+    problems = problems_in(error)
+    remaining = new_problems(problems, cls, fields, loaded, run)
+    if run.is_forced:
+        return
+    if not problems:
+        raise placed(error, "")
+    if remaining:
+        raise _misfit_for(remaining[0], fields)
+
+
+def _misfit_for(first: Mapping[str, Any], fields: Sequence[Field]) -> Misfit:
     names = {field.keyword: field.name for field in fields}
     place = "".join(f"[{step}]" if isinstance(step, int) else f".{names.get(step, step)}" for step in first["loc"])
     return placed(Misfit("is missing" if first["type"] == "missing" else f"is refused: {first['msg']}"), place)

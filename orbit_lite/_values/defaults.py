@@ -22,7 +22,7 @@ from functools import lru_cache, partial
 from types import CodeType, FunctionType, NoneType
 from typing import Any, get_origin
 
-from orbit_lite._values.fields import Field, annotations_of, fields_of, hooks_of, is_record, users_function
+from orbit_lite._values.fields import Field, annotations_of, config_of, fields_of, hooks_of, is_record, users_function
 from orbit_lite._values.messages import codec_of
 
 LITERALS = (NoneType, bool, int, float, str, bytes, decimal.Decimal, timedelta)
@@ -109,12 +109,11 @@ def _is_literal(node: ast.AST, makers: set[str]) -> bool:
 
 def may_generate(cls: type) -> bool:
     """Return whether making an object runs code of the user's that may replace a default."""
-    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
     return (
         any(hooks_of(cls))
         or any(attribute.converter for attribute in getattr(cls, "__attrs_attrs__", ()))
         or any(info.validate_default for info in getattr(cls, "__pydantic_fields__", {}).values())
-        or bool(config.get("validate_default"))
+        or bool(config_of(cls).get("validate_default"))
     )
 
 

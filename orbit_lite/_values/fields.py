@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import MISSING
 from types import UnionType
 from typing import Annotated, Any, NamedTuple, Self, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -69,10 +69,14 @@ def fields_of(cls: Any) -> list[Field]:
     ]
 
 
+def config_of(cls: Any) -> Mapping[str, Any]:
+    """Return the settings of a model or of a pydantic dataclass; empty for any other class."""
+    return getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
+
+
 def _alias(cls: Any, name: str, info: Any) -> str:
-    config = cls.model_config if is_model(cls) else cls.__pydantic_config__
     alias = getattr(info.validation_alias, "choices", [info.validation_alias])[0]
-    return alias if isinstance(alias, str) and config.get("validate_by_alias", True) else name
+    return alias if isinstance(alias, str) and config_of(cls).get("validate_by_alias", True) else name
 
 
 def _of_pydantic(name: str, keyword: str | None, info: Any) -> Field:

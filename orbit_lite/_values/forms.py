@@ -55,16 +55,20 @@ class Form:
             written = noted(written, {"inside": True}, run)  # so `render_arguments` looks for them
         return written
 
-    def load(self, value: Json, name: str, *, is_argument: bool = False, stamp: str | None = None) -> Any:
+    def load(
+        self, value: Json, name: str, *, is_argument: bool = False, stamp: str | None = None, is_new: bool = False
+    ) -> Any:
         """Convert JSON to a value. Raises SerializationError, which begins with `name`.
 
-        stamp: that of a saved value, which is then refused if today's class would misread it.
+        stamp: that of a saved value, which is then refused if today's class would misread it. is_new: see `Run`.
         """
         try:
             if self.plain is not None:
                 return self.plain.check(json_copy(value, name) if stamp else value)  # without its notes
             run = Run(ARGUMENT) if is_argument else Run(RESULT, is_verbatim=True)
             run.stamp, run.is_checking = None if stamp == INPUT else stamp, is_argument or stamp == INPUT
+            if is_new:
+                run.is_new = True
             made = self.conversion.load(value, run)
             if run.stamp is not None:
                 if problem := run.loss():
@@ -84,7 +88,7 @@ class Form:
     def stamp_input(self, value: Json, stamp: str = "", *, is_argument: bool = False) -> str:
         """Return what to save beside JSON from a caller, who may have another class or none. stamp: the caller's."""
         try:
-            self.load(value, "", is_argument=is_argument, stamp=stamp or self.conversion.stamp())
+            self.load(value, "", is_argument=is_argument, stamp=stamp or self.conversion.stamp(), is_new=not stamp)
             if not (is_argument or self.conversion.is_exact):
                 self.load(value, "", stamp=INPUT)
         except SerializationError:

@@ -17,10 +17,11 @@ from typing import TYPE_CHECKING, Any, get_args
 
 from orbit_lite._values.base import ARGUMENT, RESULT, STATE, Converter, Gap, Run, misfit, placed
 from orbit_lite._values.changes.unknown import keep, with_unknown
-from orbit_lite._values.classes import generated_fields, refusal, set_fields
+from orbit_lite._values.changes.violations import new_problems, problems_in, run_after_validators
+from orbit_lite._values.classes import check_excused, generated_fields, refusal, set_fields
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import computed_fields, may_generate
-from orbit_lite._values.fields import Field, fields_of, hint_of
+from orbit_lite._values.fields import Field, config_of, fields_of, hint_of
 from orbit_lite._values.notes import note_of, noted
 from orbit_lite._values.plain import Misfit, name_of
 from orbit_lite.errors import ConfigurationError
@@ -35,7 +36,7 @@ def of_model(cls: Any, builder: Builder) -> Converter:
     builder.has_hooks = True
     if not cls.__pydantic_complete__ and not cls.model_rebuild(raise_errors=False):
         raise ConfigurationError(f"{cls.__name__} names a class that is not defined; call its model_rebuild()")
-    return _of_root(cls, builder) if cls.__pydantic_root_model__ else _Model(cls, builder).converter()
+    return _of_root(cls, builder) if cls.__pydantic_root_model__ else _Model(cls, builder).converter(builder)
 
 
 def refers_to(annotation: Any, cls: Any) -> bool:
@@ -66,7 +67,9 @@ def _of_root(cls: Any, builder: Builder) -> Converter:
         try:
             made = cls.model_validate(given["root"])
         except Exception as error:  # noqa: BLE001  # it is raised again, with its place
-            if not run.is_forced:
+            problems = [{**problem, "loc": ("root", *problem["loc"])} for problem in problems_in(error)]
+            is_excused = bool(problems) and not new_problems(problems, cls, fields, given, run)
+            if not (is_excused or run.is_forced):
                 raise refusal(error, fields)  # noqa: B904  # `refusal` keeps the cause
             made = cls.model_construct(given["root"])
         set_fields(made, fields, given, run)
@@ -102,8 +105,8 @@ class _Model:
         self._has_serializers = bool(cls.__pydantic_decorators__.field_serializers) or "PlainSerializer" in remarks
         self._options = {"by_name": True} if has_paths else {}
 
-    def converter(self) -> Converter:
-        return Converter(self._dump, self._load, self._cls)
+    def converter(self, builder: Builder) -> Converter:
+        return builder.migrating(self._cls, self._parts, Converter(self._dump, self._load, self._cls))
 
     def _is_default(self, name: str, value: object, *, may_call: bool = False) -> bool:
         """may_call: a factory of the user's may run for this."""
@@ -169,9 +172,7 @@ class _Model:
         try:
             made = self._validated(taken, given if run.use is RESULT else unset)
         except Exception as error:  # noqa: BLE001  # it is raised again, with its place
-            if not run.is_forced:
-                raise refusal(error, self._fields)  # noqa: B904  # `refusal` keeps the cause
-            made = self._cls.model_construct(**taken)
+            made = self._despite(error, taken, given, unset, run)
         set_fields(made, self._fields, given, run)
         for name, item in private.items():
             try:
@@ -181,14 +182,36 @@ class _Model:
         if unknown or len(given) < len(self._parts):
             missing = (*sorted(self._parts.keys() - given.keys() - made.model_fields_set),)
             is_taken = not (made.model_fields_set & self._parts.keys()) <= given.keys()  # by an alias or a validator
-            if unknown != (self._cls.__name__,) and (is_taken or (is_open and (run.use is ARGUMENT or not missing))):
-                unknown = ()
-            run.gaps.append(Gap(self._cls.__name__, unknown, missing))
+            is_explained = is_taken or (is_open and (run.use is ARGUMENT or not missing))
+            if rest and is_taken:  # the model has not seen the unknown names, which may be the tag of another class
+                gap = Gap(self._cls.__name__, unknown, ())
+            elif is_explained and unknown != (self._cls.__name__,):
+                gap = Gap(self._cls.__name__, (), missing)
+            else:
+                gap = Gap(self._cls.__name__, unknown, missing)
+            run.gaps.append(gap)
             run.has_generated |= run.use is STATE and not computed_fields(self._cls).isdisjoint(missing)
         made.model_fields_set.difference_update(unset)
         run.has_generated |= self._is_changing or not self._generated <= value.keys()
         if rest:
             keep(made, rest, run)
+        return made
+
+    def _despite(
+        self, error: Exception, taken: dict[Any, Any], given: dict[str, Any], unset: set[str], run: Run
+    ) -> Any:
+        """Return the model that pydantic has refused, if a change of its class explains that. Raises Misfit."""
+        forbidden = {problem["loc"] for problem in problems_in(error) if problem["type"] == "extra_forbidden"}
+        allowed = {key: item for key, item in taken.items() if (key,) not in forbidden}
+        try:
+            if run.is_earlier and len(allowed) < len(taken):  # an argument has fields that the class has lost
+                return self._validated(allowed, unset)
+            check_excused(error, self._cls, self._fields, given, run)
+            made = self._cls.model_construct(**taken)
+            if not run.is_forced:
+                run_after_validators(made)
+        except Exception as other:  # noqa: BLE001  # it is raised again, with its place
+            raise refusal(other, self._fields)  # noqa: B904  # `refusal` keeps the cause
         return made
 
     def _validated(self, taken: dict[Any, Any], unset: Container[str]) -> Any:
@@ -218,8 +241,7 @@ def _made_by(factory: Any) -> Any:
 
 def of_field(cls: Any, field: Field, annotation: Any, builder: Builder) -> Converter:
     """Return the converter of a field of a model or of a pydantic dataclass. pydantic converts what we do not know."""
-    config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
-    if config.get("use_enum_values") and _names_enum(annotation):
+    if config_of(cls).get("use_enum_values") and _names_enum(annotation):
         return _by_pydantic(annotation, {"use_enum_values": True})
     try:
         with builder.inside(f"{cls.__name__}.{field.name}", is_pydantic=True):

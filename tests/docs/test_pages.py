@@ -61,6 +61,7 @@ NEEDS = {
     "from django": "django",
     "from fastapi": "fastapi",
     "from flask": "flask",
+    "from pydantic": "pydantic",
     "pytest -q test_web.py": "fastapi",
     "python -m nested": "nest_asyncio",  # -m gives it a process of its own, since it patches asyncio for good
     "from opentelemetry": "opentelemetry",
