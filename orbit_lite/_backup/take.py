@@ -29,6 +29,7 @@ from orbit_lite._backup.passage import Passage
 from orbit_lite._backup.past import Past
 from orbit_lite._backup.verify import Checked
 from orbit_lite._files import as_io_error, free_bytes, replacing
+from orbit_lite._store.folder import check_data_dir
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._text import megabytes
 from orbit_lite.background import create_task
@@ -166,6 +167,7 @@ async def _fetch_keys(node: Remote, channel: Channel, report: BackupReport, reco
 def copy_store(data_dir: Path, out: IO[bytes], place: KeyPlace, *, everything: bool, progress: Progress) -> Checked:
     """Write a backup of a stopped node, as `download` does. everything: include entries that may be uncommitted."""
     before = describe(raft_directory(data_dir))
+    check_data_dir(data_dir, is_joining=False)
     if before.configuration is not None and len(before.configuration.members) == 1:
         everything = True  # what a lone node has written is committed, though a crash keeps it from noting that
     passage = Passage(out)

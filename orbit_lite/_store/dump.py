@@ -42,6 +42,11 @@ class Part:
     number: int = 1
     has_more: bool = False
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether it stands for an actor of which nothing is saved."""
+        return self.state is None and not self.spaces and not self.calls
+
 
 class Choice(NamedTuple):
     """One actor, or all whose text is empty or a type with its colon."""

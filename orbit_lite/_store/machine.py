@@ -258,7 +258,8 @@ class RecordsMachine:
             raise StoreFailed(f"{place}: {error}") from error
         if self._folder is not None:
             distrust(self._folder, str(error))
-        raise StoreCorrupt(f"{place}: {error}. Restart the node: it gets the records from the other members") from error
+        advice = "Restart the node: it gets the records from its log or the other members, or says how to save them"
+        raise StoreCorrupt(f"{place}: {error}. {advice}") from error
 
     # ------------------------------------------------------------ the file
 

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -38,13 +39,29 @@ def read_tail(path: Path, state: bytes) -> tuple[bytes, list[EntryRow]]:
         if checksum(checksum(state), frame) != digest:
             break
         state, _, entries = frame.partition(b"\n")
-        end = 0
-        while end < len(entries):
-            index, term, timestamp_ms, length, digest = _ROW.unpack_from(entries, end)
-            end += _ROW.size + length
-            rows.append((index, term, timestamp_ms, entries[end - length : end], digest))
+        rows += _rows_in(entries)
         at += _in_blocks(_HEAD.size + size)
     return state, rows
+
+
+def unchecked_writes(path: Path) -> Iterator[tuple[bytes, list[EntryRow]]]:
+    """Yield the state and the entries of all that may be a frame, stale or damaged ones too. Raises OSError."""
+    content = path.read_bytes() if path.exists() else b""
+    for at in range(0, len(content) - _HEAD.size, _BLOCK):
+        size, _ = _HEAD.unpack_from(content, at)
+        state, _, entries = content[at + _HEAD.size : at + _HEAD.size + size].partition(b"\n")
+        with suppress(struct.error):
+            yield state, _rows_in(entries)
+
+
+def _rows_in(entries: bytes) -> list[EntryRow]:
+    rows: list[EntryRow] = []
+    end = 0
+    while end < len(entries):
+        index, term, timestamp_ms, length, digest = _ROW.unpack_from(entries, end)
+        end += _ROW.size + length
+        rows.append((index, term, timestamp_ms, entries[end - length : end], digest))
+    return rows
 
 
 def _in_blocks(size: int) -> int:

@@ -55,6 +55,7 @@ from orbit_lite.storage.rows import Damaged, EntryRow, State, StateText, checksu
 __all__ = [
     "Database",
     "Transaction",
+    "connect_read_only",
     "create_files",
     "exists",
     "is_damage",
@@ -65,13 +66,13 @@ __all__ = [
 
 DATABASE: Final = "raft.db"
 MARK: Final = "mark"
-_TAIL: Final = "tail"
+TAIL: Final = "tail"
 LOCK: Final = "lock"
 #: A backup file with states of large machines, from the making of the store until the machines have them.
 STATES: Final = "restored"
 
 #: "ORBT" in SQLite's header, for `file` and for people who open the wrong file.
-_APPLICATION: Final = 0x4F524254
+APPLICATION: Final = 0x4F524254
 #: The newest format. 2 has the tables of 1, and only keeps release f0ac31c from a store that it wrote and can no longer
 #: read. 3 has a tail. New stores have format 1, so that release c440b405 opens them.
 VERSION: Final = 3
@@ -103,7 +104,8 @@ _WRITE_BYTES: Final = 16 << 10  # what a write adds to it besides its data, beca
 
 ADVICE: Final = (
     "nothing in it may be trusted: keep the directory aside, remove the node from the cluster and add it again as a "
-    "learner with an empty one; if no other node is left, restore a backup"
+    "learner with an empty one; if no other node is left, restore a backup, or save what is intact with "
+    "`orbit-lite actors export FILE --data-dir DIR`"
 )
 
 #: SQLite's primary result codes for faults of the system, not of the file.
@@ -133,7 +135,7 @@ class Transaction:
 
 def exists(folder: Path) -> bool:
     """Return whether there is a store, or remains of one. A creation that a crash interrupted does not count."""
-    if any((folder / name).exists() for name in (DATABASE, f"{DATABASE}-wal", _TAIL)):
+    if any((folder / name).exists() for name in (DATABASE, f"{DATABASE}-wal", TAIL)):
         return True
     if not (folder / MARK).exists():
         return False
@@ -152,7 +154,7 @@ def create_files(folder: Path, store_id: bytes, fill: Callable[[Transaction], No
             leftover.unlink()
         Mark.create(folder / MARK, store_id)
         with closing(_connect(draft)) as connection:
-            for statement in (f"PRAGMA application_id={_APPLICATION}", f"PRAGMA user_version={_NEW_VERSION}", "BEGIN"):
+            for statement in (f"PRAGMA application_id={APPLICATION}", f"PRAGMA user_version={_NEW_VERSION}", "BEGIN"):
                 connection.execute(statement)
             for statement in _SCHEMA:
                 connection.execute(statement)
@@ -182,15 +184,29 @@ def read_only(folder: Path) -> Iterator[tuple[sqlite3.Connection, State]]:
             raise Damaged("it is gone")
         if path.stat().st_size < _LEAST_BYTES:
             raise Damaged("it is cut off in its header")
-        with closing(_connect(path, "?mode=ro")) as connection:
+        with connect_read_only(path) as connection:
             yield connection, _checked_state(folder, connection)
+
+
+@contextmanager
+def connect_read_only(path: Path, *, with_wal: bool = True) -> Iterator[sqlite3.Connection]:
+    """Open an SQLite file that nobody writes to, and leave no new file beside it. Raises sqlite3.Error, OSError."""
+    has_wal = with_wal and Path(f"{path}-wal").exists()
+    wal_index = Path(f"{path}-shm")
+    makes_index = has_wal and not wal_index.exists()
+    try:
+        with closing(_connect(path, "?mode=ro" if has_wal else "?immutable=1")) as connection:
+            yield connection
+    finally:
+        if makes_index:
+            wal_index.unlink(missing_ok=True)
 
 
 def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
     path = folder / DATABASE
     [(application,)] = connection.execute("PRAGMA application_id").fetchall()
     [(version,)] = connection.execute("PRAGMA user_version").fetchall()
-    if application != _APPLICATION:
+    if application != APPLICATION:
         raise Damaged(f"it is no store of Raft's (application id {application:#x})")
     if version < 1:
         raise Damaged("its header is not what was written")
@@ -200,7 +216,7 @@ def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
     if type(body) is not bytes or checksum(body) != stored:
         raise Damaged("its state row is not what was written")
     if version == VERSION:
-        body, tail = read_tail(folder / _TAIL, body)
+        body, tail = read_tail(folder / TAIL, body)
         # On this connection, `entries` has those of the tail, too.
         connection.executescript(
             "PRAGMA temp_store=MEMORY; CREATE TEMP TABLE tail (idx INTEGER PRIMARY KEY, term, time, command, checksum);"
@@ -213,8 +229,8 @@ def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
     mark = Mark(folder / MARK)
     mark.close()
     if (problem := problem_with(mark, state.number, state.store_id, checksum(body))) is not None:
-        if version == VERSION and not (folder / _TAIL).exists():
-            problem += f"; {folder / _TAIL}, which has the newest writes, is missing: put it back if you have it"
+        if version == VERSION and not (folder / TAIL).exists():
+            problem += f"; {folder / TAIL}, which has the newest writes, is missing: put it back if you have it"
         raise Damaged(problem)
     [(finding, *_), *_] = connection.execute("PRAGMA quick_check(1)").fetchall()
     if finding != b"ok":
@@ -255,7 +271,7 @@ class Database:
             connection = opened.enter_context(closing(_connect(folder / DATABASE)))
             database = cls(folder, connection, mark, lock, state)
             if has_tail:
-                database._tail = opened.enter_context(closing(Tail(folder / _TAIL, rows)))
+                database._tail = opened.enter_context(closing(Tail(folder / TAIL, rows)))
                 database._tail.sync()  # a killed process may not have done that
             database._prepare()
             opened.pop_all()
@@ -275,7 +291,7 @@ class Database:
         """Give the store a tail, for good: release 0.2.0 then refuses it. Raises as `transaction` does."""
         with self.transaction() as transaction:
             transaction.connection.execute(f"PRAGMA user_version={VERSION}").fetchall()
-            self._tail = Tail(self.folder / _TAIL, [])
+            self._tail = Tail(self.folder / TAIL, [])
         self._wipe_tail()
 
     def _move_tail(self) -> None:
@@ -496,7 +512,7 @@ def reading(folder: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise StoreFailed(f"{folder}: {error}") from error
-    except (Damaged, sqlite3.Error) as error:
+    except (Damaged, sqlite3.Error, UnicodeDecodeError) as error:
         code = _primary_code(error)
         if code in _BUSY_CODES:
             raise StoreLocked(f"{folder / DATABASE} is open in another program: {error}") from error
@@ -507,7 +523,8 @@ def reading(folder: Path) -> Iterator[None]:
 
 def is_damage(error: Exception) -> bool:
     """Return whether an error means that an SQLite file is not what was written."""
-    return isinstance(error, Damaged) or _primary_code(error) in _CORRUPT_CODES
+    # Python fails to decode an error of SQLite that quotes a damaged schema.
+    return isinstance(error, Damaged | UnicodeDecodeError) or _primary_code(error) in _CORRUPT_CODES
 
 
 def _primary_code(error: Exception) -> int | None:

@@ -48,10 +48,10 @@ class Lock:
     of the file is closed.
     """
 
-    def __init__(self, path: Path) -> None:
-        """Take the lock. Raises StoreLocked, or StoreFailed when the file cannot be created or locked."""
+    def __init__(self, path: Path, *, is_writable: bool = True) -> None:
+        """Take the lock. is_writable: create its file if need be. Raises StoreLocked, StoreFailed."""
         with as_store_failure(path), ExitStack() as opened:
-            self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+            self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT if is_writable else os.O_RDONLY, 0o600)
             opened.callback(self.release)
             try:
                 take_lock(self._descriptor)

@@ -35,7 +35,7 @@ _RECORD: Final = struct.Struct(">8sQ16s8s")  # magic, number, store id, checksum
 _MAGIC: Final = b"ORBMARK1"
 _CHECKSUM_BYTES: Final = 16
 _BLOCK: Final = 4096  # no disk writes less at once, so a torn write never damages the other record
-_FLAGS: Final = os.O_RDWR | getattr(os, "O_BINARY", 0)
+_BINARY: Final = getattr(os, "O_BINARY", 0)
 
 
 class Mark:
@@ -44,8 +44,8 @@ class Mark:
     Every method raises OSError.
     """
 
-    def __init__(self, path: Path) -> None:
-        self._descriptor = os.open(path, _FLAGS)
+    def __init__(self, path: Path, *, is_writable: bool = True) -> None:
+        self._descriptor = os.open(path, (os.O_RDWR if is_writable else os.O_RDONLY) | _BINARY)
         content = os.read(self._descriptor, 2 * _BLOCK)
         self.records = [_read(content[at : at + _BLOCK], slot) for slot, at in enumerate((0, _BLOCK))]
 
@@ -60,6 +60,11 @@ class Mark:
     def number(self) -> int | None:
         """The highest number that can be read."""
         return max((record[0] for record in self.records if record is not None), default=None)
+
+    @property
+    def store_id(self) -> bytes | None:
+        """The store to which the mark belongs, if a record can be read."""
+        return next((record[1] for record in self.records if record is not None), None)
 
     def note(self, number: int, store_id: bytes, checksum: bytes) -> None:
         """Note a write that the database holds durably; call `sync` next. After an OSError the old mark may remain."""

@@ -460,8 +460,8 @@ CODES: dict[str, Explanation] = {
         "StoreCorrupt",
         "The files of a node do not hold what was written to them: a broken disk, an old copy, or another program.",
         "`orbit-lite raft inspect --data-dir DIR` says what is damaged.",
-        "For a backup, use another one. For a node's store, remove the node and let it join with an empty directory: "
-        "[Nodes or disks are lost](guides/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
+        "For a backup, use another one. Remove a member, and let it join with an empty directory; from a lone node, "
+        "export what is intact: [Nodes or disks are lost](guides/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
     ),
     "ORB-3009": Explanation(
         "StoreFailed",

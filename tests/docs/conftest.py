@@ -167,6 +167,15 @@ class Reader:
         command = next(command for command in self._running if f"--node-id {name}" in command)
         self._running.pop(command).stop(signal.SIGKILL)
 
+    def lose_a_log(self) -> None:
+        """Leave the folder of a stopped lone node, without its log."""
+        command = "orbit-lite serve --actors bank --data-dir shop.orbit &"
+        self.ask("http://localhost:50051")
+        self.run("the lone node", command, None)
+        self.run("the lone node", "orbit-lite invoke Account alice credit 1000", "1000")
+        self._running.pop(command).stop()
+        shutil.rmtree(self._folder / "shop.orbit/raft")
+
     def restart(self, name: str) -> None:
         """Start a node again that a command has stopped."""
         command = next(command for command in self._running if f"--node-id {name}" in command)

@@ -22,6 +22,7 @@ with ^C below it. Comments say what happens between the blocks:
     <!-- PostgreSQL runs -->    at postgresql://orbit@db/shop
     <!-- node-3 is lost -->     its process is killed
     <!-- node-3 is back -->     it starts again, after a command has stopped it
+    <!-- a lone node has lost its log -->               it is stopped, and shop.orbit has alice's account
     <!-- the programs below are one coroutine -->       they share their names and an event loop, and may `await`
 
 `conftest.py` is the reader, and has stand-ins for a few programs, such as pip.
@@ -70,8 +71,10 @@ NEEDS = {
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _ONE_COROUTINE = "the programs below are one coroutine"
+_LOST_LOG = "a lone node has lost its log"
 _EVENT = re.compile(
-    rf"^<!-- (a cluster runs|PostgreSQL runs|etcd runs|\S+ is (?:lost|back)|{_ONE_COROUTINE}) -->$", re.MULTILINE
+    rf"^<!-- (a cluster runs|{_LOST_LOG}|PostgreSQL runs|etcd runs|\S+ is (?:lost|back)|{_ONE_COROUTINE}) -->$",
+    re.MULTILINE,
 )
 
 
@@ -165,6 +168,8 @@ def happen(reader: Any, event: str, request: pytest.FixtureRequest) -> None:
         reader.database = request.getfixturevalue("database_url")
     elif event == _ONE_COROUTINE:
         reader.begin_a_coroutine()
+    elif event == _LOST_LOG:
+        reader.lose_a_log()
     elif event.endswith(" is lost"):
         reader.lose(event.removesuffix(" is lost"))
     elif event.endswith(" is back"):

@@ -15,6 +15,8 @@ from decimal import Decimal
 import pytest
 
 from orbit_lite import NodeId, OrbitClient, OrbitNode
+from orbit_lite._admin.data.exporting import salvaged_chunks
+from orbit_lite._admin.data.offline import in_data_dir
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.directory.etcd.keys import OWNERS, Entry
@@ -101,6 +103,14 @@ async def test_actors_go_on_in_the_data_directory_of_a_release_and_its_cluster_f
             assert await client.actor(Account, "dave").book(Decimal(1)) == 7  # after two two-phase commits
         assert node.certificates.record.is_taken("client", 0)
         assert node.url.startswith("https://")
+
+
+@pytest.mark.parametrize("commit", LATER)
+def test_the_data_directory_of_a_release_is_exported_whole(commit, files_of):
+    with in_data_dir(files_of(commit) / "bank") as salvaged:
+        *lines, last = map(json.loads, b"".join(chunk.data for chunk in salvaged_chunks(salvaged, (), ())).splitlines())
+    assert last["end_of_export"]
+    assert {"alice", "bob", "all"} <= {line.get("key") for line in lines}
 
 
 @pytest.mark.parametrize("commit", LATER)

@@ -6,14 +6,19 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
+from functools import partial
 from itertools import chain
 from typing import Final, TypeVar
 
-from orbit_lite._admin.data.lines import end_line, line_of, start_line
+from orbit_lite._admin.data.lines import Loss, end_line, line_of, loss_line, start_line
 from orbit_lite._admin.data.records import OWN_TYPES
 from orbit_lite._store.dump import Part, Snapshot, parts_of
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
+from orbit_lite._store.sqlite.salvage.folder import Salvaged
+from orbit_lite._store.sqlite.snapshot import reading
+from orbit_lite._store.sqlite.tables import SqliteTables
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model._formats import allowed_version
 from orbit_lite.model._rows import size_of
 from orbit_lite.raft.driver import unix_ms
@@ -34,12 +39,50 @@ def chunks_of(
     has_stamps: bool = True,
 ) -> Generator[lite.ExportChunk, None, None]:
     """Yield a whole export; see `parts_of`. It blocks. opening: from `Store._snapshot`. Raises OrbitError."""
-    count, start = 0, start_line(unix_ms())
+    count, start = 0, start_line(unix_ms(), is_selection=bool(types or actors))
     for batch in _batches(opening, types, actors):
         count += sum(part.number == 1 for part in batch)
         yield lite.ExportChunk(start + b"".join(line_of(part, has_stamps) for part in batch), count)
         start = b""
     yield lite.ExportChunk(start + end_line(count), count)
+
+
+def losses_in(salvaged: Salvaged, types: Collection[str], actors: Collection[str]) -> list[Loss]:
+    """Return what an export of these types and actors lacks; see `parts_of`."""
+    losses = [Loss(problem) for problem in salvaged.losses]
+    for text, problem in sorted(salvaged.damaged.items()):
+        actor = actor_from_text(text)
+        is_chosen = not (types or actors) or actor.addressable_type in types or text in actors
+        if is_chosen and actor.addressable_type not in OWN_TYPES:
+            losses.append(Loss(problem, actor))
+    return losses
+
+
+def salvaged_chunks(
+    salvaged: Salvaged, types: Collection[str], actors: Collection[str]
+) -> Generator[lite.ExportChunk, None, None]:
+    """Like `chunks_of`. If anything is lost, the export is a partial one, which begins with its losses."""
+    opening = partial(reading, partial(SqliteTables, salvaged.path))
+    losses = losses_in(salvaged, types, actors)
+    if not losses:
+        yield from chunks_of(opening(), types, actors)
+        return
+    yield lite.ExportChunk(start_line(unix_ms(), is_selection=bool(types or actors), is_partial=True))
+    with opening() as snapshot:
+        for loss in losses:
+            remains = [] if loss.actor is None else parts_of(snapshot, (), [actor_to_text(loss.actor)])
+            for part in remains:
+                yield lite.ExportChunk(loss_line(loss, part))
+            if loss.actor is None:
+                yield lite.ExportChunk(loss_line(loss, None))
+    damaged = {loss.actor for loss in losses}
+    count = 0
+    for batch in _batches(opening(), types, actors):
+        # A named actor without data may be one of the lost, and its line would delete it.
+        intact = [part for part in batch if part.actor not in damaged and not part.is_empty]
+        count += sum(part.number == 1 for part in intact)
+        yield lite.ExportChunk(b"".join(map(line_of, intact)), count)
+    yield lite.ExportChunk(end_line(count, is_partial=True), count)
 
 
 def _batches(

@@ -16,7 +16,7 @@ from typing import Final, cast
 from orbit_lite._actors.state import UNFINISHED
 from orbit_lite._admin.data.editor import Edit, Editor, Session
 from orbit_lite._admin.data.import_checks import Checks
-from orbit_lite._admin.data.lines import END, START, read_line
+from orbit_lite._admin.data.lines import END, LOSS, PARTIAL, read_line
 from orbit_lite._admin.data.records import OWN_TYPES, RecordsAdministration
 from orbit_lite._store.dump import Part
 from orbit_lite._store.prepared import prepared_state
@@ -104,11 +104,17 @@ class Import:
         """Check and keep a line. Return the actor that begins with it, or an empty text."""
         if isinstance(part := read_line(line), str):
             self._checks.check_end()
-            if part == START and self._start:
+            if part in (PARTIAL, LOSS) and not self._options.partial:
+                raise ParseError(
+                    f'the export is partial: its lines with "{LOSS}" say what it lacks, and --partial imports the rest'
+                )
+            if part == LOSS:
+                return ""
+            if part != END and self._start:
                 raise ParseError(f"begins an export, but the one from line {self._start} is cut off")
             if part == END and not self._start:
                 raise ParseError("ends an export whose beginning is missing; remove the line if that is intended")
-            self._start, self._has_export = self._line if part == START else 0, True
+            self._start, self._has_export = 0 if part == END else self._line, True
             return ""
         load_json_strictly("", line.decode())  # else the last of two fields with one name would count
         if part.actor.addressable_type in OWN_TYPES:
@@ -205,7 +211,9 @@ class Import:
 
     async def commit(self, operator: str) -> None:
         """Commit all actors, in the order of the file."""
-        action = f"import {self._source}{' --replace' * self._options.replace}{' --force' * self._options.force}"
+        options = self._options
+        flags = " --replace" * options.replace + " --force" * options.force + " --partial" * options.partial
+        action = f"import {self._source}{flags}"
         async with self._editor.session(operator, action) as session:
             try:
                 with self._spooling():

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from orbit_lite._actors.scheduled.schedule import check_time, next_time
 from orbit_lite._actors.turns.declared import key_of_position, position_of_key
@@ -34,6 +34,11 @@ _T = TypeVar("_T")
 #: The fields that mark the first and the last line. The first one has the version of the format.
 START: Final = "orbit_lite_export"
 END: Final = "end_of_export"
+#: The field of the first line that marks a partial export. Its last line has another field than that of a whole one.
+PARTIAL: Final = "partial"
+_PARTIAL_END: Final = "end_of_partial_export"
+#: The field of a line that says what a partial export lacks. Releases up to 0.3.0 refuse such a line.
+LOSS: Final = "unreadable"
 _VERSION: Final = 1
 _KINDS: Final = {str: "text", int: "a whole number", bool: "true or false", dict: "an object", list: "an array"}
 _LARGEST_NUMBER: Final = 1 << 62
@@ -50,21 +55,54 @@ _ROW: Final = frozenset({"key", "position", "key_hex", "value", "stamp", *_forms
 _CALL: Final = frozenset({"name", "target", "method", "due_ms", "every", "stamps", *_forms("arguments")})
 
 
+class Loss(NamedTuple):
+    """Something that an export lacks. actor: None if it is unknown whom that concerns."""
+
+    problem: str
+    actor: AddressableReference | None = None
+
+    def __str__(self) -> str:
+        if self.actor is None:
+            return self.problem
+        return quote(f"{self.actor.addressable_type}:{self.actor.key.value}", 200) + f": {self.problem}"
+
+
 # ---------------------------------------------------------------- writing
 
 
-def start_line(unix_ms: int) -> bytes:
-    """Return the first line of an export that is taken at this time."""
-    return _line({START: _VERSION, "at": datetime.fromtimestamp(unix_ms // 1000, UTC).isoformat()})
+def start_line(unix_ms: int, *, is_selection: bool = False, is_partial: bool = False) -> bytes:
+    """Return the first line of an export that is taken at this time.
+
+    Args:
+        is_selection: it was asked only for some types or actors.
+        is_partial: it lacks some of what it was asked for.
+    """
+    fields = {START: _VERSION, "at": datetime.fromtimestamp(unix_ms // 1000, UTC).isoformat()}
+    if is_selection:
+        fields["selection"] = True
+    if is_partial:
+        fields[PARTIAL] = True
+    return _line(fields)
 
 
-def end_line(actors: int) -> bytes:
+def end_line(actors: int, *, is_partial: bool = False) -> bytes:
     """Return the last line, without which an export counts as cut off."""
-    return _line({END: True, "actors": actors})
+    return _line({_PARTIAL_END if is_partial else END: True, "actors": actors})
+
+
+def loss_line(loss: Loss, remains: Part | None) -> bytes:
+    """Return the line for a loss. remains: a part of what is left of its actor."""
+    if remains is None or remains.is_empty:
+        return _line({LOSS: str(loss)})
+    return _line({LOSS: str(loss), "remains": _part_fields(remains, has_stamps=True)})
 
 
 def line_of(part: Part, has_stamps: bool = True) -> bytes:
     """Return the line for a part. has_stamps: False for release 0.2.0, which refuses these fields."""
+    return _line(_part_fields(part, has_stamps))
+
+
+def _part_fields(part: Part, has_stamps: bool) -> dict[str, Any]:
     fields = _actor_fields(part.actor)
     if part.number > 1:
         fields["part"] = part.number
@@ -81,7 +119,7 @@ def line_of(part: Part, has_stamps: bool = True) -> bytes:
         fields["calls"] = [_call_fields(call, has_stamps) for call in part.calls]
     if part.has_more:
         fields["more"] = True
-    return _line(fields)
+    return fields
 
 
 def has_type(lines: bytes, name: str) -> bool:
@@ -152,7 +190,10 @@ def _call_fields(call: LaterCall, has_stamps: bool) -> dict[str, Any]:
 
 
 def read_line(line: bytes) -> Part | str:
-    """Return the part in a line, or START or END. Raises ParseError, whose message can follow the line's number."""
+    """Return the part in a line; else START, PARTIAL for the start of a partial export, LOSS or END.
+
+    Raises ParseError, whose message can follow the line's number.
+    """
     try:
         fields = None if line.startswith(b"[") else parse_strictly(line)
     except UnicodeDecodeError:
@@ -168,8 +209,10 @@ def read_line(line: bytes) -> Part | str:
     if START in fields:
         if (version := _get(fields, START, int)) != _VERSION:
             raise ParseError(f"begins an export of format {version}, and this node reads {_VERSION}: upgrade it")
-        return START
-    return END if END in fields else _part(fields)
+        return PARTIAL if _get(fields, PARTIAL, bool, False) else START
+    if LOSS in fields:
+        return LOSS
+    return END if END in fields or _PARTIAL_END in fields else _part(fields)
 
 
 def _part(fields: dict[str, Any]) -> Part:

@@ -4,55 +4,46 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import (
-    AbstractContextManager,
-    closing,
-    contextmanager,
-)
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 
 from orbit_lite._admin.data.exporting import chunks_of
-from orbit_lite._backup.file import IN_DATABASE, Progress, needed_states
+from orbit_lite._backup.file import IN_DATABASE, Backup, Progress
 from orbit_lite._backup.moments import Moment
 from orbit_lite._files import as_io_error, replacing
 from orbit_lite._store.dump import Snapshot, parts_of
 from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._store.sqlite.salvage.folder import Salvaged, salvage
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import AddressableReference, LiteCommand, LogEntry
-from orbit_lite.raft import StoreFailed
 from orbit_lite.raft.pieces import pieces_in
-from orbit_lite.storage import SqliteLogStore, describe, restore_machines
 from orbit_lite.storage._data_dir import raft_directory
+from orbit_lite.storage._salvage import salvage_log
+from orbit_lite.storage.database import LOCK, STATES
+from orbit_lite.storage.files import Lock
 
 
 @contextmanager
-def in_data_dir(data_dir: Path, warn: Callable[[str], None]) -> Iterator[Snapshot]:
-    """Yield the records of a node that is not running, after applying the committed entries as its start would."""
-    folder = raft_directory(data_dir)
-    report = describe(folder)
-    is_alone = report.configuration is not None and len(report.configuration.voters) == 1
-    undecided = range(0) if is_alone else report.undecided
-    with (
-        SqliteLogStore.open(folder, create=False) as store,
-        closing(RecordsMachine(data_dir / ACTORS, owner=store.store_id)) as machine,
-    ):
-        restore_machines(folder, {ACTORS: machine})
-        stored = store.load()
-        if machine.applied_index < needed_states(store, stored.snapshot).get(ACTORS, 0):
-            raise StoreFailed(f"{data_dir} lacks some records of actors: export from another node")
-        left_out = 0
-        for index, data in _unapplied(machine, stored.entries):
-            if index in undecided:
-                left_out += 1
-            else:
-                machine.apply(index, data)
-        if machine.state.head.moved_to:
+def in_data_dir(data_dir: Path) -> Iterator[Salvaged]:
+    """Yield all that can be read of the records of a node that is not running. Its folder stays as it is."""
+    log = raft_directory(data_dir)
+    records = data_dir / ACTORS
+    with scratch_file() as file:
+        scratch = file.parent
+        with as_io_error(data_dir), ExitStack() as locked:
+            if (log / LOCK).exists():
+                locked.callback(Lock(log / LOCK, is_writable=False).release)
+            if (log / STATES).exists():  # a restored store that has not started
+                backup = locked.enter_context(Backup(log / STATES))
+                if ACTORS in backup.report.machines:
+                    records = scratch / ACTORS
+                    with closing(RecordsMachine(records, owner=salvage_log(log).store_id or "")) as machine:
+                        _restore_records(backup, machine, lambda *_: None)
+            salvaged = salvage(log, records, scratch)
+        if salvaged.is_in_database:
             raise ConfigurationError("this cluster has its actors in PostgreSQL: export them with --state URL")
-        if left_out:
-            warn(f"the last {left_out} entries are not known to be committed, and left out")
-        with machine._snapshot() as snapshot:
-            yield snapshot
+        yield salvaged
 
 
 def in_database(url: str) -> AbstractContextManager[Snapshot]:
@@ -74,7 +65,7 @@ def in_database(url: str) -> AbstractContextManager[Snapshot]:
 
 @contextmanager
 def scratch_file() -> Iterator[Path]:
-    """Yield a path for `export_moment`, and remove its folder afterwards."""
+    """Yield a path for a temporary file, and remove its folder afterwards."""
     advice = "TMPDIR names another folder"
     with as_io_error(tempfile.gettempdir(), advice), tempfile.TemporaryDirectory(prefix="orbit-restore-") as folder:
         yield Path(folder, "actors.jsonl")
@@ -88,12 +79,7 @@ def export_moment(
     with closing(RecordsMachine(out.parent / ACTORS)) as machine:
         if backup.report.is_in_database:
             raise ConfigurationError(IN_DATABASE)
-        for name, index in backup.report.machines.items():
-            if name == ACTORS:
-                machine.restore_pieces(index, pieces_in(backup.source))
-            else:
-                for _ in pieces_in(backup.source):
-                    progress("reading", backup.source.tell(), backup.size)
+        _restore_records(backup, machine, progress)
         for index, data in _unapplied(machine, backup.entries):
             machine.apply(index, data)
             progress(f"applying entry {index:,}")
@@ -107,6 +93,15 @@ def export_moment(
                 file.write(chunk.data)
                 progress("exporting", file.tell())
     return [part.actor for part in firsts if part.state is None and not part.calls]
+
+
+def _restore_records(backup: Backup, machine: RecordsMachine, progress: Progress) -> None:
+    for name, index in backup.report.machines.items():
+        if name == ACTORS:
+            machine.restore_pieces(index, pieces_in(backup.source))
+        else:
+            for _ in pieces_in(backup.source):
+                progress("reading", backup.source.tell(), backup.size)
 
 
 def _unapplied(machine: RecordsMachine, entries: Iterable[LogEntry]) -> Iterator[tuple[int, bytes]]:

@@ -1,6 +1,7 @@
 """Open the records file, or create a new one if it cannot be trusted.
 
-No records are lost: the log and the other members have them. The old file is kept under another name.
+No records are lost: the log or the other members have them, as `_store.folder` has checked. The old file is kept under
+another name.
 """
 
 from __future__ import annotations
@@ -18,16 +19,26 @@ from orbit_lite._store.sqlite.tables import Damaged, SqliteTables
 from orbit_lite.raft import StoreFailed
 from orbit_lite.storage.database import is_damage
 
-__all__ = ["DRAFT", "UNFINISHED", "discard_unfinished", "distrust", "open_tables", "trust_again"]
+__all__ = [
+    "ASIDE",
+    "DRAFT",
+    "FILE",
+    "FINDING",
+    "UNFINISHED",
+    "discard_unfinished",
+    "distrust",
+    "open_tables",
+    "trust_again",
+]
 
 _log = logging.getLogger("orbit_lite.records")
 
-_FILE: Final = "actors.db"
+FILE: Final = "actors.db"
 #: Marks records that a restore has written, until the log that they belong to exists. Any opening removes it.
 UNFINISHED: Final = f"{DRAFT}restore"
-_ASIDE: Final = "actors.db.damaged"
+ASIDE: Final = "actors.db.damaged"
 #: Describes damage found while the file was in use.
-_FINDING: Final = "damage.txt"
+FINDING: Final = "damage.txt"
 
 
 def open_tables(folder: Path, owner: str) -> SqliteTables:
@@ -35,7 +46,7 @@ def open_tables(folder: Path, owner: str) -> SqliteTables:
 
     Raises StoreFailed; ConfigurationError for a newer format.
     """
-    path = folder / _FILE
+    path = folder / FILE
     try:
         make_directory(folder, mode=0o700)  # only the owner may read what the cluster replicates
         for draft in folder.glob(f"{DRAFT}*"):
@@ -43,7 +54,7 @@ def open_tables(folder: Path, owner: str) -> SqliteTables:
         if path.exists():
             try:
                 return _open(folder, owner)
-            except (Damaged, sqlite3.DatabaseError) as error:
+            except (Damaged, sqlite3.DatabaseError, UnicodeDecodeError) as error:
                 if not is_damage(error):
                     raise
                 _set_aside(folder, str(error))
@@ -56,10 +67,10 @@ def open_tables(folder: Path, owner: str) -> SqliteTables:
 
 def _open(folder: Path, owner: str) -> SqliteTables:
     """Return the tables. Raises Damaged if they cannot be trusted, sqlite3.Error."""
-    if (finding := folder / _FINDING).exists() and (problem := finding.read_text(encoding="utf-8")):
+    if (finding := folder / FINDING).exists() and (problem := finding.read_text(encoding="utf-8")):
         raise Damaged(problem)
     with ExitStack() as opened:
-        tables = opened.enter_context(closing(SqliteTables(folder / _FILE)))
+        tables = opened.enter_context(closing(SqliteTables(folder / FILE)))
         if tables.head()[1] != owner:
             raise Damaged("it belongs to another node or cluster")
         opened.pop_all()
@@ -69,31 +80,31 @@ def _open(folder: Path, owner: str) -> SqliteTables:
 def _set_aside(folder: Path, problem: str) -> None:
     _log.error(
         "%s: %s. It is kept as %s, and this node gets the records of its actors from the log and the other members",
-        folder / _FILE,
+        folder / FILE,
         problem,
-        _ASIDE,
+        ASIDE,
     )
     for ending in COMPANIONS:
-        (folder / f"{_ASIDE}{ending}").unlink(missing_ok=True)
-        if (file := folder / f"{_FILE}{ending}").exists():
-            file.rename(folder / f"{_ASIDE}{ending}")
-    (folder / _FINDING).unlink(missing_ok=True)
+        (folder / f"{ASIDE}{ending}").unlink(missing_ok=True)
+        if (file := folder / f"{FILE}{ending}").exists():
+            file.rename(folder / f"{ASIDE}{ending}")
+    (folder / FINDING).unlink(missing_ok=True)
 
 
 def discard_unfinished(folder: Path) -> None:
     """Delete the records if they are what a restore has left before it made their log. Raises OSError."""
     if (folder / UNFINISHED).exists():
-        delete(folder / _FILE)
+        delete(folder / FILE)
         for draft in folder.glob(f"{DRAFT}*"):
             draft.unlink()
 
 
 def distrust(folder: Path, problem: str) -> None:
     """Note that the file is damaged, so that the next `open_tables` starts afresh. Raises OSError."""
-    with replacing(folder / _FINDING) as file:
+    with replacing(folder / FINDING) as file:
         file.write(problem.encode())
 
 
 def trust_again(folder: Path) -> None:
     """Forget what `distrust` has noted, since the file was replaced. Raises OSError."""
-    (folder / _FINDING).unlink(missing_ok=True)
+    (folder / FINDING).unlink(missing_ok=True)

@@ -73,6 +73,11 @@ class RowTables:
     def spaces(self, actor: str) -> Mapping[str, StoredSpace]:
         return unpack_spaces(self._packed("spaces", actor))
 
+    def all_spaces(self) -> Iterator[tuple[str, Mapping[str, StoredSpace]]]:
+        """Yield each actor that has spaces, with those."""
+        for (actor,) in self._reader.execute("SELECT actor FROM spaces").fetchall() if self._has_rows() else ():
+            yield actor, self.spaces(actor)
+
     def index_keys(self, actor: str) -> bytes:
         return self._packed("index_keys", actor)
 

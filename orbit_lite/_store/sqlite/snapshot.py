@@ -11,10 +11,9 @@ from orbit_lite._store.dump import Choice, Snapshot, StoredActor
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.rows import unpack_spaces
 from orbit_lite._store.sqlite.rows import checked
-from orbit_lite._store.sqlite.tables import SqliteTables, checked_record
+from orbit_lite._store.sqlite.tables import SqliteTables, checked_call, checked_record
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.storage.rows import Damaged
-from orbit_proto.orbit import lite
 
 _WITHOUT_ROWS = "SELECT actor, epoch, version, state, checksum, NULL, NULL FROM records"
 _WITH_ROWS = (
@@ -58,7 +57,7 @@ class _SqliteSnapshot:
         condition, values = _condition(choice)
         query = f"SELECT actor, call FROM calls WHERE {condition} ORDER BY actor, name"  # noqa: S608
         for actor, call in self._execute(query, values):
-            yield actor, lite.RecordedCall.FromString(call)
+            yield checked_call(actor, call)
 
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
         return self._execute(

@@ -4,10 +4,10 @@ One thread writes: many changes at a time. Another thread reads concurrently, on
 mode with `synchronous=NORMAL`: after a crash it holds the state of an earlier write, completely, and the log has the
 entries since.
 
-**What is noticed.** The head names the file's owner and its last entry, and has a checksum. So does each record and
-each row, which is checked when it is read. SQLite detects damaged pages when it uses them. The whole file is only
-checked when it comes from another member or goes into a backup, because that takes a second for a million records. A
-file that was found damaged is never used again: see opening.py.
+**What is noticed.** The head names the file's owner and its last entry, and has a checksum. So does each record, row
+and scheduled call, which is checked when it is read. SQLite detects damaged pages when it uses them. The whole file is
+only checked when it comes from another member or goes into a backup, and when a lone node starts (checking.py), because
+that takes seconds for a million records. A file that was found damaged is never used again: see opening.py.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from dataclasses import fields
 from itertools import chain, product
 from operator import add
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from orbit_lite._store.answers import Failure, failure_in
 from orbit_lite._store.rules import Answer, Head, Recent, Record, Result, StoredCall
 from orbit_lite._store.sqlite.copies import Copies, Copy
 from orbit_lite._store.sqlite.rows import SCHEMA, RowTables
 from orbit_lite._store.sqlite.sql import ROWS, batches, first, for_keys, put, transaction
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model._formats import check_format
 from orbit_lite.storage._vacuum import vacuum
 from orbit_lite.storage.files import sync
@@ -40,9 +40,9 @@ from orbit_proto.orbit import lite
 __all__ = ["Damaged", "SqliteTables", "dump_head", "index_of"]
 
 #: "ORBA" in SQLite's header.
-_APPLICATION: Final = 0x4F524241
+APPLICATION: Final = 0x4F524241
 #: The newest format. 2 adds the tables of `rows`.
-_VERSION: Final = 2
+VERSION: Final = 2
 _SCHEMA: Final = (
     "CREATE TABLE head (id INTEGER PRIMARY KEY CHECK (id = 1), body TEXT NOT NULL, checksum INTEGER NOT NULL)",
     "CREATE TABLE records (id INTEGER PRIMARY KEY, actor TEXT NOT NULL UNIQUE, epoch INTEGER NOT NULL,"
@@ -57,6 +57,9 @@ _SCHEMA: Final = (
     "CREATE INDEX parked ON calls (number) WHERE at_ms = 0",
 )
 _HEAD: Final = [field.name for field in fields(Head)]
+#: Begins a scheduled call that has a checksum: the tag of a field 15 with four bytes. Releases up to 0.3.0 skip that
+#: field, and move it to the end when they change the call. So a checksum at the beginning is never outdated.
+_CALL_CHECKSUM: Final = b"\x7d"
 _WRITER: Final = (
     "journal_mode=WAL",
     "synchronous=NORMAL",
@@ -83,6 +86,30 @@ _SWEPT: Final = 16 << 20
 _OLDEST_SQLITE: Final = (3, 24)
 
 
+class SavedHead(NamedTuple):
+    """The head's row.
+
+    Attributes:
+        checkpointed: when the row was written, the file had the entries up to this one even without its -wal file.
+    """
+
+    head: Head
+    owner: str
+    checkpointed: int
+
+    @classmethod
+    def load(cls, body: object, checksum: object) -> SavedHead:
+        """Parse the row. Raises Damaged."""
+        if not isinstance(body, str) or crc32(body.encode()) != checksum:
+            raise Damaged("its head is not what was written")
+        document = json.loads(body)
+        return cls(_load_head(document), document["owner"], document.get("checkpointed", 0))
+
+    def may_follow(self, index: int) -> bool:
+        """Return whether a -wal file with this head belongs to a file whose own head has that index."""
+        return self.checkpointed <= index <= self.head.index
+
+
 class SqliteTables(RowTables):
     """The rows as of the last `write`. path: the database file; None: in memory."""
 
@@ -95,6 +122,7 @@ class SqliteTables(RowTables):
             )
         self.path = path
         self._is_interrupted = False
+        self._checkpointed = 0
         self._copies = None if path is None else Copies(path)
         self._writer = self._reader = self._connect(_STATEMENTS if path is None else _WRITER_STATEMENTS)
         try:
@@ -131,7 +159,8 @@ class SqliteTables(RowTables):
 
     def head(self) -> tuple[Head, str]:
         """Return the head and the file's owner. Raises Damaged; ConfigurationError for a newer format."""
-        return _read_head(self._reader)
+        saved = read_head(self._reader)
+        return saved.head, saved.owner
 
     def record(self, actor: str) -> Record | None:
         row = first(self._reader, "SELECT epoch, version, state, checksum FROM records WHERE actor = ?", actor)
@@ -155,7 +184,7 @@ class SqliteTables(RowTables):
 
     def call(self, number: int) -> StoredCall | None:
         row = first(self._reader, "SELECT actor, call FROM calls WHERE number = ?", number)
-        return None if row is None else (row[0], lite.RecordedCall.FromString(row[1]))
+        return None if row is None else checked_call(*row)
 
     def numbers(self, actor: str) -> dict[str, int]:
         return dict(self._reader.execute("SELECT name, number FROM calls WHERE actor = ?", (actor,)).fetchall())
@@ -169,7 +198,12 @@ class SqliteTables(RowTables):
         index = "at_ms > 0" if at_ms else "at_ms = 0"
         query = f"SELECT actor, call FROM calls WHERE {index} AND at_ms = ? ORDER BY number LIMIT ?"  # noqa: S608
         rows = self._reader.execute(query, (at_ms, limit)).fetchall()
-        return [(actor, lite.RecordedCall.FromString(call)) for actor, call in rows]
+        return [checked_call(actor, call) for actor, call in rows]
+
+    def calls_after(self, position: tuple[int, int], limit: int) -> list[StoredCall]:
+        query = "SELECT actor, call FROM calls WHERE at_ms > 0 AND (at_ms, number) > (?, ?) ORDER BY at_ms, number"
+        rows = self._reader.execute(f"{query} LIMIT ?", (*position, limit)).fetchall()
+        return [checked_call(actor, call) for actor, call in rows]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
         query = "SELECT actor FROM records WHERE actor >= ? AND actor < ? AND version > 0 ORDER BY actor LIMIT ?"
@@ -187,7 +221,7 @@ class SqliteTables(RowTables):
         for rows in batches(execute("SELECT actor, answers FROM repeated")):
             yield Recent(repeated={actor: json.loads(answers) for actor, answers in rows})
         for rows in batches(execute("SELECT number, actor, call FROM calls")):
-            yield Recent(calls={number: (actor, lite.RecordedCall.FromString(call)) for number, actor, call in rows})
+            yield Recent(calls={number: checked_call(actor, call) for number, actor, call in rows})
         yield from self._export_rows()
 
     # ------------------------------------------------------------ writing
@@ -199,6 +233,9 @@ class SqliteTables(RowTables):
         sqlite3.Error.
         """
         execute = self._writer.execute
+        if self._checkpoint() == range(0):
+            self._checkpointed = recent.since
+        head = json.dumps({**json.loads(head), "checkpointed": self._checkpointed}, separators=(",", ":"))
         with transaction(self._writer):
             self._write_records(recent)
             self._write_rows(recent)
@@ -234,7 +271,7 @@ class SqliteTables(RowTables):
             self._writer,
             "INSERT INTO calls (number, actor, name, at_ms, call) VALUES",
             [
-                (number, stored[0], stored[1].name, stored[1].at_ms, bytes(stored[1]))
+                (number, stored[0], stored[1].name, stored[1].at_ms, _dump_call(*stored))
                 for number, stored in calls
                 if stored
             ],
@@ -305,7 +342,7 @@ class SqliteTables(RowTables):
             raise sqlite3.OperationalError("the records are in memory, or another program writes to their file")
         page_bytes = first(self._writer, "PRAGMA page_size")[0]
         pages = first(self._writer, "PRAGMA page_count")[0]
-        return _read_head(self._writer)[0].index, self._copies.begin(page_bytes, pages, waiting)
+        return read_head(self._writer).head.index, self._copies.begin(page_bytes, pages, waiting)
 
     def copy_into(self, other: SqliteTables) -> None:
         """Replace everything in other tables with these. Nothing may use either meanwhile. Raises sqlite3.Error."""
@@ -339,7 +376,7 @@ def _all_erased(answers: str) -> str:
 
 def _create_tables(connection: sqlite3.Connection) -> None:
     """Create the tables in an empty file, within the caller's transaction."""
-    for statement in (f"PRAGMA application_id={_APPLICATION}", "PRAGMA user_version=1", *_SCHEMA):
+    for statement in (f"PRAGMA application_id={APPLICATION}", "PRAGMA user_version=1", *_SCHEMA):
         connection.execute(statement).fetchall()
 
 
@@ -352,19 +389,19 @@ def _connect(path: Path | None, statements: int = _STATEMENTS) -> sqlite3.Connec
     )
 
 
-def _read_head(connection: sqlite3.Connection) -> tuple[Head, str]:
+def read_head(connection: sqlite3.Connection) -> SavedHead:
+    """Return the head's row. Raises as `SqliteTables.head` does."""
     [(application,)] = connection.execute("PRAGMA application_id").fetchall()
     [(version,)] = connection.execute("PRAGMA user_version").fetchall()
-    if application != _APPLICATION:
+    if application != APPLICATION:
         raise Damaged(f"it holds no records of actors (application id {application:#x})")
-    check_format("the file with the records of actors", max(version, 1), _VERSION)
+    check_format("the file with the records of actors", max(version, 1), VERSION)
     statements = connection.execute("SELECT sql FROM sqlite_master WHERE sql IS NOT NULL").fetchall()
     rows = connection.execute("SELECT body, checksum FROM head").fetchall()
     expected = {*_SCHEMA, *(SCHEMA if version >= 2 else ())}
-    if {sql for (sql,) in statements} != expected or len(rows) != 1 or crc32(rows[0][0].encode()) != rows[0][1]:
+    if {sql for (sql,) in statements} != expected or len(rows) != 1:
         raise Damaged("its head is not what was written")
-    document = json.loads(rows[0][0])
-    return _load_head(document), document["owner"]
+    return SavedHead.load(*rows[0])
 
 
 def _checksum_of(epoch: int, version: int, state: bytes | None) -> int:
@@ -373,15 +410,37 @@ def _checksum_of(epoch: int, version: int, state: bytes | None) -> int:
 
 def checked_record(actor: str, epoch: int, version: int, state: bytes | None, checksum: int) -> Record:
     """Return a stored record. Raises Damaged."""
-    if checksum != _checksum_of(epoch, version, state):
+    try:
+        is_intact = checksum == _checksum_of(epoch, version, state)
+    except TypeError:  # a damaged row may hold any type
+        is_intact = False
+    if not is_intact:
         raise Damaged(f"the record of {actor} is not what was written")
     return epoch, version, state
+
+
+def _dump_call(actor: str, call: lite.RecordedCall) -> bytes:
+    body = bytes(call)
+    return _CALL_CHECKSUM + crc32(body, crc32(actor.encode())).to_bytes(4) + body
+
+
+def checked_call(actor: object, data: object) -> StoredCall:
+    """Return a stored scheduled call. Raises Damaged."""
+    if isinstance(actor, str) and isinstance(data, bytes):
+        has_checksum = data.startswith(_CALL_CHECKSUM)
+        body = data[5:] if has_checksum else data
+        if not has_checksum or int.from_bytes(data[1:5]) == crc32(body, crc32(actor.encode())):
+            try:
+                return actor, lite.RecordedCall.FromString(body)
+            except OrbitError:
+                pass
+    raise Damaged(f"a scheduled call of {actor} is not what was written")
 
 
 def index_of(path: Path) -> int:
     """Return the index of the last entry in a copy. Raises Damaged, sqlite3.Error."""
     with closing(_connect(path)) as connection:
-        return _read_head(connection)[0].index
+        return read_head(connection).head.index
 
 
 def dump_head(head: Head, owner: str) -> str:

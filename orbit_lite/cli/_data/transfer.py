@@ -6,7 +6,7 @@ import json
 import re
 import sys
 from collections.abc import Sequence
-from contextlib import closing, nullcontext
+from contextlib import ExitStack, closing, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +18,7 @@ from orbit_lite.cli._paths import STANDARD, DataDir, UserPath, is_stdout, opened
 from orbit_lite.cli._telling import Meter, counted, print_result, warn
 from orbit_lite.cli.options import WholeNumber, actor_of, ended_by_sigterm, key_kind_option, run
 from orbit_lite.cli.output import print_json, print_table, unescaped
-from orbit_lite.cli.problems import KEY_HINT
+from orbit_lite.cli.problems import KEY_HINT, Problem
 from orbit_lite.errors import ConfigurationError, IoError, quote
 
 if TYPE_CHECKING:
@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 
 _NOT_ASCII = re.compile(r"[^\0-~]+")
+#: The file has them all.
+_MAX_LOSSES_SHOWN = 100
 _GOES_ON = "The node goes on with the import unless it has stopped, too: `orbit-lite actors audit` shows how far it is"
 
 
@@ -38,7 +40,7 @@ _GOES_ON = "The node goes on with the import unless it has stopped, too: `orbit-
 @click.option("--type", "types", multiple=True, metavar="TYPE", help="Only actors of this type. May be repeated.")
 @click.option("--actor", "actors", multiple=True, metavar="TYPE:KEY", help="Only this actor. May be repeated.")
 @key_kind_option
-@click.option("--data-dir", type=DataDir(), metavar="DIR", help="Read the data_dir of a stopped node instead.")
+@click.option("--data-dir", type=DataDir(), metavar="DIR", help="Read the data_dir of a stopped node, even if damaged.")
 @click.option("--state", metavar="URL", help="Read a PostgreSQL database instead, without any node.")
 @asks_node
 def export(
@@ -51,10 +53,11 @@ def export(
     state: str | None,
     node: Remote,
     as_json: bool,
-) -> None:
+) -> int:
     """Write the states, rows, scheduled calls and runs of all actors to FILE, or to stdout, as of one moment.
 
-    FILE appears only when it is whole.
+    FILE appears only when it is written to its end. From a damaged --data-dir, the export has all that is intact. If
+    anything is lost, it lists that, is marked as partial, and the exit status is 1.
     """
     from orbit_lite._admin.data import client, exporting, lines, offline
 
@@ -62,6 +65,7 @@ def export(
         raise click.UsageError("give either --data-dir or --state")
     names = chosen_actors(types, actors, key_kind)
     count, unseen = 0, set(types)
+    losses: list[str] = []
     output = nullcontext() if is_stdout(file) else writing(file)
     with ended_by_sigterm(), output as out, Meter(as_json=as_json) as progress:
 
@@ -79,19 +83,41 @@ def export(
             run(client.download(node, types, names, take))
             problems = [f"{text}, and nothing is saved of it" for text in unknown_types(node, sorted(unseen))]
         else:
-            opening = offline.in_database(state or "") if data_dir is None else offline.in_data_dir(data_dir, warn)
-            with closing(exporting.chunks_of(opening, types, names)) as chunks:
-                for chunk in chunks:
+            with ExitStack() as stack:
+                if data_dir is None:
+                    chunks = exporting.chunks_of(offline.in_database(state or ""), types, names)
+                else:
+                    salvaged = stack.enter_context(offline.in_data_dir(data_dir))
+                    if salvaged.undecided:
+                        warn(f"the last {salvaged.undecided} entries are not known to be committed, and left out")
+                    losses = [str(loss) for loss in exporting.losses_in(salvaged, types, names)]
+                    chunks = exporting.salvaged_chunks(salvaged, types, names)
+                for chunk in stack.enter_context(closing(chunks)):
                     take(chunk)
             problems = [f"nothing is saved of the type {quote(name)}" for name in sorted(unseen)]
-        if problems:
+        if problems and not losses:
             raise ConfigurationError("; ".join(problems))
+    if losses:
+        return _tell_losses(losses, count, None if out is None else file, as_json=as_json)
     if out is not None:
         print_result(
             {"file": str(file), "actors": count}, f"exported {counted(count, 'actor')} to {file}", as_json=as_json
         )
     elif not as_json:
         print(f"exported {counted(count, 'actor')}", file=sys.stderr)
+    return 0
+
+
+def _tell_losses(losses: Sequence[str], count: int, file: Path | None, *, as_json: bool) -> int:
+    """Say that an export is partial, and return the exit status. file: None for stdout."""
+    if not as_json:
+        warn(*losses[:_MAX_LOSSES_SHOWN])
+        if len(losses) > _MAX_LOSSES_SHOWN:
+            warn(f"and {len(losses) - _MAX_LOSSES_SHOWN:,} more")
+    elif file is not None:
+        print_json({"file": str(file), "actors": count, "partial": True, "unreadable": list(losses)})
+    message = f"the export is partial: it has {counted(count, 'intact actor')}, and lists what could not be read"
+    return Problem(message, hint="`orbit-lite actors import --partial` imports the intact ones").show(as_json=as_json)
 
 
 def chosen_actors(types: Sequence[str], actors: Sequence[str], key_kind: str) -> list[str]:
@@ -120,14 +146,19 @@ def _print_lines(data: bytes) -> None:
 @click.argument("file", type=UserPath(allow_dash=True))
 @click.option("--replace", is_flag=True, help="Replace actors that exist: state, rows, scheduled calls and runs.")
 @click.option("--force", is_flag=True, help="Import what the classes do not take, and duplicates in unique fields.")
+@click.option("--partial", is_flag=True, help="Import the intact actors of an export from a damaged folder.")
 @click.option("--dry-run", is_flag=True, help="Only check the file, and say what would happen.")
 @asks_node
-def import_(*, file: Path, replace: bool, force: bool, dry_run: bool, node: Remote, as_json: bool) -> None:
+def import_(
+    *, file: Path, replace: bool, force: bool, partial: bool, dry_run: bool, node: Remote, as_json: bool
+) -> None:
     """Import the actors in FILE, which `actors export` has written; "-" is stdin. Other actors stay as they are.
 
     The node checks the whole file before it changes anything. From then on it finishes even if this command is killed.
     """
-    done = run(import_file(file, node, replace=replace, force=force, dry_run=dry_run, is_quiet=as_json))
+    done = run(
+        import_file(file, node, replace=replace, force=force, partial=partial, dry_run=dry_run, is_quiet=as_json)
+    )
     if as_json:
         counts = {"actors": done.actors, "existing": done.existing, "imported": done.imported}
         print_json({**counts, "unchecked": list(done.unchecked), "warnings": done.warnings})

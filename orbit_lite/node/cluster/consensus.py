@@ -13,7 +13,9 @@ from typing import Any, Final
 from orbit_lite._admin.status.readiness import ConsensusFacts
 from orbit_lite._backup.machine import PAUSED, RESTORES, RESUME, RestoresMachine
 from orbit_lite._backup.online import LogFeedService, backup
+from orbit_lite._store.folder import check_data_dir
 from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._store.sqlite.opening import distrust
 from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite._two_phase.machine import DecisionMachine
 from orbit_lite.background import Tasks
@@ -41,6 +43,7 @@ from orbit_lite.services.raft._joining import Joining
 from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
+from orbit_lite.storage.files import as_store_failure
 
 __all__ = ["MOST_VOTERS", "NodeConsensus", "ReplicatedState", "Voters", "next_voter"]
 
@@ -129,6 +132,7 @@ class NodeConsensus(ReplicatedState):
         self._certificates = certificates
         self._folder = config.data_dir
         self._is_last = False  # no other node took over as leader
+        damage = check_data_dir(self._folder, is_joining=bool(config.join))
         self.store = SqliteLogStore.open(raft_directory(self._folder))
         try:
             if self.store.is_empty:
@@ -137,6 +141,9 @@ class NodeConsensus(ReplicatedState):
                 check_name(self._folder, node_id)
             too_new = range(allowed_version("entries", ENTRY_VERSION, config.compatible_with) + 1, ENTRY_VERSION + 1)
             self._withheld = frozenset(version_name(ACTORS, version) for version in too_new)
+            if damage:
+                with as_store_failure(self._folder):
+                    distrust(self._folder / ACTORS, damage)
             records = RecordsMachine(self._folder / "actors", owner=self.store.store_id, withheld=self._withheld)
             super().__init__(records)
             self._build(node_id, config, machines)

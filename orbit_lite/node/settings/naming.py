@@ -25,6 +25,7 @@ from typing import cast
 from urllib.parse import quote as percent_encoded
 
 from orbit_lite import _compat
+from orbit_lite._store.folder import had_log
 from orbit_lite._text import trim
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import NodeId
@@ -42,15 +43,18 @@ _log = logging.getLogger("orbit_lite.node")
 def with_raft(config: NodeConfig) -> NodeConfig:
     """Return the configuration with Raft on if its data_dir needs that.
 
-    If the folder has a log, Raft stays on: otherwise the node would serve without that state. With an empty folder, a
-    node that names no other node is a cluster of its own, unless etcd and a database leave nothing for Raft to keep.
+    If the folder has or had a log, Raft stays on: otherwise the node would serve without that state. With an empty
+    folder, a node that names no other node is a cluster of its own, unless etcd and a database leave nothing for Raft
+    to keep.
     """
     if config.raft and not (config.new_cluster or config.join or config.seed_nodes):
         return cast(NodeConfig, _compat.load("settings").founding_alone(config))
     if config.data_dir is None or config.raft:
         return config
-    if config.seed_nodes or (config.directory and config.state):
+    if config.directory and config.state:
         return replace(config, raft=raft_directory(config.data_dir).exists())
+    if config.seed_nodes:
+        return replace(config, raft=raft_directory(config.data_dir).exists() or had_log(config.data_dir))
     return replace(config, new_cluster=True)
 
 

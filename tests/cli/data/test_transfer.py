@@ -7,6 +7,7 @@ import codecs
 import io
 import json
 import os
+import shutil
 import signal
 import sys
 import threading
@@ -205,6 +206,41 @@ def test_a_stopped_node_exports_what_it_did_while_it_ran(orbit, file, tmp_path):
     assert os.name == "nt" or out.stat().st_mode & 0o777 == 0o600
     chosen = orbit("actors", "export", "--data-dir", folder, "--actor", "Note:7", "--key-kind", "int64").out
     assert [one["key"] for one in actors_in(chosen)] == [7]
+
+
+def test_a_partial_export_says_so_everywhere_and_is_imported_only_knowingly(orbit, file, tmp_path):
+    folder, out = tmp_path / "node", tmp_path / "out.jsonl"
+    with running(data_dir=folder) as endpoint:
+        orbit("actors", "import", file, endpoint)
+        orbit("raft", "snapshot", endpoint)
+    records = folder / "actors/actors.db"
+    records.write_bytes(records.read_bytes().replace(b'{"text":"a', b'{"text":"b'))
+    shutil.rmtree(folder / "raft")
+    told = orbit("actors", "export", out, "--data-dir", folder)
+    assert told.status == 1
+    assert "warning: Note:é 🦊: its state is not what was written" in told.err
+    assert "the export is partial: it has 1 intact actor" in told.err
+    assert orbit("actors", "export", "--data-dir", folder, "--actor", "Note:lost").out.count('"state"') == 0
+    first, *losses, intact, last = out.read_text(encoding="utf-8").splitlines(keepends=True)
+    with running() as endpoint:
+        for lines in ([first, intact, last], [*losses, intact]):
+            file.write_text("".join(lines), encoding="utf-8")
+            assert "the export is partial" in orbit("actors", "import", file, "--force", endpoint).err
+        file.write_text("".join([first, *losses, intact]), encoding="utf-8")
+        assert "cut off" in orbit("actors", "import", file, "--partial", endpoint).err
+        assert orbit("actors", "import", out, "--partial", endpoint).out == "imported 1 actor\n"
+        assert actors_in(orbit("actors", "export", endpoint).out) == actors_in(intact)
+
+
+@pytest.mark.slow
+def test_an_export_that_is_cut_anywhere_is_not_imported(orbit, file):
+    with running() as endpoint:
+        orbit("actors", "import", file, endpoint)
+        whole = orbit("actors", "export", endpoint).out
+        line_ends = [at for at, letter in enumerate(whole) if letter == "\n"][:-1]
+        for end in {0, 9, len(whole) - 2, *(at + offset for at in line_ends for offset in (-1, 0, 1, 2))}:
+            file.write_text(whole[:end], encoding="utf-8")
+            assert "Nothing was imported" in orbit("actors", "import", file, "--replace", "--partial", endpoint).err
 
 
 @pytest.mark.slow

@@ -994,6 +994,7 @@ class ImportRequest(_orbit.Message):
     """The first request has the options, and the last one `is_last`. data: the next bytes of the file, in UTF-8.
     source: names the file in errors and in the audit record. user: see AuditRecord.operator.
     is_backup: nobody has edited the lines, so a name that the code does not know is no slip.
+    partial: the file may be an export that lacks what could not be read.
     """
 
     data: bytes = _orbit.field(1, 'bytes')
@@ -1004,6 +1005,7 @@ class ImportRequest(_orbit.Message):
     force: bool = _orbit.field(6, 'bool')
     dry_run: bool = _orbit.field(7, 'bool')
     is_backup: bool = _orbit.field(8, 'bool')
+    partial: bool = _orbit.field(9, 'bool')
 
 
 @_orbit.message('orbit.lite.ImportProgress')
@@ -4100,6 +4102,14 @@ class RecordedCall(_orbit.Message):
     at_ms: int = _orbit.field(9, 'uint64')
     attempts: int = _orbit.field(10, 'uint32')
     problem: str = _orbit.field(11, 'string')
+    plan_due_ms: int = _orbit.field(12, 'uint64')
+    """No rule depends on these, so members need not agree on them. plan_due_ms: the due_ms or next_ms for which they
+    hold. plan_ms: the time that the library has computed for that round. fired_ms: the starts and ends of the ranges
+    in which a cron rule has fired.
+    """
+
+    plan_ms: int = _orbit.field(13, 'uint64')
+    fired_ms: list[int] = _orbit.field(14, 'uint64')
 
 
 @_orbit.message('orbit.lite.RecordedCallUpdate')
@@ -4117,6 +4127,11 @@ class RecordedCallUpdate(_orbit.Message):
     attempts: int = _orbit.field(6, 'uint32')
     problem: str = _orbit.field(7, 'string')
     is_cancelled: bool = _orbit.field(8, 'bool')
+    plan_due_ms: int = _orbit.field(9, 'uint64')
+    """Only in packed entries. Without plan_due_ms, the call keeps its plan."""
+
+    plan_ms: int = _orbit.field(10, 'uint64')
+    fired_ms: list[int] = _orbit.field(11, 'uint64')
 
 
 @_orbit.message('orbit.lite.RecordsReply')

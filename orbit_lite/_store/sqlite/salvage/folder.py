@@ -1,0 +1,164 @@
+"""Salvages a node's folder into a temporary one."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from orbit_lite._store.machine import ACTORS
+from orbit_lite._store.rules import Head
+from orbit_lite._store.sqlite.opening import ASIDE, FILE
+from orbit_lite._store.sqlite.salvage.copying import Copy, head_in
+from orbit_lite._store.sqlite.salvage.losses import Losses
+from orbit_lite._store.sqlite.salvage.replaying import Replay
+from orbit_lite._store.sqlite.tables import APPLICATION, VERSION, SavedHead, SqliteTables
+from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.model import LiteCommand
+from orbit_lite.model._formats import check_format
+from orbit_lite.storage._pages import PageFile
+from orbit_lite.storage._salvage import SalvagedLog, salvage_log
+
+
+@dataclass(frozen=True)
+class Salvaged:
+    """The result of a salvage.
+
+    Attributes:
+        path: a records file with all that could be read.
+        losses: what is missing, where the folder cannot name the actors.
+        damaged: by its text, why an actor is missing from that file, or may be wrong or incomplete in it.
+        undecided: how many entries were left out, because a member does not know them to be committed.
+        is_in_database: the cluster has moved its records to PostgreSQL.
+    """
+
+    path: Path
+    losses: list[str]
+    damaged: dict[str, str]
+    undecided: int
+    is_in_database: bool
+
+
+def salvage(log_folder: Path, records_folder: Path, scratch: Path) -> Salvaged:
+    """Put all that can be read into a file in the folder `scratch`. No node may use the other two meanwhile.
+
+    Raises OSError; IoError if `scratch` is full; ConfigurationError if there is nothing, or it has a newer format.
+    """
+    log = salvage_log(log_folder)
+    if log.store_id is None and not log.entries and not any(records_folder.glob(f"{FILE}*")):
+        raise ConfigurationError(f"{log_folder}: there is no store, or nothing of it can be read")
+    try:
+        with _best_file(records_folder, log) as (file, saved):
+            result = _rebuild(file, saved, log, scratch / "records.db")
+        is_same_log = saved is None or saved.owner == log.store_id
+        has_all_entries = not log.problem and not any(_gaps(log, 0))
+        if (result.losses or result.damaged) and has_all_entries and is_same_log and _index(saved) <= log.last:
+            result.path.unlink()
+            return _rebuild(None, None, log, scratch / "replayed.db")
+    except sqlite3.Error as error:
+        raise IoError(f"{scratch} cannot take a copy of the records: {error}. TMPDIR names another folder") from error
+    return result
+
+
+def _index(saved: SavedHead | None) -> int:
+    return 0 if saved is None else saved.head.index
+
+
+@contextmanager
+def _best_file(folder: Path, log: SalvagedLog) -> Iterator[tuple[PageFile | None, SavedHead | None]]:
+    """Yield the records file and its head. A file that a node has set aside counts if no later one has got as far."""
+    with ExitStack() as opened:
+        files = [_open(folder / name, opened) for name in (FILE, ASIDE) if any(folder.glob(f"{name}*"))]
+        if not files:
+            yield None, None
+            return
+        file, saved = files[0]
+        aside, aside_saved = files[-1]
+        if not log.entries or any(_gaps(log, _index(saved))):
+            is_ours = aside_saved is None or aside_saved.owner == log.store_id or not log.entries
+            if is_ours and (_index(aside_saved) > _index(saved) or not (folder / FILE).exists() or _is_new(saved)):
+                file, saved = aside, aside_saved
+        yield file, saved
+
+
+def _is_new(saved: SavedHead | None) -> bool:
+    return saved is not None and not saved.head.index
+
+
+def _open(path: Path, opened: ExitStack) -> tuple[PageFile, SavedHead | None]:
+    """Open a records file; without its -wal file, if that is of another moment."""
+    file = opened.enter_context(closing(PageFile(path)))
+    if file.application == APPLICATION:
+        check_format(str(path), max(file.version, 1), VERSION)
+    saved = head_in(file)
+    alone = opened.enter_context(closing(PageFile(path, with_wal=False)))
+    saved_alone = head_in(alone)
+    if saved is not None and saved_alone is not None and not saved.may_follow(saved_alone.head.index):
+        return alone, saved_alone
+    return file, saved
+
+
+def _rebuild(file: PageFile | None, saved: SavedHead | None, log: SalvagedLog, path: Path) -> Salvaged:
+    losses = Losses()
+    with closing(SqliteTables.create(path, "")) as tables:
+        head = Head()
+        if file is not None:
+            head = Copy(file, None if saved is None else saved.head, tables, losses).run()
+        replay = Replay(tables, head, losses)
+        if file is not None and saved is None:
+            losses.general.append("the head of the records cannot be read, so nobody knows whether they are complete")
+            replay.skip()
+        undecided = 0
+        if saved is not None and saved.head.index and log.store_id not in (None, saved.owner):
+            losses.general.append("the log belongs to other records, so the changes that only a log has are missing")
+        else:
+            undecided = _apply_log(replay, log, losses)
+        replay.write()
+        damaged = dict.fromkeys(losses.states, "its state is not what was written") | losses.actors
+        for actor, name in _owners(tables, losses.spaces):
+            damaged.setdefault(actor, f"some rows of its collection {name!r} cannot be read")
+    return Salvaged(path, losses.general, damaged, undecided, bool(replay.head.moved_to))
+
+
+def _apply_log(replay: Replay, log: SalvagedLog, losses: Losses) -> int:
+    """Apply the committed entries that the records lack. Return how many others there are."""
+    applied = replay.head.index
+    gaps = list(_gaps(log, applied))
+    for gap in gaps:
+        which = f"entry {gap[0]}" if len(gap) == 1 else f"entries {gap[0]} to {gap[-1]}"
+        losses.general.append(f"neither the records nor the log have {which}: any actor may be missing or outdated")
+    if log.problem or applied > log.last:
+        problem = log.problem or "it is older than the records"
+        end = max(applied, log.last)
+        losses.general.append(f"changes after entry {end} may be missing, since the log is not whole: {problem}")
+    undecided = 0
+    for index, entry in log.entries.items():
+        command = entry.command
+        if index <= applied or not isinstance(command, LiteCommand) or command.kind != ACTORS:
+            continue
+        if index > log.committed:
+            undecided += 1
+            continue
+        if gaps and gaps[0].start < index:
+            replay.skip()
+        replay.take(index, command.data)
+    return undecided
+
+
+def _gaps(log: SalvagedLog, applied: int) -> Iterator[range]:
+    """Yield the entries after this one that may have changed records, and that the log lacks."""
+    needed = log.needed.get(ACTORS, 0)
+    for first, last in ((applied + 1, needed), (max(applied, log.snapshot_index) + 1, log.last)):
+        expected = first
+        for index in [*(index for index in log.entries if first <= index <= last), last + 1]:
+            if index > expected:
+                yield range(expected, index)
+            expected = index + 1
+
+
+def _owners(tables: SqliteTables, space_ids: set[bytes]) -> Iterator[tuple[str, str]]:
+    """Yield the actor and the name of each of these spaces that still exists."""
+    for actor, spaces in tables.all_spaces() if space_ids else ():
+        yield from ((actor, name) for name, space in spaces.items() if space.id in space_ids)
