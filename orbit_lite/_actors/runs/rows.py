@@ -277,7 +277,7 @@ class StepRow(Row):
     spent: int = 0
     #: The `Form.stamp` of the result.
     stamp: str = ""
-    #: The run that the step has started, until that has completed.
+    #: The run that the step has started. Releases up to 0.3.0 drop it once that has completed.
     child: ChildRun | None = None
     #: The retry of which the child has not been told yet.
     retry: Retry | None = None

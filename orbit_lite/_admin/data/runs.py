@@ -132,6 +132,9 @@ class Runs(lite.RunsBase):
             step = StepRow.read(cast(bytes, data))
             failures = await saved_failures(self._records, actor, run, step)
             steps.append(_step(run, step, failures))
+            if step.child is not None and step.child.key:  # the key may have led to an earlier run, with another id
+                child = await saved_run(self._records, step.child.reference, step.child.id, step.child.key)
+                steps[-1].child_id = step.child.id if child is None else child.id
             traceback_bytes += sum(len(failure.traceback.encode()) for failure in failures)
             if traceback_bytes > _MAX_TRACEBACK_BYTES:
                 break

@@ -4444,7 +4444,7 @@ class RunStep(_orbit.Message):
     """When the attempt fell due that runs now, or has given the step its outcome."""
 
     child_id: str = _orbit.field(13, 'string')
-    """The run that a child step has started. Its actor is absent once the step has completed."""
+    """The run that a child step has started. Its actor is absent if release 0.3.0 has completed the step."""
 
     child_actor: '_in_orbit_shared.AddressableReferenceProto' = _orbit.field(14, 'message')
 

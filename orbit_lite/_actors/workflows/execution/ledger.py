@@ -227,8 +227,8 @@ class Ledger:
             row = self.row_for(request, _COMPLETE)
         else:
             row = self.row_for(request, StepEvent.FAIL)
-            row.child = self.child_of(request)
             row.problem, row.error = texts_of(failure_of(view, request.child.target.errors))
+        row.child = self.child_of(request)
         row.result = view["result"]
         row.stamp = view.get("stamp", "")
         return row
