@@ -15,9 +15,10 @@ from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.runs import Runs
 from orbit_lite._admin.node import Node
-from orbit_lite._admin.page.actions import Browsing, perform, runs_for_page
+from orbit_lite._admin.page.actions import Browsing, perform
 from orbit_lite._admin.page.application import Application
 from orbit_lite._admin.page.port import AdminPort
+from orbit_lite._admin.page.runs import RUN_ACTIONS, RunPages
 from orbit_lite._admin.status.activity import ActivityService, NodeActivity
 from orbit_lite._admin.status.chronicle import Standing
 from orbit_lite._admin.status.overview import ClusterState, WatchedMember, short_name, state_of
@@ -62,6 +63,7 @@ class Visibility:
         self._node = node
         self._records = records
         self._runs = runs
+        self._run_pages = RunPages(runs, node.actors.transactions.records)
         self._browsing = Browsing(node, records, editor)
         self._recorder = recorder
         self._stalls = stalls
@@ -121,13 +123,17 @@ class Visibility:
 
     async def act(self, token: str, request: Mapping[str, str]) -> str:
         """See `Subject`."""
-        return await perform(self._node, self._records, self._node.protection.operator(token), request)
+        operator = self._node.protection._operator(token)
+        if request.get("do") in RUN_ACTIONS:
+            return await self._run_pages.change(operator, request)
+        return await perform(self._node, self._records, operator.name, request)
 
     async def show_runs(self, token: str, request: Mapping[str, str]) -> str:
         """Return runs as JSON to a local caller. With certificates, only to an operator. Raises OrbitError."""
-        if self._node.protection.guard is not None:
+        takes_tokens = self._node.protection.guard is not None
+        if takes_tokens:
             self._node.protection.operator(token)
-        return json.dumps(await runs_for_page(self._runs, request))
+        return json.dumps(await self._run_pages.show(request, is_operator=takes_tokens))
 
     async def browse(self, token: str, request: Mapping[str, str]) -> str:
         """Answer an operator's request about actors, as JSON. Raises OrbitError."""
@@ -197,9 +203,11 @@ class Visibility:
         if has_log and not node.consensus.is_running:
             return state  # the rest is on its disk, which may have failed
         calls = []
+        schedules = []
         with suppress(OrbitError, TimeoutError):  # the page must keep working and show that the database is down
             async with asyncio.timeout(_PATIENCE):
                 calls = await self._records.recorded(_MOST_RECORDED)
+                schedules = await self._records._schedules(_MOST_RECORDED)
                 state = replace(state, queues=await self._runs.queues())
         recorded, parked = self._records.count_recorded()
         paused, failed = self._runs.counts()
@@ -211,6 +219,7 @@ class Visibility:
             transactions=[view for view in node.two_phase.views() if view.is_in_doubt] if has_log else (),
             recorded=[(str(actor), call) for actor, call in calls],
             recorded_count=recorded,
+            schedules=[(str(actor), call) for actor, call in schedules],
             parked_count=parked,
             paused_runs=paused,
             failed_runs=failed,

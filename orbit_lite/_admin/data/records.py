@@ -20,7 +20,7 @@ from orbit_lite.converters.records import actor_from_text, actor_to_text, call_f
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCall, Resolution, StringKey
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.model.records import FAILED_RUN_DUE
+from orbit_lite.model.records import FAILED_RUN_DUE, SCHEDULE_DUE
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
@@ -89,13 +89,12 @@ class RecordsAdministration:
     async def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
         """Return scheduled calls with the actors that scheduled them: first the parked ones, then those due next."""
         calls = await self._store.read(lambda state: [*state.parked(limit), *state.due(limit)])
-        return [
-            (
-                actor_from_text(name),
-                RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem),
-            )
-            for name, call in calls[:limit]
-        ]
+        return [(actor_from_text(name), _recorded(call)) for name, call in calls[:limit]]
+
+    async def _schedules(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
+        """Return the marks of schedules. In `recorded`, they come after all calls that fall due."""
+        calls = await self._store.read(lambda state: state.calls_at(SCHEDULE_DUE, limit))
+        return [(actor_from_text(name), _recorded(call)) for name, call in calls if call.method == WORKFLOW]
 
     async def _count_paused(self, limit: int) -> int:
         """Return how many of the first `limit` parked calls stand for paused runs."""
@@ -163,6 +162,10 @@ class RecordsAdministration:
         yield Sample("orbit_actor_recorded_calls_parked", counts.parked)
         yield Sample("orbit_actor_recorded_calls_late_seconds", late / 1000)
         yield from self._journal.samples()
+
+
+def _recorded(call: lite.RecordedCall) -> RecordedCall:
+    return RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem)
 
 
 def _after(start: str) -> str:

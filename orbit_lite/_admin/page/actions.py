@@ -1,4 +1,4 @@
-"""What an operator can ask for on the admin page: changes to the cluster, runs, and actors with their calls.
+"""What an operator can ask for on the admin page: changes to the cluster, and actors with their calls.
 
 Keys, states and values go to the page as text, since JavaScript would round large integers.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Mapping
+from contextlib import AbstractContextManager
 from decimal import Decimal
 from functools import partial
 
@@ -16,13 +17,11 @@ from orbit_lite._actors.state import show_state
 from orbit_lite._actors.turns.declared import position_of_key, positions_in
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.records import RecordsAdministration
-from orbit_lite._admin.data.runs import Runs, run_document, step_document
 from orbit_lite._admin.node import Node
 from orbit_lite._admin.status.administration import Administration
-from orbit_lite._admin.status.purposes import purpose_of
+from orbit_lite._admin.status.purposes import next_time_of, purpose_of
 from orbit_lite._store.keys import value_of
 from orbit_lite._values.arguments import parse_arguments, render_arguments, split_stamps
-from orbit_lite.converters import AddressableReferenceConverter
 from orbit_lite.converters.json_text import load_json
 from orbit_lite.errors import ClusterError, ConversionError, Executed, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Identity, InvocationRequest, NodeId, RecordedCall
@@ -34,14 +33,13 @@ from orbit_lite.rpc.wire.metadata import NOTHING
 from orbit_lite.services.callers import check_invocation
 from orbit_lite.services.raft.admin import RaftAdminClient
 
-__all__ = ["Browsing", "perform", "runs_for_page"]
+__all__ = ["Browsing", "as_operator", "indented", "perform"]
 
 _log = logging.getLogger("orbit_lite.node")
 
 _TRANSFER_TIMEOUT = 10.0  # seconds
 #: Maximum number of parked calls that one request retries.
 _MOST_RETRIED = 100
-_MOST_RUNS = 20
 #: Actors, rows or scheduled calls in one answer.
 _PAGE = 20
 _TIMEOUT = 30.0  # seconds
@@ -69,22 +67,14 @@ async def perform(node: Node, records: RecordsAdministration, operator: str, req
             more = " More may be parked: retry again." if len(parked) == _MOST_RETRIED else ""
             outcome = f"Parked calls retried: {len(parked)}.{more}"
         case _:
-            raise ParseError("expected do=sign-in, do=lead&node=NAME or do=retry")
+            raise ParseError("expected do=sign-in, lead, retry, retry-run, resume-run or cancel-run, with their fields")
     _log.info("operator %s on the admin page: %s", quote(operator), outcome)
     return outcome
 
 
-async def runs_for_page(runs: Runs, request: Mapping[str, str]) -> dict[str, object]:
-    """Return a page of runs, or one run with its steps. Both lack arguments and results. Raises OrbitError."""
-    if "id" in request:
-        found = await runs.get(actor_from_text(request.get("actor", "")), request["id"], 0, b"")
-        steps = [step_document(step) for step in found.steps]
-        return run_document(found.run) | {"steps": steps, "has_earlier_steps": bool(found.earlier)}
-    statuses = request.get("status", "").split()
-    page = await runs.list(request.get("type", ""), None, statuses, _MOST_RUNS, request.get("after", ""))
-    addresses = (actor_to_text(AddressableReferenceConverter.from_proto(run.actor)) for run in page.runs)
-    shown = [run_document(run) | {"address": address} for run, address in zip(page.runs, addresses, strict=True)]
-    return {"runs": shown, "cursor": page.cursor}
+def as_operator(operator: Identity, path: str) -> AbstractContextManager[object]:
+    """Return a scope in which code sees the operator as the caller of a gRPC method."""
+    return call_scope(CallContext(path, Peer("127.0.0.1"), NOTHING, identity=operator))
 
 
 async def _transfer_leadership(node: Node, target: NodeId) -> None:
@@ -138,7 +128,7 @@ class Browsing:
             "silent": report.silent,
             "version": report.version,
             "bytes": report.state_bytes,
-            "state": _indented(json.loads(report.state)) if report.state else "",
+            "state": indented(json.loads(report.state)) if report.state else "",
             "collections": [
                 {"name": name, "count": len(positions_in(one.header)) if one.header.startswith(_LIST) else one.size}
                 for name, one in sorted((await self._records._spaces(actor)).items())
@@ -176,12 +166,12 @@ class Browsing:
             raise ParseError('write the arguments as JSON with commas between them, such as 100, "text"') from error
         if not isinstance(values, list) or is_internal(InvocationRequest(actor, method)):
             raise ParseError(f"only nodes call {quote(method)}")
-        with call_scope(CallContext("/orbit.lite.Actors/Invoke", Peer("127.0.0.1"), NOTHING, identity=operator)):
+        with as_operator(operator, "/orbit.lite.Actors/Invoke"):
             request = InvocationRequest(actor, method, render_arguments(values))
             values = parse_arguments(check_invocation(request, self._node.protection.allow).arguments)
             await self._editor.note(operator.name, f"call {method} on the admin page", actor)
             try:
-                return {"result": _indented(await self._node.actors.invoke(actor, method, values, timeout=_TIMEOUT))}
+                return {"result": indented(await self._node.actors.invoke(actor, method, values, timeout=_TIMEOUT))}
             except OrbitError as error:
                 doubt = " The method may have run." if error.executed is Executed.MAYBE else ""
                 return {"problem": f"{error.message} ({error.orb_code}){doubt}"}
@@ -191,7 +181,8 @@ def _name(actor: AddressableReference) -> str:
     return quote(str(actor), 2000)
 
 
-def _indented(value: object) -> str:
+def indented(value: object) -> str:
+    """Return a value as JSON for people."""
     return json.dumps(value, ensure_ascii=False, indent=2)
 
 
@@ -207,7 +198,7 @@ def _scheduled(recorded: RecordedCall) -> _Document:
     return {
         "name": call.name,
         "call": f"{_name(call.target)} {action}",
-        "at": recorded.at,
+        "at": next_time_of(recorded),
         "every": call.every,
         "attempts": recorded.attempts,
         "problem": recorded.problem,

@@ -1,7 +1,8 @@
 """The ASGI application of the admin port: the page, its event stream, probes, metrics and the version.
 
 Only POST /actions and /actors change anything, or show states. They need an operator's token, and a caller on loopback,
-since the port has no TLS. POST /runs needs such a caller, too, and the token if the node has certificates.
+since the port has no TLS. POST /runs needs such a caller, too, and the token if the node has certificates. Only
+with a token does it show inputs, results and tracebacks.
 """
 
 from __future__ import annotations
@@ -39,7 +40,11 @@ _COMMON = {
     "referrer-policy": "no-referrer",
     "x-content-type-options": "nosniff",
 }
-_SCRIPTS = ("charts.js", "view.js", "actions.js", "runs.js", "actors.js", "live.js")
+_SCRIPTS = (
+    *("charts.js", "view.js", "actions.js", "actors.js"),
+    *("runs.js", "commands.js", "timeline.js", "run.js"),
+    *("live.js", "routes.js"),  # these begin to ask the node, so they come last
+)
 
 
 class Health(Protocol):

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from orbit_lite._admin.status.activity import NodeActivity
 from orbit_lite._admin.status.chronicle import Event
 from orbit_lite._admin.status.diagnosis import Stall
-from orbit_lite._admin.status.purposes import is_waiting_work, purpose_of
+from orbit_lite._admin.status.purposes import is_schedule, is_waiting_work, next_time_of, purpose_of
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import Json, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall, TransactionView
 from orbit_lite.model.shards import read_ports
@@ -24,6 +24,8 @@ __all__ = ["ClusterState", "WatchedMember", "overview", "short_name", "state_of"
 _MOST_METHODS = 12
 _MOST_ROWS = 8
 _MOST_TYPES = 12
+#: Schedules that an overview shows, beside the other scheduled calls.
+_MAX_SCHEDULES = 20
 _MOST_ERRORS = 5
 _MOST_EVENTS = 50
 _LONGEST_NAME = 120
@@ -53,6 +55,7 @@ class ClusterState:
     """All that an overview shows. now: Unix time. voters, leader, term: Raft state; None or 0 if there is none.
 
     recorded: the first scheduled calls, with their actors. recorded_count: how many there are in all.
+    schedules: the marks of schedules, which may be among those.
     """
 
     cluster_id: str
@@ -64,6 +67,7 @@ class ClusterState:
     transactions: Sequence[TransactionView] = ()
     recorded: Sequence[tuple[str, RecordedCall]] = ()
     recorded_count: int = 0
+    schedules: Sequence[tuple[str, RecordedCall]] = ()
     parked_count: int = 0
     paused_runs: int = 0
     failed_runs: int = 0
@@ -79,6 +83,8 @@ def overview(state: ClusterState) -> dict[str, Json]:
     members = sorted(state.members, key=lambda member: short_name(member.view.node.id))  # the same on all pages
     answers = [member.activity for member in state.members if member.activity is not None and not member.is_silent]
     waiting = [(actor, call) for actor, call in state.recorded if is_waiting_work(call)]
+    calls = [(actor, recorded) for actor, recorded in waiting if not is_schedule(recorded.call)]
+    schedules = sorted(state.schedules, key=lambda schedule: next_time_of(schedule[1]) or 0)
     return {
         "cluster": quote(state.cluster_id, _LONGEST_NAME),
         "at": round(state.now, 3),
@@ -91,7 +97,7 @@ def overview(state: ClusterState) -> dict[str, Json]:
         "methods": _methods(answers),
         "transactions": [_transaction(view) for view in state.transactions[:_MOST_ROWS]],
         "transactions_in_doubt": len(state.transactions),
-        "recorded": [_recorded(actor, call) for actor, call in waiting[:_MOST_ROWS]],
+        "recorded": [_recorded(actor, call) for actor, call in (*calls[:_MOST_ROWS], *schedules[:_MAX_SCHEDULES])],
         "recorded_count": state.recorded_count,
         # The store counts the deletions of ended runs like other calls, so this is known only if all were read.
         "waiting_count": len(waiting) if len(state.recorded) >= state.recorded_count else None,
@@ -241,12 +247,13 @@ def _transaction(view: TransactionView) -> Json:
 
 def _recorded(actor: str, recorded: RecordedCall) -> Json:
     call = recorded.call
+    next_time = next_time_of(recorded)
     return {
         "actor": quote(actor, _LONGEST_NAME),
         "target": quote(str(call.target), _LONGEST_NAME),
         "method": quote(call.method, _LONGEST_NAME),
         "purpose": purpose_of(call),
-        "at": None if recorded.at is None else recorded.at / 1000,
+        "at": None if next_time is None else next_time / 1000,
         "every": quote(call.every, _LONGEST_NAME),
         "attempts": recorded.attempts,
         "problem": quote(recorded.problem, _LONGEST_PROBLEM),

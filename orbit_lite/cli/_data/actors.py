@@ -272,7 +272,7 @@ def show(*, actor: AddressableReference, node: Remote, as_json: bool) -> int:
                 f"{recorded.call.target} {purpose}"
                 if (purpose := purpose_of(recorded.call))
                 else f"{recorded.call.target}.{recorded.call.method}",
-                moment(recorded.at) if recorded.at else "parked",
+                _next_time(recorded),
                 recorded.call.every,
                 recorded.attempts,
                 recorded.problem,
@@ -320,6 +320,15 @@ def _report_document(actor: AddressableReference, report: ActorReport) -> Json:
         "in_doubt": report.in_doubt or None,
         "recorded_calls": [_call_document(recorded) for recorded in report.calls],
     }
+
+
+def _next_time(recorded: RecordedCall) -> str:
+    from orbit_lite._admin.status.purposes import next_time_of
+
+    next_time = next_time_of(recorded)
+    if next_time is None:
+        return "parked"
+    return moment(next_time) if next_time else ""
 
 
 def _call_document(recorded: RecordedCall) -> Json:

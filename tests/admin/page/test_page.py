@@ -167,12 +167,10 @@ def _look_at_runs(url: str, secure: bool) -> None:
             visitor.wait(f"outcome.textContent.includes('{answer}')")
         visitor.run(show)
         visitor.wait("runs.firstChild")
-        visitor.run("runs.querySelector('summary').click()")
-        visitor.wait("runs.querySelector('li')")
-        assert visitor.run("[...runs.querySelectorAll('li > span')].map(one => one.textContent)") == [
-            *("keep", "completed"),
-            *(EVIL, "failed"),
-        ]
+        visitor.run("runs.firstChild.click()")
+        visitor.wait("steps.firstChild")
+        assert visitor.run("[...steps.querySelectorAll('.label')].map(one => one.textContent)") == ["keep", EVIL]
+        assert visitor.run("run.textContent.includes('secret')") == secure
         assert visitor.run("runs.textContent").startswith(f"Errand:{EVIL} run {EVIL}failed")
         assert visitor.run("document.images.length") == 0
         assert visitor.run("document.documentElement.scrollWidth") <= 390, "a phone has to scroll to the side"

@@ -2,19 +2,32 @@
 
 let token = "";
 
+const post = (path, request) => fetch(`${path}?${new URLSearchParams(request)}`, { method: "POST", headers: { authorization: `Bearer ${token}` } });
+
+/* Sends an action, and returns whether it succeeded, and the answer. */
+async function perform(request) {
+  try {
+    const answer = await post("/actions", request);
+    return [answer.ok, await answer.text()];
+  } catch {
+    return [false, "The node did not answer. The action may have run."];
+  }
+}
+
 /* Sends an action, shows the answer, and returns whether it succeeded. */
 async function act(request) {
-  let isDone = false;
   say("outcome", "…");
-  try {
-    const answer = await fetch(`/actions?${new URLSearchParams(request)}`, { method: "POST", headers: { authorization: `Bearer ${token}` } });
-    isDone = answer.ok;
-    say("outcome", await answer.text());
-  } catch {
-    say("outcome", "The node did not answer. The action may have run.");
-  }
+  const [isDone, text] = await perform(request);
+  say("outcome", text);
   $("outcome").classList.toggle("refused", !isDone);
   return isDone;
+}
+
+/* Shows the form to sign in, also on the pages of runs. */
+function offerSignIn() {
+  $("operate").classList.add("needed");
+  $("operate").open = true;
+  $("sign-in").hidden = !isSecureContext;
 }
 
 function showActions(state) {
@@ -35,5 +48,10 @@ $("sign-in").addEventListener("submit", async event => {
   $("token").value = "";
   $("sign-in").hidden = await act({ do: "sign-in" });
   $("actions").hidden = !$("sign-in").hidden;
-  if ($("sign-in").hidden) beginBrowsing();
+  if (!$("sign-in").hidden) {
+    token = "";
+    return;
+  }
+  beginBrowsing();
+  route();
 });

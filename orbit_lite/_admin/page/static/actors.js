@@ -32,12 +32,6 @@ function paged(load, row, nothing) {
   return box;
 }
 
-function entry(...parts) {
-  const row = element("li");
-  row.append(...parts);
-  return row;
-}
-
 function collection(actor, { name, count: rows }) {
   const [details, summary] = [element("details"), element("summary")];
   summary.append(element("span", "", name), element("span", "soft", rows === null ? "" : count(rows, "row", "rows")));
@@ -51,7 +45,7 @@ function collection(actor, { name, count: rows }) {
 
 function scheduledRow(call) {
   const notes = [call.call, call.every && `every ${call.every}`, call.attempts && count(call.attempts, "failed attempt", "failed attempts"), call.problem];
-  const when = call.at === null ? element("span", "failed", "parked") : element("span", "soft", dated(call.at));
+  const when = call.at === null ? element("span", "failed", "parked") : element("span", "soft", call.at ? dated(call.at) : "");
   return entry(element("span", "", call.name), when, element("small", "soft", notes.filter(Boolean).join(" · ")));
 }
 

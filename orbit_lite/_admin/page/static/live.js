@@ -26,6 +26,7 @@ function present() {
   if (!latestState || isPaused) return;
   show(latestState);
   showActions(latestState);
+  showCommands();
   charts.forEach(chart => chart.show(latestState));
   $("main").setAttribute("aria-busy", "false");
 }

@@ -1,73 +1,87 @@
-// Lists the runs of workflows, and the steps of one. It asks only when the visitor does, since a listing reads the store.
+// Lists the runs of workflows, and finds one by its id. It asks only when the visitor does, since a listing reads the store.
 
-let cursor = "";
+const OPEN_RUNS = "queued running waiting paused";
+
+let listed = { filter: "", runs: [], cursor: "" };
 let listing = 0;  // numbers the listings, so that the answer to an earlier one is dropped
 
+/* Returns the node's answer about runs. Its error has the `status` of a refusal. */
 async function ask(request) {
-  const answer = await fetch(`/runs?${new URLSearchParams(request)}`, { method: "POST", headers: { authorization: `Bearer ${token}` } })
-    .catch(() => { throw new Error("The node did not answer."); });
-  if (!answer.ok) throw new Error(await answer.text());
+  const answer = await post("/runs", request).catch(() => { throw new Error("The node did not answer."); });
+  if (answer.status === 403) offerSignIn();
+  if (!answer.ok) throw Object.assign(new Error(await answer.text()), { status: answer.status });
   return answer.json();
 }
 
-/* Returns the parts of a line about a run or a step. */
-function described(name, status, notes) {
-  return [element("span", "", name), element("span", `status ${status}`, status), element("small", "soft", notes.filter(Boolean).join(" · "))];
+/* Returns the actor of an address such as Order:s:77, as people write it. */
+const actorName = address => address.replace(/^([^:]*):n:$/, "$1:s:no-key").replace(/:[sil]:/, ":");
+
+/* Returns a link to a run's page, or to the search for it: release 0.3.0 has not saved the actor of a completed child. */
+function runLink({ address, id }, text) {
+  return Object.assign(element("a", "", text), { href: address ? addressOf("run", { actor: address, id }) : addressOf("runs", { id }) });
 }
 
-function stepRow(step) {
-  const row = element("li");
-  const isOpen = ["started", "retrying"].includes(step.status);
-  const time = isOpen ? step.due_ms && `${step.status === "retrying" ? "again at" : "until"} ${dated(step.due_ms)}` : step.began_ms && milliseconds(Math.max(0, step.changed_ms - step.began_ms));
-  const notes = [step.kind === "step" ? "" : step.kind, step.attempts > 1 && `${step.attempts} attempts`, time, step.problem];
-  row.append(...described(step.count > 1 ? `${step.name} (${step.count})` : step.name, step.status, notes));
-  return row;
+function updateRun(row, run) {
+  const waits = run.status === "waiting" ? [run.signals.length && `for ${run.signals.join(", ")}`, run.due_ms && `until ${dated(run.due_ms)}`] : [];
+  const notes = [`started ${dated(run.created_ms)}`, ...waits, run.problem].filter(Boolean);
+  const name = element("span");
+  name.append(element("bdi", "", run.actor), element("span", "soft", ` ${run.method} `), element("bdi", "", run.id));
+  row.replaceChildren(name, element("span", `status ${run.status}`, run.status), element("small", "soft", notes.join(" · ")));
 }
 
-function runRow(run) {
-  const [row, summary, steps] = [element("details"), element("summary"), element("ol")];
-  const describe = run => {
-    const waits = run.status === "waiting" ? [run.signals.length && `for ${run.signals.join(", ")}`, run.due_ms && `until ${dated(run.due_ms)}`] : [];
-    summary.replaceChildren(...described(`${run.actor} ${run.method} ${run.id}`, run.status, [`started ${dated(run.created_ms)}`, ...waits, run.problem]));
-  };
-  describe(run);
-  row.append(summary, steps);
-  row.ontoggle = async () => {
-    if (!row.open) return;
-    try {
-      const found = await ask({ actor: run.address, id: run.id });
-      const note = found.has_earlier_steps ? "`orbit-lite workflows show` has the earlier steps." : found.steps.length ? "" : "No step has ended yet.";
-      describe(found);
-      steps.replaceChildren(...note ? [element("li", "soft", note)] : [], ...found.steps.map(stepRow));
-    } catch (error) {
-      steps.replaceChildren(element("li", "failed", error.message));
-    }
-  };
-  return row;
+function showRuns() {
+  list($("runs"), listed.runs, run => JSON.stringify([run.address, run.id]), run => runLink(run, ""), updateRun);
 }
 
-async function listRuns(isContinued) {
+/* Lists runs from a cursor on, until there are `wanted` in all. Returns whether they are shown. */
+async function listRuns(filter, runs, cursor, wanted) {
   const mine = ++listing;
-  if (!isContinued) $("runs").replaceChildren();
-  $("more-runs").hidden = true;
   say("runs-note", "Looking …");
   try {
-    let page = { cursor: isContinued ? cursor : "" };
     do {
-      page = await ask({ status: $("run-status").value, type: $("run-type").value.trim(), after: page.cursor });
-      if (mine !== listing) return;
-    } while (page.cursor && !page.runs.length);
-    cursor = page.cursor;
-    $("runs").append(...page.runs.map(runRow));
-    $("more-runs").hidden = !cursor;
-    say("runs-note", cursor || $("runs").children.length ? "" : "There is no such run.");
+      const page = await ask({ ...JSON.parse(filter), after: cursor });
+      if (mine !== listing) return false;
+      runs = [...runs, ...page.runs];
+      cursor = page.cursor;
+    } while (cursor && runs.length < wanted);
   } catch (error) {
     if (mine === listing) say("runs-note", error.message);
+    return false;
   }
+  listed = { filter, runs, cursor };
+  showRuns();
+  $("more-runs").hidden = !cursor;
+  say("runs-note", runs.length ? "" : "There is no such run, or it has expired.");
+  return true;
+}
+
+/* Shows the list that an address names; null: none. A list that the visitor comes back to keeps its length. */
+async function openRuns(fields) {
+  listing++;
+  if (!fields) return;
+  const { type = "", id = "" } = fields;
+  const status = fields.status === "all" ? "" : fields.status ?? OPEN_RUNS;
+  const filter = JSON.stringify(id ? { find: id } : { status, type });
+  $("run-status").value = status;
+  $("run-type").value = type;
+  $("run-id").value = id;
+  setTitle("Runs");
+  if (listed.filter !== filter) {
+    listed = { filter, runs: [], cursor: "" };
+    showRuns();
+    $("more-runs").hidden = true;
+  }
+  const isShown = await listRuns(filter, [], "", Math.max(id ? 2 : 1, listed.runs.length));
+  if (isShown && id && listed.runs.length === 1) location.replace($("runs").firstChild.href);
 }
 
 $("run-filter").addEventListener("submit", event => {
   event.preventDefault();
-  listRuns(false);
+  const status = $("run-status").value || "all";
+  go("runs", { status: status === OPEN_RUNS ? "" : status, type: $("run-type").value.trim() });
 });
-$("more-runs").addEventListener("click", () => listRuns(true));
+$("run-search").addEventListener("submit", event => {
+  event.preventDefault();
+  go("runs", { id: $("run-id").value });
+});
+$("more-runs").addEventListener("click", () => listRuns(listed.filter, listed.runs, listed.cursor, listed.runs.length + 1));

@@ -24,6 +24,12 @@ function element(tag, name = "", text = "") {
   return made;
 }
 
+function entry(...parts) {
+  const row = element("li");
+  row.append(...parts);
+  return row;
+}
+
 function milliseconds(value) {
   if (value === null) return "–";
   if (value >= 1000) return `${(value / 1000).toFixed(value < 10000 ? 1 : 0)} s`;
@@ -40,6 +46,9 @@ function span(seconds) {
 const days = seconds => count(Math.floor(seconds / 86400), "day", "days");
 const clock = seconds => new Date(seconds * 1000).toLocaleTimeString("en-GB");
 const dated = ms => new Date(ms).toLocaleString("en-GB");
+const isSameDay = (ms, other) => new Date(ms).toDateString() === new Date(other).toDateString();
+/* Returns a time, with its date unless that is the date of `near`. */
+const moment = (ms, near) => isSameDay(ms, near) ? clock(ms / 1000) : dated(ms);
 const count = (number, one, many) => `${whole.format(number)} ${number === 1 ? one : many}`;
 const kind = node => node.state.replace(" ", "-");
 const latest = values => values[values.length - 1] ?? 0;
@@ -62,18 +71,40 @@ function list(parent, items, key, make, update) {
 
 // ---------------------------------------------------------------- the sentence on top
 
-/* Returns what works, and what does not. */
+/* Returns what works, and what does not: as sentences, of which those about runs name their status. */
 function headline(state) {
   const { nodes, leader } = state;
   const troubled = nodes.filter(node => node.state !== "up");
-  if (state.has_consensus && !leader) return ["Nobody leads the cluster.", "Nothing can be saved."];
+  if (state.has_consensus && !leader) return ["Nobody leads the cluster.", [["Nothing can be saved."]]];
   const runs = [];
-  if (state.failed_runs) runs.push(`${count(state.failed_runs, "run has", "runs have")} failed.`);
-  if (state.paused_runs) runs.push(`${count(state.paused_runs, "run is", "runs are")} paused.`);
-  if (!troubled.length) return [["The node works.", "Both nodes work."][nodes.length - 1] ?? `All ${nodes.length} nodes work.`, runs.join(" ")];
+  if (state.failed_runs) runs.push([`${count(state.failed_runs, "run has", "runs have")} failed.`, "failed"]);
+  if (state.paused_runs) runs.push([`${count(state.paused_runs, "run is", "runs are")} paused.`, "paused"]);
+  if (!troubled.length) return [["The node works.", "Both nodes work."][nodes.length - 1] ?? `All ${nodes.length} nodes work.`, runs];
   const words = troubled.slice(0, 3).map(node => `${unbroken(node.name)} is ${node.state}`);
   if (troubled.length > 3) words.push(`${troubled.length - 3} more`);
-  return [`${nodes.length - troubled.length} of ${nodes.length} nodes work.`, [`${words.join(", ")}.`, ...runs].join(" ")];
+  return [`${nodes.length - troubled.length} of ${nodes.length} nodes work.`, [[`${words.join(", ")}.`], ...runs]];
+}
+
+function showTrouble(sentences) {
+  const make = ([, status]) => {
+    const sentence = element("span");
+    sentence.append("", status ? Object.assign(element("a"), { href: addressOf("runs", { status }) }) : element("span"));
+    return sentence;
+  };
+  list($("trouble"), sentences, ([, status]) => status, make, (sentence, [text]) => {
+    const gap = sentence.previousSibling ? " " : "";
+    if (sentence.textContent === gap + escaped(text)) return;
+    sentence.firstChild.data = gap;
+    sentence.lastChild.textContent = text;
+  });
+}
+
+let viewTitle = "";
+let clusterName = "";
+
+function setTitle(title) {
+  viewTitle = title;
+  document.title = [viewTitle, clusterName, "orbit-lite"].filter(Boolean).join(" · ");
 }
 
 /* Keeps a name in one line. */
@@ -93,13 +124,14 @@ function summary(state) {
 function top(state) {
   const [works, trouble] = headline(state);
   say("headline", works);
-  say("trouble", trouble);
+  showTrouble(trouble);
   $("summary").textContent = summary(state);
   $("cluster").textContent = `cluster ${state.cluster}`;
   const problems = state.nodes.filter(node => node.state === "not ready").map(node => `${node.name}: ${node.problems[0]}`);
   if (problems.length > 5) problems.splice(4, Infinity, `and ${problems.length - 4} more nodes are not ready`);
   list($("problems"), problems, problem => problem, () => element("li"), (row, text) => { row.textContent = text; });
-  document.title = `${state.cluster} · orbit-lite`;
+  clusterName = state.cluster;
+  setTitle(viewTitle);
 }
 
 // ---------------------------------------------------------------- nodes
@@ -195,7 +227,7 @@ function certificates(state) {
 /* Links to the other nodes when this one is gone. */
 function lost(state) {
   const others = state?.nodes.filter(page) ?? [];
-  say("trouble", state ? "This page has lost its node." : "The node does not know its cluster yet.");
+  showTrouble([[state ? "This page has lost its node." : "The node does not know its cluster yet."]]);
   list($("problems"), others, node => node.name, () => element("li"), (row, node) => {
     row.replaceChildren("Look from ", Object.assign(element("a", "", node.name), { href: page(node) }));
   });
@@ -248,10 +280,12 @@ function updateType(row, type) {
 function waiting(state) {
   const rows = state.transactions.map(one => `Transaction ${one.id} is in doubt since ${clock(one.since)}. ${one.coordinator} has to decide.`);
   for (const call of state.recorded) {
+    const what = `${call.target} ${call.purpose || call.method}`;
     const repeats = call.every ? `, every ${call.every}` : "";
-    const when = call.at === null ? `waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}` : `${call.at - state.at < 86400 ? clock(call.at) : dated(call.at * 1000)}${repeats}`;
-    if (call.purpose && call.at === null) rows.push(`${call.target} waits for an operator: ${call.problem}`);
-    else rows.push(`${call.target} ${call.purpose || call.method}: ${when}`);
+    if (call.at) rows.push(`${what}: next at ${moment(call.at * 1000, state.at * 1000)}${repeats}`);
+    else if (call.at === 0) rows.push(what);
+    else if (call.purpose) rows.push(`${call.target} waits for an operator: ${call.problem}`);
+    else rows.push(`${what}: waits for an operator after ${count(call.attempts, "attempt", "attempts")}: ${call.problem}`);
   }
   const more = state.transactions_in_doubt + (state.waiting_count ?? state.recorded.length) - rows.length;
   if (more > 0) rows.push(`and ${whole.format(more)} more`);
