@@ -35,8 +35,8 @@ from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorRef, context_for
 from orbit_lite._actors.registry import ActorRegistry, actor
+from orbit_lite._actors.runs.listing import RunLister
 from orbit_lite._actors.runs.query import FindRuns
-from orbit_lite._actors.runs.reading import find_runs
 from orbit_lite._actors.subscriptions.subscribers import Subscribers
 from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite._actors.threads import Threads
@@ -138,7 +138,8 @@ class ActorSystem(Dispatcher):
         cells: dict[AddressableReference, Cell] = {}
         tasks = Tasks()
         in_flight = InFlight(config.call_memory_bytes)
-        queries = Queries(records, catalog.indexes, {FindRuns: find_runs})
+        lister = RunLister(tasks.spawn)
+        queries = Queries(records, catalog.indexes, {FindRuns: lister.find})
         transactions = None
         if records is not None:
             transactions = Transactions(
@@ -164,7 +165,7 @@ class ActorSystem(Dispatcher):
         )
         self.deadlocks: DeadlockDetector = deadlocks
         batcher = Batcher(self.invoke, registry._workflows.queues.get)
-        self._workflows: Workflows = Workflows(Engine(self, registry._workflows, deadlocks, batcher), cells)
+        self._workflows: Workflows = Workflows(Engine(self, registry._workflows, deadlocks, batcher, lister), cells)
         _host_queues(registry)
         note_programs(catalog, registry._workflows)
         hooks = Hooks(

@@ -63,6 +63,7 @@ from orbit_lite.model import (
     AddressableReference,
     Change,
     ChangeSet,
+    LaterCall,
     Life,
     NodeId,
     Outcome,
@@ -270,6 +271,14 @@ class Journal:
             RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem)
             for call in await self._store.read(lambda state: state.calls_of(actor_to_text(actor), name))
         ]
+
+    async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:
+        return [call_from_proto(call) for _, call in await self._store.read(lambda state: state.calls_at(at, limit))]
+
+    async def _type_after(self, addressable_type: str) -> str:
+        start = f"{addressable_type};" if addressable_type else ""  # ";" follows ":"
+        names = await self._store.read(lambda state: state.names(start, chr(0x10FFFF), 1))
+        return names[0].partition(":")[0] if names else ""
 
     def samples(self) -> Iterator[Sample]:
         """Yield the counts of this node's commits and claims."""

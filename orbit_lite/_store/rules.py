@@ -182,10 +182,11 @@ class RecordsState(Layers):
     def calls_at(self, at_ms: int, limit: int) -> list[StoredCall]:
         """See `Tables`."""
         changed = self.before.calls | self.recent.calls
-        found = {stored[1].number: stored for stored in self.tables.calls_at(at_ms, limit + len(changed))} | changed
-        return [stored for _, stored in sorted(found.items()) if stored is not None and stored[1].at_ms == at_ms][
-            :limit
+        calls = [stored for stored in changed.values() if stored is not None and stored[1].at_ms == at_ms]
+        calls += [
+            stored for stored in self.tables.calls_at(at_ms, limit + len(changed)) if stored[1].number not in changed
         ]
+        return sorted(calls, key=lambda stored: stored[1].number)[:limit]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
         """Return at most `limit` actors with a state from `start` up to `end`, sorted."""

@@ -305,6 +305,17 @@ class Records(Protocol):
         """Return the calls that an actor has scheduled, or only the one of this name, as far as this node knows."""
         ...
 
+    async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:
+        """Return the oldest scheduled calls that are tried next at a time. None: this node's records are outdated.
+
+        at: 0 for the parked calls.
+        """
+        ...
+
+    async def _type_after(self, addressable_type: str) -> str:
+        """Return the next type that has a saved actor: the first one after "", and "" after the last one."""
+        ...
+
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
         """Return how a transaction ended. If it has not committed by now, no attempt that has begun ever commits.
 

@@ -119,6 +119,7 @@ class Hosting:
         steps = allowed_version("steps", STEPS_VERSION, config.compatible_with)
         actors._workflows.engine.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)
         actors._workflows.engine.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)
+        actors._workflows.engine.lister.is_upgraded = actors._workflows.engine.is_upgraded
         #: The parts that run actors, in the order in which they start.
         self.parts = [
             Part("probation", start=self.probation.load),

@@ -49,6 +49,7 @@ from benchmarks.network.tls import tls
 from benchmarks.network.unary import payload, pool, unary
 from benchmarks.operations.data import data
 from benchmarks.operations.following import follow
+from benchmarks.operations.listing import listing
 from benchmarks.operations.operating import commands, page
 from benchmarks.operations.steady import STEADY, steady
 from benchmarks.plot import svg
@@ -89,6 +90,7 @@ SCENARIOS = {
     "workflows": workflows,
     "runs": runs,
     "burst": burst,
+    "listing": listing,
     "queues": queues,
     "jobs": queued_jobs,
     "state": state_in_database,

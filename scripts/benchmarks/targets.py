@@ -11,7 +11,7 @@ from benchmarks.cluster import containers, failover, join
 from benchmarks.network import balancing, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
-from benchmarks.operations import data, following
+from benchmarks.operations import data, following, listing
 from benchmarks.operations.operating import PAGE
 from benchmarks.results import Results, Spread, ratio_of
 from benchmarks.run import FLOOR, OURS, REFERENCE
@@ -113,6 +113,8 @@ def _workflow_targets() -> Iterator[Target]:
         for case in (workflows.case(nodes, in_flight) for in_flight in workflows.IN_FLIGHT):
             speed = times(workflows.SPEED, case, theirs=workflows.RESTATE)
             yield Target(f"workflows on {case}, against Restate on one", speed, least, goal)
+    for case in listing.CASES.values():
+        yield Target(case, value(listing.SCENARIO, case, "figure"), 3, 1.5, more=False)
     for case in queues.MEMORY.values():
         yield Target(case, value(queues.SCENARIO, case, "figure"), 30, 5, more=False, unit="MiB")
     for case in queues.COST.values():

@@ -134,6 +134,7 @@ SHELLS = {
     "orbit_lite._actors.workflows.replay.trials",
     "orbit_lite._actors.workflows.replay.uuids",
     "orbit_lite._actors.runs.spaces",
+    "orbit_lite._actors.runs.listing",
     "orbit_lite._actors.runs.reading",
     "orbit_lite._actors.workflows.activation.children",
     "orbit_lite._actors.workflows.activation.effects",

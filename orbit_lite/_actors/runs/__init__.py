@@ -6,6 +6,8 @@ failures    the tracebacks of failed attempts and runs
 problems    what the saved sentences of a row mean
 spaces      where the rows lie in their actor, and how a turn reads and writes them
 reading     reads them from the store, without the actor
+marks       the scheduled calls that stand for failed and paused runs
+listing     finds runs by their status or id; `query` is its request
 """
 
 from orbit_lite import _lazy

@@ -11,7 +11,12 @@ from orbit_lite.model import AddressableReference
 
 @dataclass(frozen=True, slots=True)
 class FindRuns(Asked):
-    """Asks for a page of runs, as `find_runs` returns it. launcher: only those of the caller of this name."""
+    """Asks for a page of runs, as `RunLister.find` returns it.
+
+    Attributes:
+        launcher: only the runs of the caller of this name.
+        run_id: only the runs of this id. Several actors may have one.
+    """
 
     method: str
     actor: AddressableReference | None
@@ -19,3 +24,4 @@ class FindRuns(Asked):
     after: str = ""
     limit: int = 0
     launcher: str | None = None
+    run_id: str = ""

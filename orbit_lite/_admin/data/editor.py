@@ -14,6 +14,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite._actors.indexes.fields import shortened
+from orbit_lite._actors.runs.marks import distrust_marks, lacks_mark
+from orbit_lite._actors.runs.spaces import RUNS
 from orbit_lite._admin.data.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite._admin.data.fences import Fences
 from orbit_lite._admin.node import Node
@@ -99,9 +101,18 @@ class Session:
             audit.actors = [*audit.actors, *(str(edit.actor) for edit in counted[:MOST_NAMED])][:MOST_NAMED]
         if any(edit.actor.addressable_type == AUDIT for edit in edits):
             raise ParseError("audit records cannot be changed")
-        versions = await self.editor._commit(edits, audit, revise)
-        self.audit = audit
+        try:
+            versions = await self.editor._commit(edits, audit, revise)
+            self.audit = audit
+        finally:
+            if any(map(_loses_marks, edits)):
+                await distrust_marks(self.editor.journal)
         return versions
+
+
+def _loses_marks(edit: Edit) -> bool:
+    """Return whether an edit may leave a failed or paused run without its mark."""
+    return RUNS in edit.spaces and lacks_mark(edit.actor, edit.spaces[RUNS].rows.values(), edit.later)
 
 
 class _Found(NamedTuple):

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import astuple
 from functools import partial
 
+from orbit_lite._actors.runs.marks import MARKS, distrust_marks, is_mark
 from orbit_lite._actors.workflows.deliveries import is_paused_run
 from orbit_lite._admin.data.audit import AUDIT
 from orbit_lite._store.journal import Journal
@@ -32,7 +33,7 @@ _KINDS = "ilns"
 _RESOLUTIONS = AddressableReference("TransactionResolutions", StringKey("all"))
 _RESOLUTION_BYTES = 200_000
 #: The types of the records that nodes keep for themselves.
-OWN_TYPES = frozenset({AUDIT, _RESOLUTIONS.addressable_type})
+OWN_TYPES = frozenset({AUDIT, MARKS.addressable_type, _RESOLUTIONS.addressable_type})
 
 
 class RecordsAdministration:
@@ -55,16 +56,10 @@ class RecordsAdministration:
             )
         return [actor_from_text(name) for name in found[:limit]]
 
-    async def _type_after(self, addressable_type: str) -> str:
-        """Return the next type that has a saved actor: the first one after "", and "" after the last one."""
-        start = f"{addressable_type};" if addressable_type else ""  # ";" follows ":"
-        names = await self._store.read(lambda state: state.names(start, _after(""), 1))
-        return names[0].partition(":")[0] if names else ""
-
     async def _types(self) -> list[str]:
         """Return the users' types that have saved actors, sorted."""
         types = [""]
-        while name := await self._type_after(types[-1]):
+        while name := await self._journal._type_after(types[-1]):
             types.append(name)
         return sorted({*types[1:]} - OWN_TYPES)
 
@@ -115,11 +110,15 @@ class RecordsAdministration:
         """Drop a scheduled call, with all its repetitions. A running attempt continues. Raises OrbitError."""
         for call in await self._chosen(actor, name):
             await self._journal.update(lite.RecordedCallUpdate(number=call.number, is_cancelled=True))
+            if is_mark(call_from_proto(call)):
+                await distrust_marks(self._journal)
 
     async def retry(self, actor: AddressableReference, name: str, *, only_parked: bool = False) -> None:
         """Try a scheduled call now, and retry it on failure as if it were new. Raises OrbitError."""
         for call in await self._chosen(actor, name):
             if only_parked and call.at_ms:
+                continue
+            if call.due_ms == FAILED_RUN_DUE and call.method == WORKFLOW:  # a delivery would only remove the mark
                 continue
             update = lite.RecordedCallUpdate(
                 number=call.number,

@@ -15,7 +15,7 @@ from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.queues.messages import QueueOperation
 from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.query import FindRuns
-from orbit_lite._actors.runs.reading import find_runs, latest_rows, saved_failures, saved_run, saved_traceback
+from orbit_lite._actors.runs.reading import latest_rows, saved_failures, saved_run, saved_traceback
 from orbit_lite._actors.runs.rows import RunRow, StepRow, child_id
 from orbit_lite._actors.runs.spaces import STEPS, steps_range
 from orbit_lite._actors.runs.states import ENDED, StepKind, StepState
@@ -94,14 +94,21 @@ class Runs(lite.RunsBase):
         self._check_caller("see runs")
         asked = list_runs_request
         only = optional(fields(asked), "actor", AddressableReferenceConverter.from_proto)
-        return await self.list(asked.type, only, asked.statuses, asked.limit, asked.after)
+        return await self.list(asked.type, only, asked.statuses, asked.limit, asked.after, run_id=asked.id)
 
     async def list(
-        self, actor_type: str, only: AddressableReference | None, statuses: Sequence[str], limit: int, after: str
+        self,
+        actor_type: str,
+        only: AddressableReference | None,
+        statuses: Sequence[str],
+        limit: int,
+        after: str,
+        *,
+        run_id: str = "",
     ) -> lite.ListRunsResponse:
         """Return a page; see ListRunsRequest. Raises OrbitError."""
-        asked = FindRuns(actor_type, "", only, statuses, after, limit)
-        found, cursor = await find_runs(self._records, asked, self._kept._type_after)
+        asked = FindRuns(actor_type, "", only, statuses, after, limit, run_id=run_id)
+        found, cursor = await self._system._workflows.engine.lister.find(self._records, asked)
         return lite.ListRunsResponse([_run(*one) for one in found], cursor)
 
     # ------------------------------------------------------------ one run

@@ -55,9 +55,11 @@ class RunPages:
             actor = actor_from_text(request.get("actor", ""))
             return await self._run(actor, request["id"], request.get("before", ""), is_operator=is_operator)
         statuses = request.get("status", "").split()
-        page = await self._runs.list(request.get("type", ""), None, statuses, _MAX_RUNS, request.get("after", ""))
-        runs = [run for run in page.runs if request.get("find", run.id) == run.id]
-        return {"runs": [_run_document(run) for run in runs], "cursor": page.cursor}
+        cursor = request.get("after", "")
+        page = await self._runs.list(
+            request.get("type", ""), None, statuses, _MAX_RUNS, cursor, run_id=request.get("find", "")
+        )
+        return {"runs": [_run_document(run) for run in page.runs], "cursor": page.cursor}
 
     async def _run(self, actor: AddressableReference, run_id: str, before: str, *, is_operator: bool) -> _Document:
         try:

@@ -61,6 +61,7 @@ def _reference(actor: AddressableReference) -> shared.AddressableReferenceProto:
 @click.option("--type", "actor_type", default="", metavar="TYPE", help="Only the runs of actors of this type.")
 @click.option("--key", metavar="KEY", help="With --type: only the runs of this actor.")
 @key_kind_option
+@click.option("--id", "run_id", default="", metavar="ID", help="Only the runs of this id, whatever their actors.")
 @click.option("--status", "statuses", type=click.Choice(_STATUSES), multiple=True, help="Only these; may be repeated.")
 @click.option("--limit", type=WholeNumber(1, _MOST), default=_SHOWN, show_default=True, help="Show at most this many.")
 @click.option("--after", default="", metavar="CURSOR", help="Continue where the same listing has stopped.")
@@ -70,6 +71,7 @@ def list_(
     actor_type: str,
     key: str | None,
     key_kind: str,
+    run_id: str,
     statuses: tuple[str, ...],
     limit: int,
     after: str,
@@ -78,14 +80,14 @@ def list_(
 ) -> None:
     """List the runs that have not expired, by actor and id. It activates no actor.
 
-    The node looks at each saved actor, so --type makes it quicker.
+    Failed and paused runs are found at once. For others the node looks at each saved actor, so --type makes it quicker.
     """
     from orbit_lite._admin.data.runs import run_document
     from orbit_proto.orbit import lite
 
     if key is not None and not actor_type:
         raise click.UsageError("--key needs --type, too")
-    request = lite.ListRunsRequest(type=actor_type, statuses=list(statuses), after=after)
+    request = lite.ListRunsRequest(type=actor_type, statuses=list(statuses), after=after, id=run_id)
     if key is not None:
         request.actor = _reference(actor_of(actor_type, key, key_kind))
     runs: list[dict[str, Any]] = []
@@ -94,7 +96,7 @@ def list_(
         while True:
             request.limit = limit - len(runs)
             page = await stub.list_runs(request)
-            runs.extend(map(run_document, page.runs))
+            runs.extend(run_document(run) for run in page.runs if run_id in ("", run.id))  # 0.3.0 ignores the id
             if not page.cursor or len(runs) >= limit:
                 return page.cursor
             request.after = page.cursor

@@ -29,7 +29,7 @@ from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.background import Tasks
 from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, StateUnknown
-from orbit_lite.model import AddressableReference, Directory, Life, LiteKind, NodeId, Outcome, RecordedCall
+from orbit_lite.model import AddressableReference, Directory, LaterCall, Life, LiteKind, NodeId, Outcome, RecordedCall
 from orbit_lite.model._rows import Page, Question
 from orbit_lite.node._local import LocalNode, NodeState
 from orbit_lite.node.cluster.consensus import NodeConsensus
@@ -361,6 +361,9 @@ class FallbackJournal(HoldingJournal):
 
     async def recorded(self, actor: AddressableReference, name: str = "") -> Sequence[RecordedCall]:
         return await self._only_here(super().recorded, actor, name)
+
+    async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:
+        return await self._fallback.unless_failed(partial(super()._calls_at, at, limit))
 
     async def _only_here(self, ask: Callable[..., Awaitable[_Answer]], *arguments: object) -> _Answer:
         """Ask for what only a node that hosts actors needs. Outside consensus, send the caller to another node."""

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, BlockingClient, OrbitNode, RunNotFound, WorkflowCancelled, actor, workflow
-from orbit_lite._actors.runs import reading
+from orbit_lite._actors.runs import listing
 from orbit_lite._actors.workflows.execution import child_watch
 from orbit_lite._admin.data import runs as _runs
 from orbit_lite.model import Role
@@ -128,8 +128,8 @@ async def test_listings_say_where_they_stop_and_go_on_from_there(
     orbit: Any, make_node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_runs, "_PAGE", 2)
-    monkeypatch.setattr(reading, "_PAGE", 2)
-    monkeypatch.setattr(reading, "_READS", 3)
+    monkeypatch.setattr(listing, "_PAGE", 2)
+    monkeypatch.setattr(listing, "_READS", 3)
     grams = {
         (key, id): 500 if key < "c" and id != "2" else 1 for key in "abcdefg" for id in "1234"[: 4 if key < "c" else 1]
     }
@@ -225,7 +225,7 @@ async def test_an_operator_starts_retries_and_terminates_runs_in_bulk(orbit, mak
                 client.get_run(client.actor(Parcel, "a").send, "other").status()
             return [(run.actor.key.value, run.status()) for run in client.runs(workflow, status="failed")]
 
-    monkeypatch.setattr(reading, "_PAGE", 2)
+    monkeypatch.setattr(listing, "_PAGE", 2)
     async with make_node() as node:
         ask = partial(asker(orbit, node), "workflows")
         (tmp_path / "keys").write_text("a\nb \r\n \nc\n", "utf-8-sig")

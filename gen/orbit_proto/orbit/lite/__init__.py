@@ -4478,6 +4478,8 @@ class ListRunsRequest(_orbit.Message):
     """0 means the node's own limit. A page may have fewer runs, even none, although more follow."""
 
     after: str = _orbit.field(5, 'string')
+    id: str = _orbit.field(6, 'string')
+    """Only the runs of this id, which several actors may have. Releases up to 0.3.0 ignore it."""
 
 
 @_orbit.message('orbit.lite.ListRunsResponse')

@@ -10,6 +10,7 @@ from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.batcher import Batcher
+from orbit_lite._actors.runs.listing import RunLister
 from orbit_lite._actors.runs.rows import RunView
 from orbit_lite._actors.workflows.activation.effects import KeptEffects
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
@@ -25,7 +26,12 @@ class Engine:
     """The shared state of an actor system's runs. A node replaces the first four attributes before it starts."""
 
     def __init__(
-        self, system: ActorCaller, declared: WorkflowCatalog, deadlocks: RunDeadlockDetector, batcher: Batcher
+        self,
+        system: ActorCaller,
+        declared: WorkflowCatalog,
+        deadlocks: RunDeadlockDetector,
+        batcher: Batcher,
+        lister: RunLister,
     ) -> None:
         self.telemetry = Telemetry(None)
         self.launchers = Launchers()
@@ -38,6 +44,7 @@ class Engine:
         self.declared = declared
         self.deadlocks = deadlocks
         self.batcher = batcher
+        self.lister = lister
         self.is_draining = False
         self.effects = KeptEffects()
         #: Differs wherever the code of the workflows may.

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+from orbit_lite._actors.runs.marks import MARK_TIMES, mark_of
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState
 from orbit_lite._actors.scheduled.schedule import first_time
 from orbit_lite._actors.workflows.activation.children import tell_parents
-from orbit_lite._actors.workflows.activation.host import RunHost, run_call_name
+from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.queueing import Queueing
 from orbit_lite._actors.workflows.activation.waiters import Waiters
 from orbit_lite._actors.workflows.declaring import keep_of
 from orbit_lite.errors import InvocationFailed, quote
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
-from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE
 
 
 class Halting:
@@ -37,16 +37,14 @@ class Halting:
         run.look = 0
         run.waits = []
         run.children = []
-        if run.status is RunState.PAUSED:
-            host.schedule(run_call_name(run.id), 0, "resume", run.id)  # see `is_paused_run`
-        else:
+        if run.status is not RunState.PAUSED:
             run.ended = host.now()
             run.due = first_time(run.ended, keep_of(host.cell.actor_type.methods.get(run.method)), None, "")
             if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
                 run.arguments = ""
             host.schedule_expiry(run.id, run.due)
-        if run.status is RunState.FAILED:
-            host.schedule(FAILED_RUN + run.id, FAILED_RUN_DUE, "expire", run.id, run.due)
+        if run.status in MARK_TIMES:
+            host.record(mark_of(host.reference, run))
         if run.has_claims:
             self._queueing.drop_claims_soon(run)
         host.rows.save(run)
@@ -56,6 +54,7 @@ class Halting:
         """Tell the run's callers, telemetry and the run's queue what `write` has written."""
         if run.status in ENDED:
             self._waiters.tell_end(run, is_durable=is_durable)
+            self._host.engine.lister.note_end(self._host.records)
         self._host.engine.telemetry.run_changed(self._host.reference, run)
         if run.ticket is None:
             return

@@ -25,6 +25,7 @@ from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.runs.marks import run_call_name
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.activation.effects import WrittenEffects
@@ -259,8 +260,3 @@ class RunHost:
             self.engine.effects.keep(self.cell, effects)
         self.before_turn.clear()
         self.tasks.cancel()
-
-
-def run_call_name(run_id: str) -> str:
-    """Return the name of a run's scheduled call."""
-    return f"workflow {run_id}"

@@ -10,6 +10,7 @@ from typing import Any, cast
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.collections.discovery import NoState
+from orbit_lite._actors.runs.marks import mark_of
 from orbit_lite._actors.runs.problems import Problem, problem_of_waiting
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import RunRow, RunView
@@ -245,8 +246,10 @@ class Operations:
             self._host.unschedule(FAILED_RUN + run_id)
         elif run.status is RunState.QUEUED:
             await self._dequeuing.check(run)
-        elif run.status is RunState.PAUSED or run.is_claim:
+        elif run.is_claim:
             pass
+        elif run.status is RunState.PAUSED:  # this call may have taken the place of its mark
+            self._host.record(mark_of(self._host.reference, run))
         elif run.status in ENDED:
             await self._expire(run)
         else:

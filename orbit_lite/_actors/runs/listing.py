@@ -1,0 +1,309 @@
+"""Lists runs by actor and id. It reads the store, and activates no actor.
+
+Runs are rows of their actors, so a listing walks the saved actors, and each page does a bounded part of that. A listing
+of only failed or paused runs follows their `marks` instead. Both ways have the same order and the same cursors.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple, cast
+
+from orbit_lite._actors.runs import marks
+from orbit_lite._actors.runs.query import FindRuns
+from orbit_lite._actors.runs.reading import latest_rows
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.spaces import OPEN, RUNS
+from orbit_lite._actors.runs.states import ENDED, RunState
+from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, quote
+from orbit_lite.model import AddressableReference, Change, ChangeSet, Records
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text, key_of
+from orbit_lite.model._rows import ActorPage, GetActors, GetRows, RowPage, ScanActors, ScanRows
+
+_log = logging.getLogger("orbit_lite.actors")
+
+_STATUSES: Final = frozenset(map(str, RunState))
+#: The most runs in an answer, and actors in one read.
+_PAGE = 100
+#: Reads after which a listing answers with what it has.
+_READS = 100
+#: Scheduled calls of one time that a page sorts. With more of them, it walks the actors.
+_MAX_MARKS = 10_000
+#: A walk of so many reads is worth a record that spares the next one.
+_LONG_WALK = 10
+#: After so many runs have ended on an event loop, it sees to the marks, so that no operator waits for that.
+_RUNS_PER_CHECK = 100
+#: Commits of a missing mark that a busy actor may overtake.
+_MAX_MARK_ATTEMPTS: Final = 10
+#: A key after the ids of all runs, since UTF-8 has no such byte.
+_END: Final = b"\xff"
+
+#: Runs with their actors, and the cursor of the next page.
+RunPage = tuple[list[tuple[AddressableReference, RunRow]], str]
+
+
+class _Position(NamedTuple):
+    """Where a listing goes on: an actor, and the first key of its runs that is left."""
+
+    actor: AddressableReference
+    key: bytes
+
+
+class _Read(NamedTuple):
+    """The runs of one actor that a read has found. The listing goes on at `following`."""
+
+    runs: Sequence[RunRow]
+    following: _Position
+
+
+class RunLister:
+    """Lists runs for one event loop, and sees to it that runs have their marks.
+
+    Args:
+        spawn: starts a background task with a name.
+    """
+
+    def __init__(self, spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]) -> None:
+        #: Whether all members mark their runs, and know the record that says so. A node sets it before it starts.
+        self.is_upgraded: Callable[[], bool] = lambda: False
+        self._spawn = spawn
+        self._check: asyncio.Task[None] | None = None
+        self._ended_runs = 0
+        #: What the last check has left in the record.
+        self._is_complete: bool | None = None
+
+    async def find(self, records: Records, asked: FindRuns) -> RunPage:
+        """Return a page of runs. Raises OrbitError."""
+        unknown = {*asked.statuses} - _STATUSES
+        if unknown:
+            raise ParseError(f"{quote(min(unknown))!r} is no status: there are {', '.join(sorted(_STATUSES))}")
+        wanted = {*asked.statuses} or _STATUSES
+        start = _position(asked.after) if asked.after else None
+        if start is not None and asked.actor_type not in ("", start.actor.addressable_type):
+            raise ParseError(f"{quote(asked.after)!r} is the cursor of another listing")
+        has_marks = wanted <= marks.MARK_TIMES.keys()
+        marked = await self._marked(records, asked, wanted, start) if has_marks else None
+        if marked is not None:
+            page, _ = await _page_of(_read_marked(records, marked), asked, wanted)
+            return page
+        page, reads = await _page_of(_walk(records, asked, wanted, start), asked, wanted)
+        if has_marks and (reads >= _LONG_WALK or not self.is_upgraded()):
+            self._check_soon(records)
+        return page
+
+    async def _marked(
+        self, records: Records, asked: FindRuns, wanted: Collection[str], start: _Position | None
+    ) -> list[tuple[AddressableReference, list[bytes]]] | None:
+        """Return the keys of the marked runs that are left, by actor, in order. None: the marks are of no use."""
+        if not self.is_upgraded() or (await marks.saved_verdict(records)).state != marks.COMPLETE:
+            return None
+        keys: defaultdict[AddressableReference, set[bytes]] = defaultdict(set)
+        for time in (time for status in wanted for time in marks.MARK_TIMES[status]):
+            calls = await records._calls_at(time, _MAX_MARKS)  # noqa: SLF001  # no part of the released port
+            if calls is None or len(calls) == _MAX_MARKS:
+                return None
+            for mark in filter(marks.is_mark, calls):
+                run_id = marks.marked_id(mark)
+                is_asked = asked.actor_type in ("", mark.target.addressable_type) and asked.run_id in ("", run_id)
+                if is_asked and asked.actor in (None, mark.target):
+                    keys[mark.target].add(run_id.encode())
+        order = await _order_of_actors(records)
+        marked = []
+        for actor in sorted(keys, key=order):
+            if start is None or order(actor) > order(start.actor):
+                marked.append((actor, sorted(keys[actor])))
+            elif actor == start.actor:
+                marked.append((actor, sorted(key for key in keys[actor] if key >= start.key)))
+        return marked
+
+    # ------------------------------------------------------------ missing marks
+
+    def note_end(self, records: Records) -> None:
+        """Note that a run has ended."""
+        self._ended_runs += 1
+        if not self._ended_runs % _RUNS_PER_CHECK and self._is_complete != self.is_upgraded():
+            self._check_soon(records)
+
+    def _check_soon(self, records: Records) -> None:
+        if self._check is None or self._check.done():
+            self._check = self._spawn(self._check_marks(records), "mark failed and paused runs")
+
+    async def _check_marks(self, records: Records) -> None:
+        is_upgraded = self.is_upgraded()
+        try:
+            await (_complete_marks(records) if is_upgraded else marks.distrust_marks(records))
+        except OrbitError as error:
+            _log.info("listings of failed and paused runs read all runs, until these have their marks: %s", error)
+        else:
+            self._is_complete = is_upgraded
+
+
+async def _complete_marks(records: Records) -> None:
+    """Give all runs their marks, and save that they have them, unless that is saved. Raises OrbitError."""
+    verdict = await marks.saved_verdict(records)
+    if verdict.state == marks.COMPLETE:
+        return
+    if not verdict.version:
+        verdict = await marks.begin_verdict(records)
+    await records.read([], is_fresh=True)
+    if await records._calls_at(0, 1) is None:  # noqa: SLF001
+        raise ClusterError("this node's records are outdated")
+    statuses = [*marks.MARK_TIMES]
+    async for runs, (actor, _) in _walk(records, FindRuns("", "", None, statuses), statuses, None):
+        await asyncio.sleep(0)
+        for run in runs:
+            if run.status in statuses and not await records.recorded(actor, marks.mark_of(actor, run).name):
+                await _add_mark(records, actor, run.id)
+    complete = Change(marks.MARKS, verdict.epoch, verdict.version, verdict.version + 1, marks.COMPLETE)
+    await records.commit(ChangeSet([complete]))
+
+
+async def _add_mark(records: Records, actor: AddressableReference, run_id: str) -> None:
+    """Mark a run without activating its actor. The commit counts only if the actor has not changed since the read."""
+    for attempts_left in reversed(range(_MAX_MARK_ATTEMPTS)):
+        [actors] = await records.read([GetActors([actor])])
+        [saved] = cast(ActorPage, actors).actors
+        runs = _runs_in(await latest_rows(records, actor, partial(GetRows, space=RUNS, keys=[run_id.encode()])))
+        later = [marks.mark_of(actor, run) for run in runs if run.status in marks.MARK_TIMES]
+        if not later:
+            return
+        try:
+            await records.commit(ChangeSet([Change(actor, saved.epoch, saved.version, saved.version, later=later)]))
+            return
+        except CommitRefused:
+            if not attempts_left:
+                raise
+
+
+# ---------------------------------------------------------------- pages
+
+
+async def _page_of(source: AsyncIterator[_Read], asked: FindRuns, wanted: Collection[str]) -> tuple[RunPage, int]:
+    """Return the first page of the wanted runs, and how many reads it has taken."""
+    limit = min(asked.limit or _PAGE, _PAGE)
+    listed: list[tuple[AddressableReference, RunRow]] = []
+    reads = 0
+    async for runs, following in source:
+        for run in runs:
+            is_visible = not asked.launcher or run.is_launched_by(asked.launcher)
+            if run.status in wanted and asked.method in ("", run.method) and is_visible and not run.is_claim:
+                if len(listed) == limit:
+                    return (listed, _cursor(_Position(following.actor, run.id.encode()))), reads
+                listed.append((following.actor, run))
+        reads += 1
+        if reads > _READS:
+            return (listed, _cursor(following)), reads
+        await asyncio.sleep(0)
+    return (listed, ""), reads
+
+
+def _cursor(position: _Position) -> str:
+    return urlsafe_b64encode(json.dumps([actor_to_text(position.actor), position.key.hex()]).encode()).decode()
+
+
+def _position(cursor: str) -> _Position:
+    try:
+        actor, key = json.loads(urlsafe_b64decode(cursor))
+        return _Position(actor_from_text(actor), bytes.fromhex(key))
+    except (ValueError, TypeError, AttributeError, RecursionError) as error:
+        raise ParseError(f"{quote(cursor)!r} is no cursor of a listing of runs") from error
+
+
+def _runs_in(page: RowPage) -> list[RunRow]:
+    return [RunRow.read(data) for _, data in page.rows if data is not None]
+
+
+# ---------------------------------------------------------------- following marks
+
+
+async def _order_of_actors(records: Records) -> Callable[[AddressableReference], bytes]:
+    """Return the key by which a walk orders actors in this store."""
+    [page] = await records.read([ScanActors(marks.MARKS.addressable_type, with_records=False)])
+    encode = key_of if cast(ActorPage, page).is_by_id else str.encode
+    return lambda actor: encode(actor_to_text(actor))
+
+
+async def _read_marked(
+    records: Records, marked: Sequence[tuple[AddressableReference, list[bytes]]]
+) -> AsyncIterator[_Read]:
+    for actor, keys in marked:
+        while keys:
+            page = await latest_rows(records, actor, partial(GetRows, space=RUNS, keys=keys[:_PAGE]))
+            del keys[: len(page.rows) or len(keys)]  # a deleted actor has no rows
+            yield _Read(_runs_in(page), _Position(actor, keys[0] if keys else _END))
+
+
+# ---------------------------------------------------------------- walking the actors
+
+
+async def _walk(
+    records: Records, asked: FindRuns, wanted: Collection[str], start: _Position | None
+) -> AsyncIterator[_Read]:
+    """Yield all runs that may be wanted, one read at a time."""
+    space = RUNS if any(status in ENDED for status in wanted) else OPEN
+    async for actor, first in _candidates(records, asked, space, start):
+        if first == _END:
+            yield _Read((), _Position(actor, _END))
+        key = first
+        while key != _END:
+            runs, key = await _runs_of(records, actor, space, key, asked.run_id)
+            yield _Read(runs, _Position(actor, key))
+
+
+async def _candidates(
+    records: Records, asked: FindRuns, space: str, start: _Position | None
+) -> AsyncIterator[_Position]:
+    """Yield the actors that may have rows in a space. Each read also yields the position after it."""
+    if asked.actor is not None:
+        yield _Position(asked.actor, b"" if start is None else start.key)
+        return
+    last = None
+    if start is None:
+        actor_type = asked.actor_type or await records._type_after("")  # noqa: SLF001  # as `_calls_at`
+    else:
+        last = start.actor
+        actor_type = last.addressable_type
+        if start.key != _END:
+            yield start
+    keys = [asked.run_id.encode()] if asked.run_id else []
+    while actor_type:
+        [page] = cast("list[ActorPage]", await records.read([ScanActors(actor_type, after=last, limit=_PAGE)]))
+        actors = [saved.actor for saved in page.actors]
+        with suppress(CommitRefused):  # one was activated meanwhile, so each is read by itself
+            answers = await records.read([GetRows(saved.actor, saved.epoch, space, keys) for saved in page.actors])
+            actors = [actor for actor, answer in zip(actors, answers, strict=True) if _has_rows(cast(RowPage, answer))]
+        for actor in actors:
+            yield _Position(actor, b"")
+        if page.actors:
+            last = page.actors[-1].actor
+            yield _Position(last, _END)
+        if not page.has_more:
+            actor_type = "" if asked.actor_type else await records._type_after(actor_type)  # noqa: SLF001
+            last = None
+
+
+def _has_rows(page: RowPage) -> bool:
+    """Return whether a space is not empty, and has the rows for which it was asked."""
+    return page.count != 0 and all(data is not None for _, data in page.rows)
+
+
+async def _runs_of(
+    records: Records, actor: AddressableReference, space: str, start: bytes, run_id: str
+) -> tuple[Sequence[RunRow], bytes]:
+    """Return some runs of an actor, or that of an id, and the key from which more follow."""
+    end = None
+    if run_id:
+        start = max(start, run_id.encode())
+        end = run_id.encode() + b"\0"
+    page = await latest_rows(records, actor, partial(ScanRows, space=space, start=start, end=end, limit=_PAGE))
+    has_more = page.has_more
+    if space == OPEN and page.rows:
+        page = await latest_rows(records, actor, partial(GetRows, space=RUNS, keys=[key for key, _ in page.rows]))
+    return _runs_in(page), page.rows[-1][0] + b"\0" if page.rows and (has_more or page.has_more) else _END
