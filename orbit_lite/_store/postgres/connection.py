@@ -138,8 +138,10 @@ class Connection:
     # ------------------------------------------------------------ in the thread
 
     def _watch(self, statement: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
-        # After a failure, the outage lasts until this statement is answered.
-        self._busy_since = time.monotonic() if self.failure is None else -math.inf
+        if self.failure is not None:
+            self._busy_since = -math.inf  # the outage lasts until this statement is answered
+        elif self._driver is not None:  # a first login may be slow
+            self._busy_since = time.monotonic()
         try:
             return self._run(statement, values)
         finally:

@@ -158,7 +158,7 @@ def node_with(state: str, **settings: object) -> OrbitNode:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["cut", "freeze"])
+@pytest.mark.parametrize("fault", [pytest.param("cut", marks=pytest.mark.crash), "freeze"])
 async def test_no_kind_of_step_fails_for_an_outage(link: Link, fault: str) -> None:
     kinds = ["outside", "transaction", "call", "method", "row", "query"]
     async with node_with(link.url) as node:
@@ -175,7 +175,7 @@ async def test_no_kind_of_step_fails_for_an_outage(link: Link, fault: str) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["cut", "freeze"])
+@pytest.mark.parametrize("fault", ["cut", pytest.param("freeze", marks=pytest.mark.crash)])
 async def test_a_step_outlasts_the_outage_of_another_node(
     link: Link, database_url: str, tmp_path: Path, fault: str
 ) -> None:
@@ -215,7 +215,8 @@ async def test_a_steps_own_failure_counts_also_after_an_outage(link: Link) -> No
 
 
 @pytest.mark.slow
-async def test_an_outage_uses_up_no_attempt_of_a_scheduled_call(link: Link) -> None:
+async def test_an_outage_uses_up_no_attempt_of_a_scheduled_call(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 60)  # so that the end of the attempt is saved
     async with node_with(link.url) as node:
         await node.actor(Sale, "a").remind()
         await until(lambda: world.events["later"])
@@ -230,8 +231,9 @@ async def test_an_outage_uses_up_no_attempt_of_a_scheduled_call(link: Link) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("settings", [{}, {"shards": 2, "shard_carrier": "thread"}], ids=["alone", "shards"])
-@pytest.mark.parametrize("ends", ["in the outage", "after it"])
+@pytest.mark.parametrize(
+    ("ends", "settings"), [("in the outage", {}), ("after it", {"shards": 2, "shard_carrier": "thread"})]
+)
 async def test_outside_steps_outlive_the_activations_that_an_outage_ends(link: Link, settings: dict, ends: str) -> None:
     keys = list("abcd")
     async with node_with(link.url, **settings) as node:

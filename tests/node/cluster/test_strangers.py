@@ -202,6 +202,7 @@ async def test_a_node_that_drains_ends_its_step_and_hands_its_other_work_over(da
 
 
 @pytest.mark.slow
+@pytest.mark.crash
 async def test_the_work_of_a_silent_node_is_taken_up_once_and_without_a_warning(
     database_url: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -27,7 +27,7 @@ from orbit_lite._runtime.futures import when_done
 from orbit_lite.errors import OrbitError
 
 #: Seconds after an outage in which the loss of an execution is put down to that.
-AFTERMATH: Final = 60.0
+AFTERMATH: Final = 30.0
 #: Seconds between two attempts to let the interrupted runs of an actor go on.
 _RESUME_PAUSE: Final = 0.1
 #: Seconds for which other losses are left to the recoveries of their runs, which count them.
