@@ -15,7 +15,7 @@ import pytest
 
 from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowCancelled, actor, workflow
 from orbit_lite.testing.postgres import LocalPostgres
-from tests.node.cluster.database_faults import hurry, link_to, until
+from tests.store.postgres.faults import hurry, link_to, until
 from tests.store.postgres.test_pooler import pooling
 
 begun: Counter[str] = Counter()

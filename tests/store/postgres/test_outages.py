@@ -16,7 +16,7 @@ from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing.postgres import LocalPostgres
-from tests.node.cluster.database_faults import Link, hurry, link_to, until
+from tests.store.postgres.faults import Link, hurry, link_to, until
 
 
 @dataclass
@@ -218,6 +218,7 @@ async def test_a_steps_own_failure_counts_also_after_an_outage(link: Link) -> No
 async def test_an_outage_uses_up_no_attempt_of_a_scheduled_call(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 60)  # so that the end of the attempt is saved
     async with node_with(link.url) as node:
+        await node.actor(Till, "later").add(1)
         await node.actor(Sale, "a").remind()
         await until(lambda: world.events["later"])
         link.freeze()
