@@ -81,8 +81,8 @@ Progress: TypeAlias = Callable[..., None]
 #: By name, what `LargeStateMachine.snapshot` returns.
 States: TypeAlias = Mapping[str, tuple[int, Iterator[bytes]]]
 
-#: Puts the state of a large machine in its place. Gets the id of the coming store, the index and the pieces.
-Taker: TypeAlias = Callable[[str, int, Iterator[bytes]], None]
+#: Puts the state of a large machine in its place. Gets its index and its pieces, and reads them all.
+Taker: TypeAlias = Callable[[int, Iterator[bytes]], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -423,6 +423,7 @@ class Backup:
         configuration: Configuration,
         commands: Sequence[LiteCommand] = (),
         takers: Mapping[str, Taker] = MappingProxyType({}),
+        store_id: bytes | None = None,
     ) -> None:
         """See `import_snapshot`.
 
@@ -431,6 +432,7 @@ class Backup:
             configuration: of the new cluster.
             commands: its first entries.
             takers: put the states of these machines in their place at once. The others wait for `restore_machines`.
+            store_id: that of the store, if a taker must know it.
         """
         report = self.report
         stored = begun_anew(
@@ -438,19 +440,21 @@ class Backup:
         )
         waiting = {name: index for name, index in report.machines.items() if name not in takers}
 
-        def copy_states(store_id: str) -> None:
+        def copy_states() -> None:
+            if not report.machines:
+                return
             self.source.seek(self._states)
             with replacing(folder / STATES) if waiting else nullcontext(BytesIO()) as out:
                 header = header_part(_report(report.term, None, [], waiting))
-                out.writelines(sealed(chain([header], self._hand_out(takers, store_id))))
+                out.writelines(sealed(chain([header], self._hand_out(takers))))
 
-        create_store(folder, stored, self.snapshot(), prepare=copy_states)
+        create_store(folder, stored, self.snapshot(), prepare=copy_states, store_id=store_id)
 
-    def _hand_out(self, takers: Mapping[str, Taker], store_id: str) -> Iterator[bytes]:
+    def _hand_out(self, takers: Mapping[str, Taker]) -> Iterator[bytes]:
         """Give each state to its taker, and yield the bytes of those that have none."""
         for name, index in self.report.machines.items():
             if name in takers:
-                takers[name](store_id, index, self._next_state())
+                takers[name](index, self._next_state())
             else:
                 yield from _framed(self._next_state())
 

@@ -1,18 +1,22 @@
-"""Checks a backup while it passes to its file or pipe, so that nobody stores it for that, or reads it again.
+"""Checks a backup while it passes to a file, or to or from a pipe, so that nobody stores it for that.
 
-Its hash is held back until all else is done. So whatever ends early is no backup to any reader.
+On the way out, its hash is held back until all else is done. So whatever ends early is no backup to any reader.
 """
 
 from __future__ import annotations
 
 import io
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
-from typing import IO, TYPE_CHECKING, Final
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Final, TypeAlias
 
 from orbit_lite._backup.file import (
     DIGEST_BYTES,
+    Backup,
     BackupReport,
+    Progress,
     as_damage,
     keys_part,
     new_digest,
@@ -22,21 +26,34 @@ from orbit_lite._backup.file import (
 from orbit_lite._backup.past import Past
 from orbit_lite.model import LogEntry
 from orbit_lite.raft import StoreCorrupt
+from orbit_lite.raft.pieces import END, pieces_in
 from orbit_lite.storage.rows import _load_entries
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-#: What errors call a backup that has no file yet.
-_NAME: Final = "the backup"
+#: Gets a backup's description, and a machine's name and state. Returns False, or reads all pieces and returns True.
+Diverter: TypeAlias = Callable[[BackupReport, Past, str, Iterator[bytes]], bool]
+
+#: Bytes to read from a pipe at a time.
+_PIPE_BYTES: Final = 1 << 20
 
 
 class Passage:
-    """Writes the pieces of a backup to `out`, which need not be seekable. size: the bytes written so far."""
+    """Takes the pieces of a backup, and writes them on.
 
-    def __init__(self, out: IO[bytes]) -> None:
+    Args:
+        write: gets the bytes, from first to last.
+        name: what errors call the backup.
+
+    Attributes:
+        size: the bytes written so far.
+    """
+
+    def __init__(self, write: Callable[[bytes], object], name: object = "the backup") -> None:
         self.size = 0
-        self._out = out
+        self._write_on = write
+        self._name = name
         self._digest = new_digest()
         self._held = b""  # the latest bytes, which are the hash if no more follow
 
@@ -48,16 +65,18 @@ class Passage:
 
     def check(self, written: Iterator[bytes]) -> tuple[BackupReport, Past]:
         """Describe the backup, from all that `add` returns. Raises StoreCorrupt, and what `written` raises."""
-        with io.BufferedReader(Joined(written)) as source, as_damage(_NAME):
-            header = read_header(_NAME, source)
-            entries: list[LogEntry] = []
-            snapshot = pieces_of(source, header.snapshot.size if header.snapshot else 0)
-            past = Past(header.snapshot, snapshot, _noted(islice(_load_entries(source), header.entries), entries))
+        with io.BufferedReader(_Joined(written)) as source, as_damage(self._name):
+            report, past = _read_log(self._name, source)
         for _ in written:
             pass
+        self.check_hash()
+        return report, past
+
+    def check_hash(self) -> str:
+        """Return the hash of a backup whose pieces were all added. Raises StoreCorrupt."""
         if self._held != self._digest.digest():
-            raise StoreCorrupt(f"{_NAME} is not what the node has written; take another one")
-        return header.report(entries), past
+            raise StoreCorrupt(f"{self._name}: it is not what was written; take another backup")
+        return self._held.hex()
 
     def finish(self, keys: str = "") -> None:
         """End a backup that was checked, with these keys in it. Raises OSError."""
@@ -66,10 +85,51 @@ class Passage:
         self._write(self._digest.digest())
 
     def _write(self, data: bytes) -> bytes:
-        self._out.write(data)
+        self._write_on(data)
         self._digest.update(data)
         self.size += len(data)
         return data
+
+
+def read_pipe(pipe: IO[bytes], spool: Path, divert: Diverter, progress: Progress) -> Backup:
+    """Check a backup that can be read only once, and open it. Raises as `read_backup` does, and what `divert` raises.
+
+    Args:
+        pipe: has the backup.
+        spool: the file that takes its place. The states that `divert` has taken are empty there.
+        divert: is offered each state, before the backup is known to be undamaged.
+        progress: gets the bytes that were read.
+    """
+    passage = Passage(lambda _: progress("reading", passage.size), spool)
+    written = map(passage.add, iter(partial(pipe.read, _PIPE_BYTES), b""))
+    with spool.open("wb") as out, _Tee(_Joined(written), out) as source, as_damage(spool):
+        report, past = _read_log(spool, source)
+        for name in report.machines:
+            source.is_copying = False
+            is_taken = divert(report, past, name, pieces_in(source))
+            source.is_copying = True
+            if is_taken:
+                source.copy(END)
+            else:
+                for _ in pieces_in(source):
+                    pass
+        while source.read(_PIPE_BYTES):  # the keys
+            pass
+        digest = passage.check_hash()
+        out.write(source.digest.digest())
+    backup = Backup(spool, progress)
+    backup.digest = digest
+    backup.size = passage.size + DIGEST_BYTES
+    return backup
+
+
+def _read_log(name: object, source: IO[bytes]) -> tuple[BackupReport, Past]:
+    """Read a backup up to its states."""
+    header = read_header(name, source)
+    entries: list[LogEntry] = []
+    snapshot = pieces_of(source, header.snapshot.size if header.snapshot else 0)
+    past = Past(header.snapshot, snapshot, _noted(islice(_load_entries(source), header.entries), entries))
+    return header.report(entries), past
 
 
 def _noted(entries: Iterator[LogEntry], notes: list[LogEntry]) -> Iterator[LogEntry]:
@@ -78,7 +138,7 @@ def _noted(entries: Iterator[LogEntry], notes: list[LogEntry]) -> Iterator[LogEn
         yield entry
 
 
-class Joined(io.RawIOBase):
+class _Joined(io.RawIOBase):
     """Pieces as one file."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
@@ -95,3 +155,25 @@ class Joined(io.RawIOBase):
         target[:size] = self._rest[:size]
         self._rest = self._rest[size:]
         return size
+
+
+class _Tee(io.BufferedReader):
+    """Copies what `read` and `readline` return to a file, while `is_copying`. digest: of the copy."""
+
+    def __init__(self, source: io.RawIOBase, out: IO[bytes]) -> None:
+        super().__init__(source)
+        self.is_copying = True
+        self.digest = new_digest()
+        self._out = out
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        return self.copy(super().read(size))
+
+    def readline(self, size: int | None = -1, /) -> bytes:
+        return self.copy(super().readline(size))
+
+    def copy(self, data: bytes) -> bytes:
+        if self.is_copying:
+            self._out.write(data)
+            self.digest.update(data)
+        return data

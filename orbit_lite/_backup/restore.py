@@ -14,14 +14,17 @@ import secrets
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
+from typing import IO
+from uuid import uuid4
 
-from orbit_lite._backup.file import IN_DATABASE, BackupReport
+from orbit_lite._backup.file import IN_DATABASE, Backup, BackupReport, Progress
 from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, KeySources, with_keys
 from orbit_lite._backup.machine import RESTORES, restored
 from orbit_lite._backup.moments import Moment
+from orbit_lite._backup.passage import read_pipe
 from orbit_lite._backup.past import Past
+from orbit_lite._files import as_io_error
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._store.sqlite.opening import UNFINISHED, discard_unfinished
 from orbit_lite.errors import ConfigurationError
@@ -35,6 +38,7 @@ from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.storage import RecoveryReport, describe
 from orbit_lite.storage._data_dir import CLUSTER_FILE, NAME_FILE, KeptName, keep_name, raft_directory
 from orbit_lite.storage.database import exists
+from orbit_lite.storage.files import as_store_failure
 from orbit_lite.storage.recovery import recover_store
 
 
@@ -57,17 +61,79 @@ class Beginning:
     warnings: tuple[str, ...] = ()
 
 
+class Destination:
+    """The data directory that a restore makes. As a context manager, it removes what a failed one has added.
+
+    The actors' records go straight to their file, so that the node's first start needs no second copy of them. The
+    store comes last, since it makes the other files count. Raises ConfigurationError if there is one already.
+    """
+
+    def __init__(self, data_dir: Path) -> None:
+        self.data_dir = data_dir
+        self.store = raft_directory(data_dir)
+        self.store_id = uuid4().bytes
+        if exists(self.store):
+            raise ConfigurationError(
+                f"{self.store}: there is a store already, which nothing may replace: name another folder"
+            )
+        self._records = data_dir / ACTORS
+        self._has_records = False
+        files = (data_dir / name for name in (ORIGIN_FILE, NAME_FILE, AUTHORITY_FILE))
+        self._new_files = [file for file in files if not file.exists()]
+        self._new_folders = [folder for folder in (self._records, self.store, data_dir) if not folder.exists()]
+
+    def __enter__(self) -> Destination:
+        with as_io_error(self._records):
+            discard_unfinished(self._records)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if exists(self.store):
+            _remove([self._records / UNFINISHED], ())
+            return
+        with suppress(OSError):  # the first error is the one to report
+            discard_unfinished(self._records)
+        made = [folder for folder in (self._records, self.store) if folder in self._new_folders]
+        _remove([*self._new_files, *(file for folder in made for file in folder.glob("*"))], self._new_folders)
+
+    def take_records(self, index: int, pieces: Iterator[bytes]) -> None:
+        """Write the file of the actors' records, unless a pipe has brought them already. Raises OrbitError."""
+        if self._has_records:
+            for _ in pieces:
+                pass
+            return
+        owner = self.store_id.hex()
+        with as_store_failure(self.data_dir), closing(RecordsMachine(self._records, owner=owner)) as machine:
+            (self._records / UNFINISHED).touch()
+            machine.restore_pieces(index, pieces)
+        self._has_records = True
+
+
+def open_pipe(
+    pipe: IO[bytes], spool: Path, destination_of: Callable[[BackupReport], Destination], progress: Progress
+) -> Backup:
+    """Open a backup for `restore` that can be read only once. All but the actors' records waits in the file `spool`."""
+
+    def divert(report: BackupReport, past: Past, name: str, pieces: Iterator[bytes]) -> bool:
+        if name != ACTORS or not past.is_of_nodes:
+            return False
+        destination_of(report).take_records(report.machines[name], pieces)
+        return True
+
+    return read_pipe(pipe, spool, divert, progress)
+
+
 def restore(
     moment: Moment,
     sources: KeySources,
-    data_dir: Path,
+    destination: Destination,
     node_id: NodeId,
     *,
     cluster_id: str | None = None,
     others: Collection[NodeId] = (),
     is_paused: bool = False,
 ) -> Beginning:
-    """Create a data directory from a backup, completely or not at all.
+    """Fill a data directory from a backup.
 
     others: the other founders. The newest keys and revocations of the moment's archive count.
     Raises ConfigurationError, IoError, and the errors of `import_snapshot`.
@@ -88,39 +154,17 @@ def restore(
         later=later + certificates,
         is_paused=is_paused,
     )
-    store = raft_directory(data_dir)
-    if exists(store):
-        raise ConfigurationError(f"{store}: there is a store already, which nothing may replace: name another folder")
+    data_dir = destination.data_dir
     if keys is not None and (data_dir / AUTHORITY_FILE).exists() and not _was_killed(data_dir, keys):
         raise ConfigurationError(f"{data_dir} has keys already, which nothing may replace: name another folder")
-    files = [data_dir / name for name in (ORIGIN_FILE, NAME_FILE, AUTHORITY_FILE) if not (data_dir / name).exists()]
-    records = data_dir / ACTORS
-    takers = {ACTORS: partial(_restore_records, records)} if past.is_of_nodes else {}
-    folders = [folder for folder in (records, store, data_dir) if not folder.exists()]
-    try:  # the store comes last, since it makes the other files count
-        beginning.origin.write(data_dir)
-        keep_name(data_dir, KeptName(node_id, is_member=True))
-        if keys is not None:
-            keys.authority.write(data_dir / AUTHORITY_FILE)
-        discard_unfinished(records)
-        backup.create_store(store, beginning.configuration, beginning.commands, takers)
-    except BaseException:
-        if not exists(store):
-            with suppress(OSError):  # the first error is the one to report
-                discard_unfinished(records)
-            made = [file for folder in (records, store) if folder in folders for file in folder.glob("*")]
-            _remove([*files, *made], folders)
-        raise
-    _remove([records / UNFINISHED], ())
+    beginning.origin.write(data_dir)
+    keep_name(data_dir, KeptName(node_id, is_member=True))
+    if keys is not None:
+        keys.authority.write(data_dir / AUTHORITY_FILE)
+    takers = {ACTORS: destination.take_records} if past.is_of_nodes else {}
+    backup.create_store(destination.store, beginning.configuration, beginning.commands, takers, destination.store_id)
     warnings = *moment.warnings, *_about_state(backup.report, beginning), *_about_certificates(beginning, since)
     return replace(beginning, warnings=warnings)
-
-
-def _restore_records(folder: Path, store_id: str, index: int, pieces: Iterator[bytes]) -> None:
-    """Write the file of the actors' records, so that the node's first start needs no second copy of them."""
-    with closing(RecordsMachine(folder, owner=store_id)) as machine:
-        (folder / UNFINISHED).touch()
-        machine.restore_pieces(index, pieces)
 
 
 def _was_killed(data_dir: Path, keys: Keys) -> bool:

@@ -88,7 +88,7 @@ async def download(node: Remote, out: IO[bytes], place: KeyPlace, progress: Prog
 
     Once the node has begun to send, it may be silent for its timeout. Raises OrbitError, OSError.
     """
-    passage = Passage(out)
+    passage = Passage(out.write)
     async with node.connect() as channel:
         client = RaftAdminClient(channel)
         await client.status()  # so that a node that hangs is not taken for one that prepares
@@ -170,7 +170,7 @@ def copy_store(data_dir: Path, out: IO[bytes], place: KeyPlace, *, everything: b
     check_data_dir(data_dir, is_joining=False)
     if before.configuration is not None and len(before.configuration.members) == 1:
         everything = True  # what a lone node has written is committed, though a crash keeps it from noting that
-    passage = Passage(out)
+    passage = Passage(out.write)
     with SqliteLogStore.open(raft_directory(data_dir), create=False) as store, ExitStack() as stack:
         machines = {}
         if (folder := data_dir / ACTORS).is_dir():  # the node has records of actors

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from orbit_lite._backup.archive import Archive
 from orbit_lite._backup.file import Backup, BackupReport, Progress
 from orbit_lite._backup.keys import KeySources, NoPassphrase
 from orbit_lite._backup.moments import is_intact, reading
+from orbit_lite._backup.passage import read_pipe
 from orbit_lite._backup.past import Past
 from orbit_lite._backup.restore import check_keys
 
@@ -19,7 +21,7 @@ class Checked:
     """A checked backup file.
 
     has_authority: its cluster has its own CA. keys: what there is to say of its keys, if it has any. left_out: entries
-    that its store has, and it has not. size: its bytes, if it was just written.
+    that its store has, and it has not. size: its bytes.
     """
 
     report: BackupReport
@@ -41,7 +43,22 @@ class CheckedArchive(NamedTuple):
 
 def verify_file(file: Path, sources: KeySources, progress: Progress) -> Checked:
     """Check a backup file. Keys under a passphrase are checked only if that is given. Raises OrbitError."""
-    with Backup(file, progress) as backup:
+    return _verify(Backup(file, progress), sources)
+
+
+def verify_pipe(pipe: IO[bytes], spool: Path, sources: KeySources, progress: Progress) -> Checked:
+    """Do the same for a backup that can be read only once. All but its states waits in the file `spool`."""
+
+    def drop(report: BackupReport, past: Past, name: str, pieces: Iterator[bytes]) -> bool:
+        for _ in pieces:
+            pass
+        return True
+
+    return _verify(read_pipe(pipe, spool, drop, progress), sources)
+
+
+def _verify(backup: Backup, sources: KeySources) -> Checked:
+    with backup:
         past, keys = Past.of_backup(backup), ""
         try:
             found, _ = sources.find(backup)
@@ -51,7 +68,7 @@ def verify_file(file: Path, sources: KeySources, progress: Progress) -> Checked:
             if found is not None:
                 check_keys(past, found)
                 keys = f"of authority {found.authority.digest[:8]}, checked"
-    return Checked(backup.report, bool(past.certificates.newest), keys)
+    return Checked(backup.report, bool(past.certificates.newest), keys, size=backup.size)
 
 
 def verify_archive(folder: Path, sources: KeySources, progress: Progress) -> CheckedArchive:

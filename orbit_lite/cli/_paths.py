@@ -118,6 +118,16 @@ def seekable(file: Path) -> Iterator[Path]:
         yield file
         return
     import shutil
+
+    with piped(file) as (source, copy):
+        with copy.open("wb") as out:
+            shutil.copyfileobj(source, out)
+        yield copy
+
+
+@contextmanager
+def piped(file: Path) -> Iterator[tuple[IO[bytes], Path]]:
+    """Open a stream. Yield it, and the path for a temporary file, which errors call by the stream's name."""
     import tempfile
 
     from orbit_lite._files import as_io_error
@@ -125,12 +135,11 @@ def seekable(file: Path) -> Iterator[Path]:
     with (
         as_io_error(tempfile.gettempdir(), "TMPDIR names another folder"),
         tempfile.TemporaryDirectory(prefix="orbit-") as folder,
+        opened(file) as source,
     ):
         copy = Path(folder, "pipe")
-        with opened(file) as source, copy.open("wb") as out:
-            shutil.copyfileobj(source, out)
         try:
-            yield copy
+            yield source, copy
         except OrbitError as error:
             error.message = error.message.replace(str(copy), "stdin" if file == STANDARD else str(file))
             error.args = (error.message,)

@@ -253,18 +253,23 @@ class SqliteLogStore:
 
 
 def create_store(
-    folder: Path, stored: Stored, data: Iterable[bytes], *, prepare: Callable[[str], None] | None = None
+    folder: Path,
+    stored: Stored,
+    data: Iterable[bytes],
+    *,
+    prepare: Callable[[], None] | None = None,
+    store_id: bytes | None = None,
 ) -> None:
     """Create a store that begins with `stored`, completely or not at all. data: the bytes of its snapshot.
 
-    prepare: writes other files, before the store exists. It gets the store's id.
+    prepare: writes other files, before the store exists. store_id: for files that must know it; by default a new one.
 
     Raises ConfigurationError when there is a store already, StoreLocked, StoreFailed, InternalError.
     """
 
     def fill(transaction: Transaction) -> None:
         if prepare is not None:
-            prepare(transaction.state.store_id.hex())
+            prepare()
         transaction.state = transaction.state._replace(hard_state=stored.hard_state)
         if (meta := stored.snapshot) is not None:
             number, at = transaction.state.next_number, 0
@@ -283,6 +288,6 @@ def create_store(
             raise ConfigurationError(
                 f"{folder}: there is a store already, which nothing may replace: name another folder"
             )
-        create_files(folder, uuid4().bytes, fill)
+        create_files(folder, store_id or uuid4().bytes, fill)
     finally:
         lock.release()

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Sequence
-from functools import partial
+from contextlib import ExitStack
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,7 +24,7 @@ from orbit_lite.cli._backup.shared import (
     store_of,
 )
 from orbit_lite.cli._data.transfer import chosen_actors, import_file, warn_unchecked
-from orbit_lite.cli._paths import UserPath, seekable
+from orbit_lite.cli._paths import UserPath, is_stream, piped, seekable
 from orbit_lite.cli._telling import Meter, confirm, print_result, warn
 from orbit_lite.cli.options import ended_by_sigterm, key_kind_option, run
 from orbit_lite.cli.output import print_json, print_pairs
@@ -35,6 +36,7 @@ from orbit_lite.model import Identity, NodeId
 if TYPE_CHECKING:
     from orbit_lite._backup.restore import Beginning
     from orbit_lite._backup.until import Until
+    from orbit_lite.raft import Configuration
     from orbit_lite.services._remote import Remote
     from orbit_proto.orbit import lite
 
@@ -103,8 +105,9 @@ def restore_node(
     **said: Any,
 ) -> None:
     """Create a data directory from a backup, and print the result. said: the node's settings. Raises OrbitError."""
-    from orbit_lite._backup.moments import open_moment
-    from orbit_lite._backup.restore import restore
+    from orbit_lite._backup.file import time_of
+    from orbit_lite._backup.moments import Moment, open_moment
+    from orbit_lite._backup.restore import Destination, open_pipe, restore
     from orbit_lite._files import keeping_owner
     from orbit_lite.node import NodeConfig, load_config
     from orbit_lite.node.settings.naming import identified
@@ -119,13 +122,30 @@ def restore_node(
             )
     sources = key_sources(keys, passphrase_file, without_keys=without_keys, may_ask=True)
     cluster_id = None if said["cluster_id"] is None else config.cluster_id
-    with seekable(file) as source, Meter(as_json=as_json) as meter, open_moment(source, until, meter) as at:
+    with ExitStack() as opened:
+        meter = opened.enter_context(Meter(as_json=as_json))
+
+        def node_of(former: Configuration | None) -> NodeId:
+            return config.node_id or min(former.voters if former else (), default=NodeId("node-1"))
+
+        @cache
+        def destination_for(node_id: NodeId) -> Destination:
+            data_dir = config.data_dir or identified(NodeConfig(node_id=node_id)).data_dir or Path()
+            opened.enter_context(keeping_owner(data_dir))
+            return opened.enter_context(Destination(data_dir))
+
+        if is_stream(file):
+            pipe, spool = opened.enter_context(piped(file))
+            backup = open_pipe(pipe, spool, lambda report: destination_for(node_of(report.configuration)), meter)
+            at = Moment(opened.enter_context(backup), time_of(backup.report))
+        else:
+            at = opened.enter_context(open_moment(file, until, meter))
         report, former = at.backup.report, at.backup.report.configuration
-        node_id = config.node_id or min(former.voters if former else (), default=NodeId("node-1"))
-        data_dir = config.data_dir or identified(NodeConfig(node_id=node_id)).data_dir or Path()
+        node_id = node_of(former)
+        destination = destination_for(node_id)
+        data_dir = destination.data_dir
         others = config.seed_nodes.keys() - {node_id}
-        with keeping_owner(data_dir):
-            beginning = restore(at, sources, data_dir, node_id, cluster_id=cluster_id, others=others, is_paused=paused)
+        beginning = restore(at, sources, destination, node_id, cluster_id=cluster_id, others=others, is_paused=paused)
     configuration = beginning.configuration
     if as_json:
         print_json(

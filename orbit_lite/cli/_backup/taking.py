@@ -18,7 +18,7 @@ from orbit_lite._text import moment
 from orbit_lite.background import create_task
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli._backup.shared import key_sources, members_document, names, read_passphrase, span
-from orbit_lite.cli._paths import DataDir, UserPath, is_stdout, is_stream, seekable, warn_of_data_dir, writing
+from orbit_lite.cli._paths import DataDir, UserPath, is_stdout, is_stream, piped, warn_of_data_dir, writing
 from orbit_lite.cli._telling import Meter, warn
 from orbit_lite.cli.options import ended_by_sigterm, run
 from orbit_lite.cli.output import is_terminal, print_json, print_pairs
@@ -134,7 +134,7 @@ def take(
         if error.code is not Status.UNIMPLEMENTED:
             raise
         return dataclasses.replace(Problem.of(error), hint=_NO_LOG).show(as_json=as_json)
-    _print_checked(taken, file, taken.size, as_json=as_json)
+    _print_checked(taken, file, as_json=as_json)
     if place.is_wanted and not taken.keys:
         warn("no keys were written, since the cluster has no CA of its own")
     return 0
@@ -143,15 +143,19 @@ def take(
 @ended_by_sigterm()
 def verify_backup(file: Path, sources: KeySources, *, as_json: bool) -> None:
     """Check a backup file, and print what it holds."""
-    from orbit_lite._backup.verify import verify_file
+    from orbit_lite._backup.verify import verify_file, verify_pipe
 
-    with seekable(file) as source, Meter(as_json=as_json) as meter:
-        checked, size = verify_file(source, sources, meter), source.stat().st_size
-    _print_checked(checked, file, size, as_json=as_json)
+    with Meter(as_json=as_json) as meter:
+        if is_stream(file):
+            with piped(file) as (pipe, spool):
+                checked = verify_pipe(pipe, spool, sources, meter)
+        else:
+            checked = verify_file(file, sources, meter)
+    _print_checked(checked, file, as_json=as_json)
 
 
-def _print_checked(checked: Checked, file: Path, size: int, *, as_json: bool) -> None:
-    print_backup(checked.report, file, left_out=checked.left_out, keys=checked.keys, size=size, as_json=as_json)
+def _print_checked(checked: Checked, file: Path, *, as_json: bool) -> None:
+    print_backup(checked.report, file, left_out=checked.left_out, keys=checked.keys, size=checked.size, as_json=as_json)
     if checked.has_authority and not checked.keys:
         warn(_NO_KEYS)
 
