@@ -29,6 +29,7 @@ class Meter:
     Attributes:
         done: the bytes so far.
         total: the bytes in all; 0 while they are unknown.
+        told: the progress that the log has last got; empty before the first bytes.
     """
 
     def __init__(self, node_id: NodeId, direction: Direction, subject: str) -> None:
@@ -36,11 +37,12 @@ class Meter:
         self.subject = subject
         self.done = 0
         self.total = 0
+        self.told = ""
         self._node_id = node_id
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
         self._moved = self._began
-        self._logged: float | None = None
+        self._logged = self._began
 
     @property
     def silence(self) -> float:
@@ -57,13 +59,14 @@ class Meter:
         self.done += size
         self.total = max(total, self.done) if total else 0
         self._moved = self._now()
-        if self._logged is None or self._moved - self._logged >= _LOG_INTERVAL:
+        if not self.told or self._moved - self._logged >= _LOG_INTERVAL:
             self._logged = self._moved
-            _log.info("node %s %s %s: %s", self._node_id, self.direction, self.subject, self.progress)
+            self.told = self.progress
+            _log.info("node %s %s %s: %s", self._node_id, self.direction, self.subject, self.told)
 
     def end(self, problem: str = "") -> None:
         """Log the outcome, if anything was transferred. problem: why the transfer is incomplete."""
-        if self._logged is None:
+        if not self.told:
             return
         if problem:
             _log.info(

@@ -152,8 +152,8 @@ class StateFetcher:
     @property
     def waits(self) -> str:
         """What the node waits for; empty when no machine lacks its state."""
-        if self._meter is not None and self._meter.done:
-            return f"it gets {self._meter.subject}: {self._meter.progress}"
+        if self._meter is not None and self._meter.told:
+            return f"it gets {self._meter.subject}: {self._meter.told}"  # the log also gets each change of this
         return self._waits
 
     async def fetch(self, name: str, machine: LargeStateMachine, last: int) -> None:
