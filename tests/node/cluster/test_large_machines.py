@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -15,6 +16,7 @@ import pytest
 from orbit_lite._backup.online import backup
 from orbit_lite.actors import actor
 from orbit_lite.cli._backup.stores import backup as backup_store
+from orbit_lite.errors import ClusterError
 from orbit_lite.model import NodeId
 from orbit_lite.node import OrbitNode
 from orbit_lite.raft import Configuration, Member, RaftConfig, StoreCorrupt
@@ -92,8 +94,8 @@ class Cluster:
         lines = self.lines[name] = Lines(folder / "lines.db")
         options = {"consensus": RaftConfig(snapshot_trailing_entries=0), "raft": True, **options}
         node = OrbitNode(node_id=name, bind="127.0.0.1", port=0, data_dir=folder, machines={"lines": lines}, **options)
-        await node.start()
         self.nodes[name] = node
+        await node.start()
         return node
 
     async def join(self, name: NodeId, **options: Any) -> OrbitNode:
@@ -194,3 +196,42 @@ async def test_the_state_of_actors_is_in_the_backup_of_a_node_that_is_not_runnin
     options: Any = {"port": 0, "node_id": N1, "data_dir": tmp_path / "new", "cluster_id": "new", "raft": True}
     async with OrbitNode(actors=[Account], **options) as node:
         assert await node.actor(Account, "alice").credit(5) == 15
+
+
+@pytest.mark.slow
+async def test_a_slow_receiver_holds_the_sender_back_and_passes_on_no_part(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one = await cluster.start(N1, new_cluster=True)
+    await write(one, b"first")
+    await one.consensus.take_snapshot()
+    index, has_begun, may_go_on = cluster.lines[N1].applied_index, threading.Event(), threading.Event()
+    sent = []
+
+    def pieces() -> Iterator[bytes]:
+        while not may_go_on.is_set():
+            sent.append(True)
+            yield bytes(1 << 20)
+
+    def restore_slowly(lines: Lines, index: int, pieces: Iterator[bytes]) -> None:
+        lines.apply(index, b"first")
+        has_begun.set()
+        may_go_on.wait()
+        for _ in pieces:
+            pass
+
+    monkeypatch.setattr(Lines, "snapshot", lambda _: (index, pieces()))
+    monkeypatch.setattr(Lines, "restore_pieces", restore_slowly)
+    joining = asyncio.create_task(cluster.join(N2))
+    try:
+        await asyncio.to_thread(has_begun.wait)
+        counts = [0]
+        while counts[-1] != len(sent):  # until the buffers between them are full
+            counts.append(len(sent))
+            assert len(sent) < 64
+            await asyncio.sleep(0.3)
+        with pytest.raises(ClusterError, match="gets the state of 'lines' itself"):
+            await anext(cluster.nodes[N2].consensus.send_state("lines", index))
+    finally:
+        may_go_on.set()
+    await (await joining).consensus.read()

@@ -1,7 +1,9 @@
 """A copy of the records is their file at one moment, whatever is written meanwhile, and needs room only on arrival."""
 
 import errno
+import os
 import random
+import shutil
 import sqlite3
 from contextlib import ExitStack, closing
 
@@ -225,3 +227,28 @@ def test_a_disk_that_is_too_small_is_refused_before_anything_changes(records, mo
         target.machine.restore_pieces(*source.machine.snapshot())
     assert raised.value.errno == errno.ENOSPC
     assert target.stored() == target.states
+
+
+def test_a_receiver_that_is_killed_at_any_step_has_whole_records_or_none(records, tmp_path, monkeypatch):
+    source, target = records("source").fill(40), records("target").fill(3, b"old")
+    images = []
+
+    def keep_image():
+        images.append(shutil.copytree(target.folder, tmp_path / f"killed {len(images)}" / "target"))
+
+    def before(function):
+        return lambda *arguments, **options: (keep_image(), function(*arguments, **options))[1]
+
+    with monkeypatch.context() as patches, target.machine._snapshot():  # an export keeps the old -wal file
+        for name in ("unlink", "replace"):
+            patches.setattr(os, name, before(getattr(os, name)))
+        index, pieces = source.machine.snapshot()
+        target.machine.restore_pieces(index, map(before(bytes), pieces))
+    outcomes = []
+    for image in images:
+        restarted = Records(image)
+        outcomes.append([target.states, {}, source.states].index(restarted.stored()))
+        restarted.machine.close()
+        assert os.listdir(image) == ["actors.db"]
+    assert outcomes == sorted(outcomes)
+    assert {*outcomes} == {0, 1, 2}
