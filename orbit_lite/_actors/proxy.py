@@ -190,10 +190,13 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
 def by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Any]:
     """Convert keyword arguments to positional ones. Raises TypeError as the method itself would."""
     signature = inspect.signature(method.function)
-    bound = signature.bind(None, *args, **named)
+    try:
+        bound = signature.bind(None, *args, **named)
+    except TypeError as error:
+        raise Misuse(f"{method.name}(): {error}") from None
     if bound.kwargs:  # an earlier argument was omitted, or they are keyword-only
         bound.apply_defaults()
-    lost = [name for name in named if signature.parameters[name].kind is inspect.Parameter.KEYWORD_ONLY]
+    lost = [name for name in named if name in bound.kwargs]
     if lost:
         raise Misuse(f"{method.name}() cannot take {lost[0]!r} from a caller: arguments travel by position")
     return bound.args[1:]

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequ
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
 from uuid import UUID
 
 from orbit_lite import _compat
@@ -25,7 +25,7 @@ from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, fir
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.targets import class_target, target_of
+from orbit_lite._actors.workflows.targets import class_target, launch_of, target_of
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite._values.changes.stamps import doubt_listeners
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -53,6 +53,7 @@ _Actor = TypeVar("_Actor")
 _Result = TypeVar("_Result")
 _State = TypeVar("_State")
 _Args = TypeVarTuple("_Args")
+_Parameters = ParamSpec("_Parameters")
 
 _INDEXES = "__orbit_indexes__"
 _KEY = "an idempotency key"
@@ -240,32 +241,67 @@ class ActorAccess:
         """Return how a transaction ended. If it has not committed by now, it never will, but its id may run again."""
         return await self._way().outcome(transaction_id(id))
 
+    # No annotation can check a function's keywords beside further ones. So the next three leave its arguments open.
+
+    @overload
     async def launch(
         self,
-        workflow: Callable[[*_Args], Awaitable[_Result]],
+        workflow: Callable[..., Awaitable[_Result]],
         /,
-        *args: *_Args,
-        id: str | UUID | int | None = None,
-        queue_key: str | UUID | int | None = None,
-        priority: int | None = None,
+        *args: object,
+        id: str | UUID | int | None,
+        **keywords: object,
+    ) -> WorkflowRun[_Result]: ...
+
+    @overload
+    async def launch(
+        self,
+        workflow: Callable[..., Awaitable[_Result]],
+        /,
+        *args: object,
+        queue_key: str | UUID | int | None,
+        **keywords: object,
+    ) -> WorkflowRun[_Result]: ...
+
+    @overload
+    async def launch(
+        self, workflow: Callable[..., Awaitable[_Result]], /, *args: object, priority: int | None, **keywords: object
+    ) -> WorkflowRun[_Result]: ...
+
+    @overload
+    async def launch(
+        self,
+        workflow: Callable[_Parameters, Awaitable[_Result]],
+        /,
+        *args: _Parameters.args,
+        **keywords: _Parameters.kwargs,
+    ) -> WorkflowRun[_Result]: ...
+
+    async def launch(
+        self,
+        workflow: Callable[..., Awaitable[_Result]],
+        /,
+        *args: object,
+        id: object = None,
+        queue_key: object = None,
+        priority: object = None,
+        **keywords: object,
     ) -> WorkflowRun[_Result]:
         """Start a run of a workflow, as in `launch(order.fulfil, 500)`, and return its handle once it is saved.
 
-        id: a name among the runs of that actor. If it has such a run, that one is returned, and nothing starts. In the
-        actor's own method, or in a transaction, the run is saved with their changes or not at all.
+        In the actor's own method, or in a transaction, the run is saved with their changes or not at all. In a
+        workflow, `self.context.launch` is a step: it starts the run once, and that run is no child.
 
-        queue_key: whose run it is, for the limits and turns of the workflow's `Queue`. priority: higher goes first.
+        Args:
+            id: a name among the runs of that actor. If it has such a run, that one is returned, and nothing starts.
+            queue_key: whose run it is, for the limits and turns of the workflow's `Queue`.
+            priority: higher goes first.
+            keywords: go to the workflow. To give it one of the three names above, use `functools.partial`.
         """
-        target = target_of(workflow).placed(queue_key, priority, len(args))
-        name = None if id is None else workflows.messages.parse_run_id(id)
-        arguments = arguments_for(target.method, args)
-        own_runs = target.own_runs()
-        if own_runs is not None:
-            run = await own_runs.operations.starter.start(
-                target.method.name, name, arguments, key=target.keyed_id(name, arguments), placement=target.placement
-            )
-            return workflows.handle.WorkflowRun(target, run.id)
-        return workflows.handle.WorkflowRun(target, (await target.start(name, arguments))["id"])
+        start = launch_of(workflow, args, keywords, run_id=id, queue_key=queue_key, priority=priority)
+        if isinstance(self, ActorContext) and workflows.replay.tasks.loop.running_workflow() is not None:
+            return await workflows.primitives.launch(self, workflow, args, keywords, start)
+        return workflows.handle.WorkflowRun(start.target, await start.save())
 
     def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:
         """Return the handle of a run, as in `get_run(order.fulfil, "order-77")`. This does not call the actor."""
@@ -476,49 +512,149 @@ class ActorContext(ActorAccess):
 
     # ------------------------------------------------------------ workflows
 
+    # As for `launch`, a call with an option leaves the function's arguments open.
+
     @overload
     def step(
         self,
         name: str,
         transact: _Transact,
-        function: Callable[[*_Args], Awaitable[_Result]],
+        function: Callable[..., Awaitable[_Result]],
         /,
-        *args: *_Args,
-        retries: int = ...,
+        *args: object,
+        retries: int,
         retry_if: Callable[[Exception], object] | None = ...,
-        backoff: Duration = ...,
-        timeout: Duration | None = ...,
+        **keywords: object,
     ) -> Coroutine[Any, Any, _Result]: ...
 
     @overload
     def step(
         self,
         name: str,
-        function: Callable[[*_Args], Awaitable[_Result]],
+        function: Callable[..., Awaitable[_Result]],
         /,
-        *args: *_Args,
-        retries: int = ...,
+        *args: object,
+        retries: int,
         retry_if: Callable[[Exception], object] | None = ...,
-        backoff: Duration = ...,
-        timeout: Duration | None = ...,
-        queue_key: str | UUID | int | None = ...,
-        priority: int | None = ...,
+        **keywords: object,
     ) -> Coroutine[Any, Any, _Result]: ...
 
     @overload
     def step(
         self,
         name: str,
-        function: Callable[[*_Args], _Result],
+        function: Callable[..., _Result],
         /,
-        *args: *_Args,
-        retries: int = ...,
+        *args: object,
+        retries: int,
         retry_if: Callable[[Exception], object] | None = ...,
-        backoff: Duration = ...,
-        timeout: Duration | None = ...,
+        **keywords: object,
     ) -> Coroutine[Any, Any, _Result]: ...
 
+    @overload
     def step(
+        self,
+        name: str,
+        transact: _Transact,
+        function: Callable[..., Awaitable[_Result]],
+        /,
+        *args: object,
+        timeout: Duration | None,
+        **keywords: object,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[..., Awaitable[_Result]],
+        /,
+        *args: object,
+        timeout: Duration | None,
+        **keywords: object,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[..., _Result],
+        /,
+        *args: object,
+        timeout: Duration | None,
+        **keywords: object,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[..., Awaitable[_Result]],
+        /,
+        *args: object,
+        queue_key: str | UUID | int | None,
+        **keywords: object,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[..., Awaitable[_Result]],
+        /,
+        *args: object,
+        priority: int | None,
+        **keywords: object,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[..., object],
+        /,
+        *args: object,
+        retry_if: Callable[[Exception], object] | None,
+        **keywords: object,
+    ) -> Coroutine[Any, Any, Any]: ...
+
+    @overload
+    def step(
+        self, name: str, function: Callable[..., object], /, *args: object, backoff: Duration, **keywords: object
+    ) -> Coroutine[Any, Any, Any]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        transact: _Transact,
+        function: Callable[_Parameters, Awaitable[_Result]],
+        /,
+        *args: _Parameters.args,
+        **keywords: _Parameters.kwargs,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[_Parameters, Awaitable[_Result]],
+        /,
+        *args: _Parameters.args,
+        **keywords: _Parameters.kwargs,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    @overload
+    def step(
+        self,
+        name: str,
+        function: Callable[_Parameters, _Result],
+        /,
+        *args: _Parameters.args,
+        **keywords: _Parameters.kwargs,
+    ) -> Coroutine[Any, Any, _Result]: ...
+
+    def step(  # type: ignore[misc]  # to mypy, the keywords of an overload might be options of another type
         self,
         name: str,
         function: Callable[..., object],
@@ -530,8 +666,9 @@ class ActorContext(ActorAccess):
         timeout: Duration | None = None,
         queue_key: str | UUID | int | None = None,
         priority: int | None = None,
+        **keywords: object,
     ) -> Coroutine[Any, Any, Any]:
-        """In a workflow, run `function(*args)` and save its result or exception. Once saved, it never runs again.
+        """In a workflow, run a function and save its result or exception. Once saved, it never runs again.
 
         A method of this actor or another one, and `self.context.transact`, take effect exactly once. A workflow runs as
         a child. Any other function runs at least once, on a thread if it is no `async def`; see `step_key`.
@@ -543,12 +680,14 @@ class ActorContext(ActorAccess):
             retry_if: gets the exception as it was raised, and returns whether to use one of the `retries`.
             timeout: for each attempt. By default none, and five minutes for a step that holds actors.
             queue_key: for a child, as in `launch`. priority: likewise.
+            keywords: go to the function, as `args` do. To give it the name of an option, use `functools.partial`.
         """
         return workflows.primitives.step(
             self,
             name,
             function,
             args,
+            keywords,
             retries=retries,
             retry_if=retry_if,
             backoff=backoff,
@@ -556,6 +695,11 @@ class ActorContext(ActorAccess):
             queue_key=queue_key,
             priority=priority,
         )
+
+    @property
+    def run_id(self) -> str:
+        """In a workflow and in its steps, the id of the run, as `WorkflowRun.id` has it. Raises TypeError elsewhere."""
+        return workflows.primitives.run_id(self.recorder)
 
     def sleep(self, duration: Duration) -> Coroutine[Any, Any, None]:
         """In a workflow, wait for a time, such as "3d". A crash does not change when it is up."""

@@ -232,7 +232,7 @@ class ActorRegistry:
     ) -> ActorType:
         actor_type = actor_type_of(cls)
         if actor_type is None:
-            raise ConfigurationError(f"{getattr(cls, '__name__', cls)} is not an actor: decorate it with @actor(NAME)")
+            raise _no_actor(cls)
         known = self.get(actor_type.name)
         if known is None:
             known = actor_type.registered(given)
@@ -273,6 +273,14 @@ class ActorRegistry:
 
     def __repr__(self) -> str:
         return f"<ActorRegistry {', '.join(self._catalog.types) or 'empty'}>"
+
+
+def _no_actor(value: object) -> ConfigurationError:
+    name = getattr(value, "__name__", value)
+    if isinstance(value, FunctionType):
+        advice = f"a setup function goes to `OrbitNode` or `MemoryNode`, as actors=[{name}]"
+        return ConfigurationError(f"{name} is not an actor: {advice}")
+    return ConfigurationError(f"{name} is not an actor: decorate it with @actor(NAME)")
 
 
 def _home(cls: type) -> str:

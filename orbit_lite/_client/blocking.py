@@ -100,6 +100,8 @@ def _closed() -> ConnectionLost:
 
 
 def _inner_of(value: Any) -> Any:
+    if type(value) is partial and isinstance(value.func, _BlockingMethod):
+        return partial(value.func._inner, *value.args, **value.keywords)
     return value._inner if isinstance(value, _Blocking) else value
 
 

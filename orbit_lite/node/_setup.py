@@ -10,7 +10,7 @@ import inspect
 import logging
 import sys
 import traceback
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -19,15 +19,18 @@ from contextlib import (
     contextmanager,
 )
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeAlias
 
 from orbit_lite._part import Part
 from orbit_lite.actors import ActorRegistry, actor_type_of
 from orbit_lite.errors import ConfigurationError, quote
 
-__all__ = ["Setup", "describe_failure", "import_actors", "load_actors", "names_function"]
+__all__ = ["Setup", "SetupFunction", "describe_failure", "import_actors", "is_setup", "load_actors", "names_function"]
 
 _log = logging.getLogger("orbit_lite.node")
+
+#: Registers actors. It may be an `async def`, and may `yield` once before it cleans up.
+SetupFunction: TypeAlias = Callable[[ActorRegistry], object]
 
 
 def load_actors(module: str) -> list[type]:
@@ -70,30 +73,44 @@ def names_function(entry: str) -> bool:
     return ":" in entry
 
 
-class Setup:
-    """The setup functions of one shard. entries: the node's `actor_modules`."""
+def is_setup(entry: object) -> bool:
+    """Return whether an entry of a node's `actors` is a setup function, and not a class."""
+    return callable(entry) and not isinstance(entry, type)
 
-    def __init__(self, entries: Iterable[str], registry: ActorRegistry) -> None:
-        self._entries = [entry for entry in entries if names_function(entry)]
-        self._registry = registry
+
+class Setup:
+    """The setup functions of one shard.
+
+    Args:
+        entries: functions, and the node's `actor_modules`.
+        register: gets each class that a function registers, and the arguments of its constructor.
+    """
+
+    def __init__(
+        self, entries: Iterable[str | SetupFunction], register: Callable[[type, Mapping[str, Any]], None]
+    ) -> None:
+        self._entries = [entry for entry in entries if not isinstance(entry, str) or names_function(entry)]
+        self._register = register
         self._open = AsyncExitStack()
 
     @property
     def part(self) -> Part:
         """The part that cleans up. List it first, so that it closes after all actors have ended."""
-        return Part("setup", close=self._close)
+        return Part("setup", close=self.close)
 
     async def run(self) -> None:
         """Run each function, up to its `yield` if it has one. Raises ConfigurationError."""
         for entry in self._entries:
-            function, registry = _function_of(entry), ActorRegistry(self._registry._register_here)
+            function = _function_of(entry) if isinstance(entry, str) else entry
+            name = quote(entry if isinstance(entry, str) else getattr(entry, "__name__", type(entry).__name__))
+            registry = ActorRegistry(self._register)
             try:
                 await self._enter(function, registry)
             except (Exception, SystemExit) as error:
                 place = describe_failure(error, getattr(function, "__name__", ""))
-                raise ConfigurationError(f"the setup {quote(entry)!r} failed: {place}") from error
+                raise ConfigurationError(f"the setup {name!r} failed: {place}") from error
             if not registry.types:
-                raise ConfigurationError(f"the setup {quote(entry)!r} has registered no actor: call `register(cls)`")
+                raise ConfigurationError(f"the setup {name!r} has registered no actor: call `register(cls)`")
 
     async def _enter(self, function: Callable[..., Any], registry: ActorRegistry) -> None:
         if inspect.isasyncgenfunction(function):
@@ -108,7 +125,8 @@ class Setup:
         elif inspect.isawaitable(result):
             await result
 
-    async def _close(self) -> None:
+    async def close(self) -> None:
+        """Run the rest of each function, the last one first."""
         try:
             await self._open.aclose()
         except Exception:  # noqa: BLE001  # the node has stopped, so nobody could handle it

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, filterfalse
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from orbit_lite import _compat
 from orbit_lite._actors.transactions.driver import LocalRun
@@ -48,7 +48,7 @@ from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode, NodeState
 from orbit_lite.node._process import Signals
-from orbit_lite.node._setup import Setup, load_actors, names_function
+from orbit_lite.node._setup import Setup, SetupFunction, is_setup, load_actors, names_function
 from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates, Certification, _as_restored, with_cluster_file
 from orbit_lite.node.cluster._timekeeper import Timekeeper
@@ -123,12 +123,12 @@ class OrbitNode(LocalNode, ActorAccess):
         self,
         config: NodeConfig | None = None,
         *,
-        actors: Iterable[type] = (),
+        actors: Iterable[type | SetupFunction] = (),
         machines: StateMachines | None = None,
         authenticate: Authenticate | None = None,
         **overrides: Any,
     ) -> None:
-        """actors: classes to host, as `register` takes them.
+        """actors: classes to host, as `register` takes them, and setup functions, as `serve --actors` takes them.
 
         machines: by name, the state machines that the cluster replicates besides its directory, with `raft=True`.
         authenticate: returns the identity of a client that presents a token, or None; it must not block.
@@ -141,19 +141,21 @@ class OrbitNode(LocalNode, ActorAccess):
         self.certificates = Certificates(config, node_id)
         #: The number of event loops that run the node's actors, and the object that runs all but this one.
         self.shards = shard_count(config.shards)
+        actors = list(actors)
+        setups = [entry for entry in actors if is_setup(entry)]
         if self.shards > 1:
             from orbit_lite.node.shards.supervisor import Supervisor  # noqa: PLC0415  (most nodes need none)
 
-            self.supervisor = Supervisor(self.shards, config, self.certificates, authenticate)
+            self.supervisor = Supervisor(self.shards, config, self.certificates, authenticate, setups)
         registry = ActorRegistry(None if self.supervisor is None else self.supervisor.register)
-        for cls in actors:
-            registry.register(cls)
+        for cls in filterfalse(is_setup, actors):
+            registry.register(cast(type, cls))
         self.protection = make_protection(config, self.certificates, authenticate)
         # Milliseconds and a random part: two starts differ even if the clock was set back in between.
         incarnation = (time.time_ns() // 1_000_000 << 10) + secrets.randbits(10)
         super().__init__(node_id, config, registry, make_pool(config, self.protection), incarnation)
         self._wire(machines or {})
-        self._setup = Setup(config.actor_modules, registry)
+        self._setup = Setup([*setups, *config.actor_modules], registry._register_here)
         self._parts = self._list_parts()
 
     def _wire(self, machines: StateMachines) -> None:

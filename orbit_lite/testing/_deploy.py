@@ -3,30 +3,39 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
+from typing import Any
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.registry import ActorRegistry, actor_type_of
 from orbit_lite._runtime.program import next_program
 
 
-def deployed(before: ActorRegistry, actors: Iterable[type]) -> ActorRegistry:
+def deployed(before: ActorRegistry, actors: Iterable[type], *, without: Container[str] = ()) -> ActorRegistry:
     """Return a registry in which these classes replace those of the same types. Raises ConfigurationError.
 
     Each gets those constructor arguments of the old class that it takes. For open runs, any class makes it a deploy.
+
+    Args:
+        without: the names of old types to leave out.
     """
     after = ActorRegistry()
     types = {hosted.name: hosted for hosted in map(before.get, before.types) if hosted is not None}
     given = {name: hosted._given for name, hosted in types.items()}
     for cls in actors:
         old = given.get(getattr(actor_type_of(cls), "name", ""), {})
-        taken = inspect.signature(cls).parameters
-        takes_all = any(one.kind is one.VAR_KEYWORD for one in taken.values())
-        after.register(cls, **{name: value for name, value in old.items() if takes_all or name in taken})
+        after.register(cls, **taken_by(cls, old))
     is_deploy = bool(after.types)
     for name, program in before._workflows.programs.items():
         after._workflows.programs[name] = next_program(program) if is_deploy else program
     for name, hosted in types.items():
-        if name not in after and name != QUEUE_TYPE:
+        if name not in after and name != QUEUE_TYPE and name not in without:
             after.register(hosted.cls, **given[name])
     return after
+
+
+def taken_by(cls: type, arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those constructor arguments of an old class that a new one takes."""
+    parameters = inspect.signature(cls).parameters
+    takes_all = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values())
+    return {name: value for name, value in arguments.items() if takes_all or name in parameters}

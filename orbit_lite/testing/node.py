@@ -14,7 +14,7 @@ import asyncio
 import itertools
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import aclosing, contextmanager
 from functools import partial, partialmethod
@@ -25,7 +25,7 @@ from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite._client.blocking import BlockingClient, blocking_client
 from orbit_lite._runtime.loop_hooks import before_close
 from orbit_lite._store.machine import RecordsMachine
-from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
+from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, actor_type_of
 from orbit_lite.errors import ConfigurationError, DrainingError
 from orbit_lite.model import (
     Json,
@@ -34,11 +34,12 @@ from orbit_lite.model import (
 from orbit_lite.model._updates import Topic
 from orbit_lite.node import NodeConfig, NodeState
 from orbit_lite.node._local import LocalNode
+from orbit_lite.node._setup import Setup, SetupFunction, is_setup
 from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.cluster.storage import Memory
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
-from orbit_lite.testing._deploy import deployed
+from orbit_lite.testing._deploy import deployed, taken_by
 from orbit_lite.testing._threads import OnLoop
 from orbit_lite.testing.clock import run
 
@@ -49,6 +50,11 @@ _Result = TypeVar("_Result")
 
 _ID = NodeId("memory")
 _CONFIG = NodeConfig()
+
+
+def _type_name(cls: type) -> str:
+    actor_type = actor_type_of(cls)
+    return "" if actor_type is None else actor_type.name
 
 
 class _Caller:
@@ -89,11 +95,11 @@ class _Caller:
 class MemoryNode(ActorAccess):
     """Hosts actors with the parts of an `OrbitNode`, but without its ports. Use it as `async with`.
 
-    actors: classes to host, as `register` takes them. The node's clock starts at the current time and follows the event
-    loop's.
+    actors: classes to host, as `register` takes them, and setup functions, which run at each start. The node's clock
+    starts at the current time and follows the event loop's.
     """
 
-    def __init__(self, *, actors: Iterable[type] = ()) -> None:
+    def __init__(self, *, actors: Iterable[type | SetupFunction] = ()) -> None:
         self._registry = ActorRegistry()
         self._machine = RecordsMachine()
         self._incarnations = itertools.count(1)
@@ -107,8 +113,14 @@ class MemoryNode(ActorAccess):
         self._unhook: Callable[[], object] = lambda: None
         self._lock = threading.Lock()
         self._blocking: BlockingClient | None = None
-        for cls in actors:
-            self.register(cls)
+        actors = list(actors)
+        self._setup = Setup(filter(is_setup, actors), self._register_for_setup)
+        #: The types that the setup functions have registered at the last start.
+        self._set_up: set[str] = set()
+        #: The classes that `restart` has deployed, by their types.
+        self._deployed: dict[str, type] = {}
+        for cls in itertools.filterfalse(is_setup, actors):
+            self.register(cast(type, cls))
 
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
         """Host an actor class. given: constructor arguments, as in `register(Account, mailer=mailer)`."""
@@ -116,6 +128,16 @@ class MemoryNode(ActorAccess):
         if self._wiring is not None:
             self._wiring.membership.tell()
         return cls
+
+    def _register_for_setup(self, cls: type, arguments: Mapping[str, Any]) -> None:
+        """Host a class that a setup function registers, or the class that a deploy has put in its place."""
+        name = _type_name(cls)
+        if name in self._deployed:
+            cls = self._deployed[name]
+            arguments = taken_by(cls, arguments)
+        if name not in self._registry:
+            self._set_up.add(name)
+        self._registry.register(cls, **arguments)
 
     def _way(self) -> ActorCaller:
         return cast(ActorCaller, self._caller)
@@ -193,14 +215,26 @@ class MemoryNode(ActorAccess):
 
         actors: classes to deploy. Each replaces the class of its type, and gets that one's constructor arguments.
         """
+        actors = list(actors)
         registry = deployed(self._registry, actors)
         await self._start_on_demand()
         async with self._restarting:
             await self._stop()
             self._registry = registry
+            self._deployed |= {_type_name(cls): cls for cls in actors}
             await self._start()
 
     async def _start(self) -> None:
+        if self._set_up:  # their constructors' arguments have been cleaned up
+            self._registry = deployed(self._registry, (), without=self._set_up)
+        try:
+            await self._setup.run()
+            await self._start_parts()
+        except BaseException:
+            await self._setup.close()
+            raise
+
+    async def _start_parts(self) -> None:
         protection = make_protection(_CONFIG, Certificates(_CONFIG, _ID), None)
         node = LocalNode(_ID, _CONFIG, self._registry, make_pool(_CONFIG, protection), next(self._incarnations))
         node.state = NodeState.ACTIVE
@@ -213,6 +247,7 @@ class MemoryNode(ActorAccess):
         if self._wiring is not None:
             await self._wiring.parts.close()
             self._wiring = None
+            await self._setup.close()
 
     async def __aenter__(self) -> Self:
         self._may_start = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from datetime import timedelta
 from decimal import Decimal
-from typing import assert_type
+from typing import Any, assert_type
 from uuid import uuid4
 
 from orbit_lite import ActorContext, BlockingClient, DurableDict, DurableList, OrbitClient, OrbitNode, actor, blocking
@@ -95,7 +95,7 @@ class Chat:
             pass
 
 
-async def steps(context: ActorContext) -> None:
+async def steps(context: ActorContext, untyped: Any) -> None:
     async def charge(cents: int, note: str = "") -> str:
         return f"{cents} {note}"
 
@@ -106,6 +106,20 @@ async def steps(context: ActorContext) -> None:
     assert_type(await context.step("a", weigh, 5), float)
     assert_type(await context.step("a", context.transact, charge, 5), str)
     assert_type(await (await context.launch(charge, 5, id=1)).result(), str)
-    await context.step("a", charge, "5")  # type: ignore[arg-type]
-    await context.step("a", weigh, "5")  # type: ignore[arg-type]
-    await context.launch(charge, 5, 6)  # type: ignore[arg-type]
+    assert_type(await context.step("a", charge, 5, note="x"), str)
+    assert_type(await context.step("a", weigh, grams=5), float)
+    assert_type(await context.step("a", context.transact, charge, cents=5, retries=1, backoff=2), str)
+    assert_type(await context.step("a", charge, untyped), str)
+    assert_type(await context.step("a", charge, untyped, retries=1), str)
+    assert_type(await context.step("a", weigh, untyped, retries=1), float)
+    assert_type(await (await context.launch(charge, untyped, id=1)).result(), str)
+    assert_type(await context.step("a", charge, 5, note="x", retries=1), str)
+    assert_type(await context.step("a", weigh, grams=5, timeout="1s"), float)
+    assert_type(await context.step("a", context.transact, charge, 5, note="x"), str)
+    assert_type(await (await context.launch(charge, cents=5)).result(), str)
+    assert_type(await (await context.launch(charge, cents=5, id=context.run_id)).result(), str)
+    await context.step("a", charge, 5, retrys=1)  # type: ignore[call-arg]
+    await context.step("a", charge, 5, note=1)  # type: ignore[call-overload]
+    await context.step("a", charge, "5")  # type: ignore[call-overload]
+    await context.step("a", weigh, "5")  # type: ignore[call-overload]
+    await context.launch(charge, 5, 6)  # type: ignore[call-overload]

@@ -10,6 +10,8 @@ from orbit_lite._actors.turns.writers import Guards, Turns
 
 #: The actor whose workflow the running code belongs to: its own code, or that of a step.
 current_workflow: ContextVar[Turns | None] = ContextVar("orbit_lite.workflow", default=None)
+#: The id of that workflow's run.
+current_run_id: ContextVar[str] = ContextVar("orbit_lite.run_id")
 
 
 def _refuse_workflow(turns: Turns) -> None:

@@ -5,21 +5,23 @@ from __future__ import annotations
 import asyncio
 import builtins
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
 
 from orbit_lite._actors.idempotency import call_digest, keyed_id
 from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.proxy import by_position
 from orbit_lite._actors.queues.declaring import place_of, queue_of
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.runs.links import Placement
-from orbit_lite._actors.runs.rows import RunView
+from orbit_lite._actors.runs.rows import RunRow, RunView
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._actors.workflows.keywords import check_keywords, how_to_pass
 from orbit_lite._actors.workflows.messages import Action, RunRequest, caller_form, start_arguments
 from orbit_lite._actors.workflows.step_waits import lending
 from orbit_lite._actors.workflows.stops import stop_run
@@ -39,7 +41,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference
 
-__all__ = ["RunStatus", "Target", "WorkflowRun", "failure_of", "start_id"]
+__all__ = ["Launch", "RunStatus", "Target", "WorkflowRun", "failure_of", "start_id"]
 
 _Result = TypeVar("_Result")
 
@@ -102,15 +104,29 @@ class Target:
     key: str = ""
     placement: Placement | None = None
 
-    def placed(self, queue_key: object, priority: object, argument_count: int) -> Target:
-        """Return the target for a run with a place in its queue. Raises OrbitError."""
+    def placed(self, queue_key: object, priority: object, argument_count: int, keywords: Collection[str]) -> Target:
+        """Return the target for a run with a place in its queue. Raises OrbitError.
+
+        Args:
+            argument_count: how many arguments the workflow gets by position.
+            keywords: the names of its other arguments.
+        """
         placement = place_of(queue_key, priority)
         for name in placement:
-            if name in dict(self.method.takes[argument_count:]):
-                raise Misuse(f"`{name}=` is for the queue: give the `{name}` of `{self.method.name}` by position")
+            if name in dict(self.method.takes[argument_count:]) and name not in keywords:
+                raise Misuse(f"`{name}=` is for the queue: {how_to_pass(name, self.method.function)}")
             if queue_of(self.method) is None:
                 raise Misuse(f"`{name}=` needs a queue, and `{self.method.name}` has none: see @workflow(queue=…)")
         return replace(self, placement=cast(Placement, placement)) if placement else self
+
+    def by_position(
+        self, subject: str, args: Sequence[object], keywords: Mapping[str, object], options: Sequence[str]
+    ) -> Sequence[object]:
+        """Return all arguments of a run by position, as they travel. Raises Misuse; see `check_keywords`."""
+        if not keywords:
+            return args
+        check_keywords(subject, self.method.function, keywords, options)
+        return by_position(self.method, args, keywords)
 
     def own_runs(self) -> Any:
         """Return the `ActorRuns` of the actor if the caller is in its turn, where a call would wait for itself."""
@@ -204,6 +220,32 @@ class Target:
             if early_answers > 2:
                 await asyncio.sleep(min(0.01 * early_answers**3, _MAX_PAUSE))
             seconds = min(2 * seconds, _MAX_WAIT)
+
+
+@dataclass(frozen=True, slots=True)
+class Launch:
+    """A run that a caller asks for.
+
+    Attributes:
+        run_id: None for a new id.
+        arguments: as JSON.
+    """
+
+    target: Target
+    run_id: str | None
+    arguments: str
+
+    async def save(self) -> str:
+        """Create the run, unless it exists, and return its id."""
+        target = self.target
+        own_runs = target.own_runs()
+        if own_runs is None:
+            return (await target.start(self.run_id, self.arguments))["id"]
+        key = target.keyed_id(self.run_id, self.arguments)
+        run: RunRow = await own_runs.operations.starter.start(
+            target.method.name, self.run_id, self.arguments, key=key, placement=target.placement
+        )
+        return run.id
 
 
 class WorkflowRun(Generic[_Result]):

@@ -11,9 +11,9 @@ import enum
 import inspect
 import math
 import uuid
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from types import FunctionType, MethodType
 from typing import Any, Final, NoReturn, cast
@@ -27,8 +27,18 @@ from orbit_lite._actors.runs.states import StepKind
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
 from orbit_lite._actors.transactions.running import result_form
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.guards import current_run_id, current_workflow
+from orbit_lite._actors.workflows.handle import Launch, WorkflowRun
 from orbit_lite._actors.workflows.inferred_types import annotation_of
+from orbit_lite._actors.workflows.keywords import (
+    STEP_OPTIONS,
+    check_keywords,
+    check_option,
+    how_to_pass,
+    without_partial,
+)
 from orbit_lite._actors.workflows.replay.history import History
 from orbit_lite._actors.workflows.replay.identity.arguments import actor_of, digest_of, may_have_objects, plain_text
 from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
@@ -39,7 +49,7 @@ from orbit_lite._actors.workflows.replay.making import RequestMaker
 from orbit_lite._actors.workflows.replay.replay import StartOver, current_replay, running_replay
 from orbit_lite._actors.workflows.replay.requests import Child, Place, Request, Step
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
-from orbit_lite._actors.workflows.targets import target_of
+from orbit_lite._actors.workflows.targets import launch_of, target_of
 from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.forms import Form, form_of
@@ -58,6 +68,8 @@ from orbit_lite.model.messages import WORKFLOW
 
 #: The places at which a step is a transaction.
 _TRANSACTIONS: Final = (Place.CALL, Place.TRANSACTION)
+#: Those of a function that is no `partial`.
+_NO_KEYWORDS: Final[Mapping[str, Any]] = {}
 
 
 class _Requested(Pending[Any]):
@@ -159,6 +171,13 @@ def new_uuid() -> uuid.UUID:
     return uuid.uuid4() if replay is None else replay.uuids.make(replay.loop.branch.name)
 
 
+def run_id(turns: Turns | None) -> str:
+    """See `ActorContext.run_id`."""
+    if turns is None or current_workflow.get() is not turns:
+        raise Misuse("`self.context.run_id` works only in a workflow of this actor, and in its steps")
+    return current_run_id.get()
+
+
 # ---------------------------------------------------------------- steps
 
 
@@ -167,6 +186,7 @@ def step(
     name: str,
     function: Any,
     args: Sequence[Any],
+    named: dict[str, Any],
     *,
     retries: int,
     retry_if: Callable[[Any], object] | None,
@@ -178,11 +198,11 @@ def step(
     """See `ActorContext.step`."""
     replay = running_replay("step")
     name = _check_name(name, "step")
-    keywords: dict[str, Any] = {}
-    while isinstance(function, partial):
-        args = (*function.args, *args)
-        keywords = function.keywords | keywords
-        function = function.func
+    keywords = named
+    preset: Mapping[str, Any] = _NO_KEYWORDS
+    if isinstance(function, partial):
+        function, args, preset = without_partial(function, args)
+        keywords = {**preset, **named}
     is_async = type(function) is FunctionType and bool(function.__code__.co_flags & inspect.CO_COROUTINE)  # for speed
     is_async = is_async or _check_function(name, function)
     if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
@@ -192,24 +212,37 @@ def step(
     instance = context.recorder.host.instance
 
     work: Step | Child
+    start = None
     if is_workflow(function):
-        if retries or timeout is not None or keywords:
-            raise Misuse(
-                f"step {name!r}: a child run takes only positional arguments; for a limit, use asyncio.timeout"
-            )
-        target = target_of(function).placed(queue_key, priority, len(args))
+        if retries or timeout is not None:
+            check_option(f"step {name!r}", "retries" if retries else "timeout", function, len(args), keywords)
+            raise Misuse(f"step {name!r}: a child takes no `retries` or `timeout`; for a limit, use asyncio.timeout")
+        target = target_of(function).placed(queue_key, priority, len(args), keywords)
+        values = target.by_position(f"step {name!r}", args, keywords, STEP_OPTIONS)
         kind = StepKind.CHILD
         form = target.method.result
-        work = Child(target, check_size(arguments_for(target.method, args, is_saved=True), "the arguments of a run"))
+        work = Child(target, check_size(arguments_for(target.method, values, is_saved=True), "the arguments of a run"))
+    elif type(function) is MethodType and function.__self__ is context and function.__name__ == "launch" and args:
+        start = _launch_in(args, {"queue_key": queue_key, "priority": priority} | keywords)
+        kind = StepKind.STEP
+        form = None
+        pause = max(0.0, seconds_of(backoff, "backoff"))
+        work = replace(_step_for(start, context), retries=retries, backoff=pause, timeout=timeout, retry_if=retry_if)
     elif queue_key is not None or priority is not None:
-        raise Misuse(f"step {name!r}: `queue_key` and `priority` are for a workflow with a queue")
+        advice = how_to_pass("priority" if queue_key is None else "queue_key", function)
+        raise Misuse(f"step {name!r}: `queue_key` and `priority` are for a workflow with a queue; {advice}")
     else:
         place = _place_of(function, context, instance)
+        if named or retries or timeout is not None:
+            _check_call(name, place, partial(function, *args, **preset), named, retries=retries, timeout=timeout)
         if timeout is not None and timeout > LONGEST_SHARED_STEP and place in _TRANSACTIONS:
             raise Misuse(f"step {name!r} is a transaction, whose `timeout` is at most {LONGEST_SHARED_STEP:g} s")
         kind = StepKind.STEP
         form = _form_of_step(name, args[0] if args and place is Place.TRANSACTION else function)
-        call, callee = _bind(place, function, args, keywords, instance)
+        if named and place is Place.TRANSACTION:
+            call, callee = _bind(place, partial(_transact_with, partial(function, **preset)), args, named, instance)
+        else:
+            call, callee = _bind(place, function, args, keywords, instance)
         work = Step(place, call, is_async, retries, max(0.0, seconds_of(backoff, "backoff")), timeout, retry_if, callee)
 
     request = replay.maker.make(kind, name)
@@ -217,7 +250,34 @@ def step(
     request.work = work
     request.function = function
     _describe(request, args, keywords, instance, replay.history)
-    return _Requested(replay.maker, request, "step")
+    requested = _Requested(replay.maker, request, "step")
+    return requested if start is None else _handle_of(start, requested)
+
+
+def _check_call(
+    name: str, place: Place, call: partial[Any], named: Mapping[str, Any], *, retries: int, timeout: float | None
+) -> None:
+    """Raise Misuse if a step's keywords cannot be meant as they would be taken.
+
+    Args:
+        call: the step's function with all its other arguments.
+        named: the keywords that the code has given to `step`.
+    """
+    subject = f"step {name!r}"
+    function, args, keywords = without_partial(call, ())
+    if place is Place.TRANSACTION and args:
+        function, args, keywords = without_partial(args[0], args[1:])
+    if retries:
+        check_option(subject, "retries", function, len(args), keywords)
+    if timeout is not None:
+        check_option(subject, "timeout", function, len(args), keywords)
+    if named:
+        check_keywords(subject, function, named, STEP_OPTIONS)
+
+
+def _transact_with(transact: Callable[..., Any], function: Any, /, *args: Any, **keywords: Any) -> Any:
+    """Give keywords to the function of a transaction, and not to `transact`."""
+    return transact(partial(function, **keywords), *args)
 
 
 def _check_function(name: str, function: Any) -> bool:
@@ -306,6 +366,48 @@ def _held_by(instance: object) -> dict[int, object]:
     """Return an actor and its attributes, by id. They are opaque: a client, or a fake of it, may be a dataclass."""
     attributes = list(getattr(instance, "__dict__", {}).values())
     return {id(value): value for value in (instance, *attributes)}
+
+
+# ---------------------------------------------------------------- a step that launches a run
+
+
+async def launch(
+    context: Any, workflow: Any, args: Sequence[Any], named: dict[str, Any], start: Launch
+) -> WorkflowRun[Any]:
+    """See `ActorContext.launch`. start: what `launch_of` has made of the other arguments."""
+    replay = running_replay("launch")
+    work = _step_for(start, context)
+    function, args, preset = without_partial(workflow, args)
+    request = replay.maker.make(StepKind.STEP, f"launch {start.target.method.name}"[:LONGEST_NAME])
+    request.work = work
+    request.function = function
+    _describe(request, [start.run_id, *args], preset | named, context.recorder.host.instance, replay.history)
+    return WorkflowRun(start.target, await replay.maker.submit(request))
+
+
+def _launch_in(args: Sequence[Any], keywords: dict[str, Any]) -> Launch:
+    """Return the run that `step(name, self.context.launch, *args, **keywords)` asks for."""
+    run_id = keywords.pop("id", None)
+    queue_key = keywords.pop("queue_key")
+    priority = keywords.pop("priority")
+    return launch_of(args[0], args[1:], keywords, run_id=run_id, queue_key=queue_key, priority=priority)
+
+
+def _step_for(start: Launch, context: Any) -> Step:
+    """Return the work that creates a run in the commit that saves the step. So it happens once, whatever its id."""
+    target = start.target
+    if target.caller is not context._way():
+        raise Misuse("a workflow launches only workflows of `self` and of `self.context.actor(…)`")
+    check_size(start.arguments, "the arguments of a run")
+    work = Step(Place.TURN, start.save, is_async=True, retries=0, backoff=0.0, timeout=None, retry_if=None)
+    if target.reference == context.reference:
+        return work
+    start = replace(start, target=replace(target, caller=cast(ActorCaller, _StepCaller(target.caller))))
+    return replace(work, place=Place.CALL, call=start.save, callee=target.reference)
+
+
+async def _handle_of(start: Launch, run_id: Awaitable[str]) -> WorkflowRun[Any]:
+    return WorkflowRun(start.target, await run_id)
 
 
 # ---------------------------------------------------------------- a step that calls an actor

@@ -247,7 +247,7 @@ class Check:
         except Exception as error:  # noqa: BLE001  # the constructor is the user's
             self._note(subject, f"cannot be checked without a node: {error!r}", is_warning=True)
             return
-        context = workflow_context(instance.context.recorder)
+        context = workflow_context(instance.context.recorder, run.id)
         context.run(on_doubt.set, on_doubt.get())
         try:
             replay = await replayed(

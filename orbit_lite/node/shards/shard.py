@@ -56,8 +56,8 @@ class Plan:
     """All that a shard needs to start.
 
     sockets: the Unix endpoints of all shards. ports: the TCP ports from shard 1 on. files, hosts: the files and host
-    names of the node's certificate. authenticate: as `program.export` returns it. argv, thresholds, levels: the
-    settings of shard 0's interpreter, garbage collector and loggers.
+    names of the node's certificate. authenticate, setups: as `program.export` returns them. argv, thresholds, levels:
+    the settings of shard 0's interpreter, garbage collector and loggers.
     """
 
     shard: NodeId
@@ -67,6 +67,7 @@ class Plan:
     files: CredentialFiles | None
     hosts: tuple[str, ...]
     authenticate: object
+    setups: Sequence[object]
     reports_commits: bool
     has_database: bool
     argv: Sequence[str]
@@ -125,7 +126,7 @@ class Shard:
             recipients=lambda: [(plan.sockets[0], lambda channel, stall, _: send_stall(channel, stall))],
             make_pool=lambda: make_pool(config, protection),
         )
-        self._setup = Setup(config.actor_modules, actors.registry)
+        self._setup = Setup([*map(load, plan.setups), *config.actor_modules], actors.registry._register_here)
         self._parts = Parts(
             self._setup.part,
             *hosting.foundation,

@@ -23,6 +23,7 @@ from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError
 from orbit_lite.model import Directory, NodeId, NodeInfo, Records
 from orbit_lite.model.shards import shard_id
+from orbit_lite.node._setup import SetupFunction
 from orbit_lite.node.certificates import Certificates
 from orbit_lite.node.hosting import GrpcHosting
 from orbit_lite.node.parts import Part
@@ -73,12 +74,14 @@ class Supervisor:
         config: NodeConfig,
         certificates: Certificates,
         authenticate: Authenticate | None,
+        setups: Iterable[SetupFunction] = (),
     ) -> None:
         self.slots: list[Slot] = []
         self._ids = [shard_id(certificates.node_id, index) for index in range(count)]
         self._config = config
         self._certificates = certificates
         self._authenticate = export(authenticate, "authenticate")
+        self._setups = [export(function, "a setup function") for function in setups]
         self._carry = carrier_of(config.shard_carrier)
         self._registrations: list[Registration] = []
         self._refusals: dict[int, str] = {}
@@ -172,6 +175,7 @@ class Supervisor:
             files=files,
             hosts=() if files is None else self._certificates.hosts,
             authenticate=self._authenticate,
+            setups=self._setups,
             reports_commits=self._records.reports_commits,
             has_database=self._database is not None,
             argv=sys.argv,

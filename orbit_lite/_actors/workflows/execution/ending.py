@@ -19,6 +19,7 @@ from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.messages import Action
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
 from orbit_lite._actors.workflows.replay.mismatches import Mismatch, MismatchKind
+from orbit_lite._actors.workflows.replay.outside_io import advice_for
 from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._actors.workflows.replay.requests import named
 from orbit_lite._actors.workflows.replay.sizes import result_text
@@ -169,10 +170,11 @@ class Ending:
                 run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
                 return None
         replay.mark_failure(run, error)
+        advice = advice_for(error, replay.method.function.__module__, replay.results.raised)
         replay.results.reveal_causes()
         failed = method_failed(self._host.cell.actor_type, self._host.reference, run.method, error)
         run.advance(RunEvent.FAIL)
-        run.problem = quote(failed.message, _MAX_FAILURE_PROBLEM)
+        run.problem = quote(failed.message, _MAX_FAILURE_PROBLEM - len(advice)) + advice
         run.raised = failed.raised
         if failed.raised or isinstance(error, InvocationFailed):  # `method_failed` has logged any other
             _log.warning("run %s of %s has failed: %s", quote(run.id), str(self._host), run.problem, exc_info=error)

@@ -62,7 +62,7 @@ def new_replay(host: RunHost, run: RunRow, rows: Sequence[StepRow], findings: Fi
     method = host.cell.actor_type.methods.get(run.method)
     if method is None or not is_workflow(method.function):
         raise InvocationFailed(f"the code no longer fits: the class has no workflow `{run.method}`")
-    context = workflow_context(host.turns)
+    context = workflow_context(host.turns, run.id)
     context.run(engine.launchers.enter, run.launcher)
     return Replay(
         method,

@@ -9,7 +9,7 @@ from typing import Any, NoReturn, cast
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.declaring import workflow_caller
-from orbit_lite._actors.workflows.guards import current_workflow
+from orbit_lite._actors.workflows.guards import current_run_id, current_workflow
 from orbit_lite._actors.workflows.replay.queued_calls import Body
 from orbit_lite._actors.workflows.replay.replay import current_replay
 from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
@@ -29,11 +29,12 @@ def _call_workflow(declaration: object, body: Body) -> Awaitable[Any]:
     return replay.calls.call(declaration, body)
 
 
-def workflow_context(turns: Turns) -> Context:
-    """Return a context for the code of a workflow of this actor, in which it can use no actor."""
+def workflow_context(turns: Turns, run_id: str) -> Context:
+    """Return a context for the code of a run of this actor, in which it can use no actor."""
     context = Context()
     context.run(workflow_caller.set, _call_workflow)
     context.run(current_workflow.set, turns)
+    context.run(current_run_id.set, run_id)
     context.run(current_scope.set, cast(Scope, _NoCalls()))
     return context
 

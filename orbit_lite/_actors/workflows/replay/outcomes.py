@@ -112,6 +112,8 @@ class Results:
         self._timeline = timeline
         #: Exceptions that the code has got, each with the original that the step has raised.
         self._causes: deque[tuple[BaseException, BaseException]] = deque(maxlen=_MAX_CAUSES)
+        #: The ids of all exceptions that the code has got. `onsets` keeps them taken.
+        self.raised: set[int] = set()
 
     def resolve(self, request: Request, row: StepRow) -> Mismatch | None:
         """Give a request its outcome. Return a mismatch instead if today's code cannot read that."""
@@ -138,6 +140,7 @@ class Results:
             return Mismatch(f"the {request} has raised {moved}")
         request.future.set_exception(error)
         self._onsets.note(error, self._timeline.position)
+        self.raised.add(id(error))
         if request.cause is not None:
             self._causes.append((error, request.cause))
         return None

@@ -245,7 +245,10 @@ class Replay:
             if unawaited and self.has_stopped and not self.main.cancelled() and self.main.exception() is None:
                 self.misuse = unawaited
         elif not (self._is_waiting or self.mismatch):
-            self.misuse = Misuse("the workflow waits for something that is no step, sleep or signal, and never comes")
+            self.misuse = Misuse(
+                "the workflow waits for something that is no step, sleep or signal, and never comes: put I/O into "
+                "`await self.context.step(name, function, *arguments)`"
+            )
 
     def _match(self, requests: list[Request]) -> None:
         """Take up requests with their saved rows."""

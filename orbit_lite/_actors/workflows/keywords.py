@@ -1,0 +1,124 @@
+"""Checks the keyword arguments that `step` and `launch` pass on, before anything is saved or runs.
+
+The name of an option always means the option. A function gets an argument of such a name by position, or from a
+`functools.partial`. Each other keyword goes to the function, which must have a parameter for it.
+"""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import lru_cache, partial
+from types import MethodType
+from typing import Any, Final
+
+from orbit_lite._actors.turns.declared import Misuse
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: The keywords that `step` keeps for itself.
+STEP_OPTIONS: Final = ("retries", "retry_if", "backoff", "timeout", "queue_key", "priority")
+#: The keywords that `launch` keeps for itself.
+LAUNCH_OPTIONS: Final = ("id", "queue_key", "priority")
+
+#: How alike two names must be for a message to suggest one for the other, from 0 to 1.
+_MIN_LIKENESS: Final = 0.75
+#: Decorators around a function whose own parameters count.
+_MAX_WRAPPERS: Final = 20
+
+_BY_NAME: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
+
+
+def without_partial(function: Any, args: Sequence[Any]) -> tuple[Any, Sequence[Any], dict[str, Any]]:
+    """Return the function inside any `partial`, all its positional arguments, and the keywords of the `partial`."""
+    keywords: dict[str, Any] = {}
+    while isinstance(function, partial):
+        args = (*function.args, *args)
+        keywords = function.keywords | keywords
+        function = function.func
+    return function, args, keywords
+
+
+def check_keywords(
+    subject: str, function: Callable[..., object], names: Collection[str], options: Sequence[str]
+) -> None:
+    """Raise Misuse for a keyword that neither a function nor one of its decorators takes.
+
+    Args:
+        subject: begins the message, such as "step 'charge'".
+        names: the keywords that would be passed on.
+        options: the keywords that would not, of which a name may be a misspelling.
+    """
+    layers = _parameters_by_layer(function)
+    if not layers:
+        return
+    parameters = [parameter.name for layer in layers for parameter in layer.values() if parameter.kind in _BY_NAME]
+    takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in layers[-1].values())
+    for name in names:
+        if name in parameters:
+            continue
+        if takes_any:
+            _warn_if_like_option(_name_of(function), name, tuple(options))
+            continue
+        problem = f"{subject}: `{name}=` is neither an option nor a keyword of `{_name_of(function)}`"
+        similar = difflib.get_close_matches(name, [*options, *parameters], 1, _MIN_LIKENESS)
+        if similar:
+            raise Misuse(f"{problem}; did you mean `{similar[0]}=`?")
+        raise Misuse(f"{problem}; the options are {', '.join(options)}")
+
+
+def check_option(
+    subject: str, option: str, function: Callable[..., object], argument_count: int, names: Collection[str]
+) -> None:
+    """Raise Misuse if the caller has set an option, and the function lacks a required argument of the same name.
+
+    Args:
+        subject: begins the message.
+        argument_count: how many arguments the function gets by position.
+        names: the keywords that it gets.
+    """
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    if option in names or code is None or option not in code.co_varnames:  # for speed: few functions have the name
+        return
+    for position, parameter in enumerate(inspect.signature(function).parameters.values()):
+        if parameter.name != option or parameter.default is not parameter.empty:
+            continue
+        if parameter.kind is parameter.KEYWORD_ONLY or (parameter.kind in _BY_NAME and position >= argument_count):
+            raise Misuse(f"{subject}: `{option}=` is an option, and is not passed on: {how_to_pass(option, function)}")
+
+
+def how_to_pass(option: str, function: Callable[..., object]) -> str:
+    """Return the advice for an argument that has the name of an option."""
+    name = _name_of(function)
+    return f"give the `{option}` of `{name}` by position, or write functools.partial({name}, {option}=…)"
+
+
+def _parameters_by_layer(function: Callable[..., object]) -> list[Mapping[str, inspect.Parameter]]:
+    """Return the parameters of each decorator and at last of the function; nothing if Python does not know them."""
+    layers: list[Mapping[str, inspect.Parameter]] = []
+    for _ in range(_MAX_WRAPPERS):
+        inner = getattr(function, "__wrapped__", None)
+        try:
+            layers.append(inspect.signature(function, follow_wrapped=False).parameters)
+        except (TypeError, ValueError):  # it is written in C
+            if inner is None:
+                return []
+        if inner is None:
+            break
+        function = MethodType(inner, function.__self__) if isinstance(function, MethodType) else inner
+    return layers
+
+
+@lru_cache(256)  # so each is logged once
+def _warn_if_like_option(function: str, name: str, options: tuple[str, ...]) -> None:
+    similar = difflib.get_close_matches(name, options, 1, _MIN_LIKENESS)
+    if similar:
+        _log.warning(
+            "`%s=` is passed on to `%s`, which takes any keyword; the option is `%s=`", name, function, *similar
+        )
+
+
+def _name_of(function: object) -> str:
+    return getattr(function, "__name__", type(function).__name__)

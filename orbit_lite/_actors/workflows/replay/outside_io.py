@@ -1,0 +1,45 @@
+"""Advises a step when a run fails with what may be an error of I/O in the workflow's own code.
+
+The workflow's loop refuses new connections, and says why. But a client with a pool needs no new connection: it writes
+to one of the node's loop, and then fails in a way of its own. So the advice goes by where an exception was raised.
+It changes only the text of a failure.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Container
+from typing import Final
+
+from orbit_lite._actors.workflows.replay.tasks.onsets import chain_of
+from orbit_lite._runtime.program import is_own_file
+
+_ADVICE: Final = (
+    "; it was raised outside a step, where a workflow must do no I/O: put each use of the network or a database into "
+    "`await self.context.step(name, function, *arguments)`"
+)
+#: What libraries raise about values, time limits and other tasks.
+_NO_IO: Final = (ValueError, LookupError, ArithmeticError, StopIteration, TimeoutError, ExceptionGroup)
+
+
+def advice_for(error: BaseException, module: str, of_steps: Container[int]) -> str:
+    """Return what to add to the problem of a run whose code has raised an error; empty: nothing.
+
+    Args:
+        module: the name of the module of the workflow's method. Its package is no library, even if it is installed.
+        of_steps: the ids of the exceptions that the code has got from steps.
+    """
+    package = module.partition(".")[0]
+    links = [link for link in chain_of(error) if id(link) not in of_steps]
+    return _ADVICE if any(_may_be_from_io(link, package) for link in links) else ""
+
+
+def _may_be_from_io(error: BaseException, package: str) -> bool:
+    """Return whether the operating system or a library has raised an error."""
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if not frames or not isinstance(error, Exception) or isinstance(error, _NO_IO):
+        return False
+    if isinstance(error, OSError):
+        return True
+    raiser = str(frames[-1].f_globals.get("__name__")).partition(".")[0]
+    return raiser not in (package, "orbit_lite") and not is_own_file(frames[-1].f_code.co_filename)
