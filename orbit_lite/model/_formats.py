@@ -24,8 +24,8 @@ RELEASED: Mapping[str, Mapping[str, int]] = {
 #: The tag of a member that finds the receipts of steps. Release 0.2.0 would run such a step again.
 RECEIPTS_TAG = "orbit-lite.receipts"
 #: The version of the rows of steps, and the tag of a member that replays them. 3: the slots of calls in queues, and
-#: cleanup that is found by its structure, for which release 0.3.0 would pause a run; and the rows of failures, which it
-#: would never delete.
+#: cleanup that is found by its structure, for which release 0.3.0 would pause a run; and the rows of failures and
+#: traces, which it would never delete.
 STEPS_VERSION = 3
 STEPS_TAG = "orbit-lite.steps"
 

@@ -42,15 +42,15 @@ class _ShortStack(StackSummary):
         return [*frames[:kept], f"  … {left_out} more frames\n", *frames[-kept:]]
 
 
-def traceback_text(error: BaseException) -> str:
+def traceback_text(error: BaseException, limit: int = MAX_TRACEBACK) -> str:
     """Return the traceback of an exception and its causes, without the library's frames that lead to the user's."""
     try:
-        return _shortened(TracebackException.from_exception(error, lookup_lines=False, compact=True))
+        return _shortened(TracebackException.from_exception(error, lookup_lines=False, compact=True), limit)
     except Exception:  # noqa: BLE001  # a user's exception may raise on any access, and its failure must still be saved
         return quote(type(error).__name__)
 
 
-def _shortened(summary: TracebackException) -> str:
+def _shortened(summary: TracebackException, limit: int) -> str:
     stacks = []
     for exception in _exceptions_in(summary):
         stack = _ShortStack(dropwhile(lambda frame: frame.filename.startswith(_LIBRARY), exception.stack))
@@ -61,9 +61,9 @@ def _shortened(summary: TracebackException) -> str:
         for stack in stacks:
             stack.kept_frames = kept_frames
         text = "\n".join(map(_safe_part, summary.format()))
-        if len(text) <= MAX_TRACEBACK:
+        if len(text) <= limit:
             return text
-    half = (MAX_TRACEBACK - len(_GAP)) // 2
+    half = (limit - len(_GAP)) // 2
     return text[:half] + _GAP + text[-half:]
 
 

@@ -136,12 +136,32 @@ def joint(name: str, moments: Sequence[Moment]) -> AbstractContextManager[Any]:
     return span(name, context=moments[0], links=links)
 
 
-def trace_from(seed: bytes) -> Moment:
-    """Return the beginning of a trace, which is the same for the same 24 random bytes in every process."""
-    trace = start().trace
-    ids = int.from_bytes(seed[:16], "big"), int.from_bytes(seed[16:24], "big")
-    root = trace.SpanContext(*ids, is_remote=True, trace_flags=trace.TraceFlags(trace.TraceFlags.SAMPLED))
-    return trace.set_span_in_context(trace.NonRecordingSpan(root), _api.context.Context())
+def recorded_moment() -> Moment | None:
+    """Return the current position in a trace whose spans are exported, or None outside of any such trace."""
+    since = moment()
+    if since is None or not _api.trace.get_current_span(since).get_span_context().trace_flags.sampled:
+        return None
+    return since
+
+
+def traceparent_of(made: Any) -> str:
+    """Return a span as W3C's `traceparent`, from which another process can go on. Empty if there is no SDK."""
+    context = made.get_span_context()
+    return f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}" if context.is_valid else ""
+
+
+def span_context_of(traceparent: str) -> Any:
+    """Undo `traceparent_of`."""
+    trace_id, span_id, flags = (int(part, 16) for part in traceparent.split("-")[1:])
+    return _api.trace.SpanContext(trace_id, span_id, is_remote=True, trace_flags=_api.trace.TraceFlags(flags))
+
+
+def moment_of(traceparent: str) -> Moment:
+    """Return the position below the span of a `traceparent_of`; for an empty text, that before a new trace."""
+    outside = _api.context.Context()
+    if not traceparent:
+        return outside
+    return _api.trace.set_span_in_context(_api.trace.NonRecordingSpan(span_context_of(traceparent)), outside)
 
 
 def finished(name: str, seconds: float, since: Moment) -> None:

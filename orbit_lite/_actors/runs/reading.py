@@ -9,7 +9,7 @@ from typing import cast
 
 from orbit_lite._actors.runs.failures import Failure, run_failure_key, step_failures_prefix
 from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.runs.spaces import FAILURES, KEYS, RUNS, STEPS, key_row, steps_range
+from orbit_lite._actors.runs.spaces import FAILURES, KEYS, RUNS, STEPS, TRACES, key_row, steps_range, trace_in
 from orbit_lite._actors.runs.states import RunState, StepKind
 from orbit_lite._store.keys import after
 from orbit_lite.errors import ClusterError, CommitRefused, quote
@@ -53,6 +53,12 @@ async def saved_steps(records: Records, actor: AddressableReference, run: RunRow
         for _, data in rows:
             yield StepRow.read(cast(bytes, data))
         start = rows[-1][0] + b"\0"
+
+
+async def saved_trace(records: Records, actor: AddressableReference, run: RunRow) -> str:
+    """Return a run's `trace`, which `saved_run` leaves out. Raises OrbitError."""
+    page = await latest_rows(records, actor, partial(GetRows, space=TRACES, keys=[run.id.encode()]))
+    return trace_in(dict(page.rows).get(run.id.encode()), run)
 
 
 async def saved_traceback(records: Records, actor: AddressableReference, run: RunRow) -> str:

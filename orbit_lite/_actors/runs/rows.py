@@ -159,10 +159,17 @@ class RunRow(Row):
     accepted: str = ""
     #: The numbers of the added steps whose failure has paused the run. `resume` tries them again.
     blocked_by: list[int] = field(default_factory=list)
+    #: The `traceparent` of its spans. It has a row of its own; `kw_only` keeps it out of this one.
+    trace: str = field(default="", kw_only=True, compare=False)
 
     def advance(self, event: RunEvent) -> None:
         """Go to the next state. Raises KeyError if the event cannot happen in this state."""
         self.status = RUN_TRANSITIONS[self.status][event]
+
+    @property
+    def trace_id(self) -> str:
+        """The id of its trace, as 32 hex digits; empty: it has none."""
+        return self.trace[3:35]
 
     @property
     def parents(self) -> list[Parent]:

@@ -5,6 +5,7 @@
     OPEN        the run's id                its uid and `since`
     STEPS       uid, number                 a `StepRow`
     FAILURES    see `failures`              a `Failure`
+    TRACES      the run's id                its uid and `trace`
     INBOX       position                    a `Signal`                  the first position and the next one
     SIGNALS     uid, name, position         a `Signal`
     KEYS        an idempotency key's mark   the id of its last run
@@ -39,6 +40,7 @@ RUNS: Final = "workflow runs"
 OPEN: Final = "workflow open"
 STEPS: Final = "workflow steps"
 FAILURES: Final = "workflow failures"
+TRACES: Final = "workflow traces"
 INBOX: Final = "workflow inbox"
 SIGNALS: Final = "workflow signals"
 KEYS: Final = "workflow keys"
@@ -69,6 +71,12 @@ def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:
 def key_row(keyed_id: str) -> bytes:
     """Return the key in KEYS for a `keyed_id`."""
     return keyed_id.partition(":")[0].encode()
+
+
+def trace_in(row: bytes | None, run: RunRow) -> str:
+    """Return a run's `trace` from its row in TRACES. An earlier release may have left the row of an expired run."""
+    uid, _, trace = (row or b"").decode().partition(" ")
+    return trace if uid == run.uid else ""
 
 
 def _step_key(uid: str, number: int) -> bytes:
@@ -131,7 +139,12 @@ class RunRows(Spaces):
     async def run(self, run_id: str) -> RunRow | None:
         """Return a run, unless there is none or it has expired."""
         data = await self.reader(RUNS).get(run_id.encode())
-        return None if data is None else RunRow.read(data)
+        if data is None:
+            return None
+        run = RunRow.read(data)
+        if self._buffer.header(TRACES):
+            run.trace = trace_in(await self.reader(TRACES).get(run_id.encode()), run)
+        return run
 
     async def is_open(self, run_id: str) -> bool:
         """Return whether there is such a run, and it has not ended."""
@@ -143,10 +156,14 @@ class RunRows(Spaces):
         return None if run_id is None else await self.run(run_id.decode())
 
     def accepted_run(self, run_id: str) -> RunRow | None:
-        """Return a run whose last change is on its way to the store. This needs no turn: nothing rolls that back."""
+        """Return a run whose last change is on its way to the store. This needs no turn: nothing rolls that back.
+
+        None also if the run may have a trace, which only `run` reads.
+        """
         with self._buffer.lock:
             data = self._buffer.view(RUNS, with_pending=False).get(run_id.encode())
-        return RunRow.read(data) if isinstance(data, bytes) else None
+            has_traces = self._buffer.header(TRACES)
+        return RunRow.read(data) if isinstance(data, bytes) and not has_traces else None
 
     def add(self, run: RunRow) -> None:
         """Save a run that is new, or is open again. The signals from now on reach it."""
@@ -155,6 +172,10 @@ class RunRows(Spaces):
         self.write(OPEN, {run.id.encode(): f"{run.uid} {run.since}".encode()})
         if run.key:
             self.write(KEYS, {key_row(run.key): run.id.encode()})
+
+    def save_trace(self, run: RunRow) -> None:
+        """Save the trace of a new run."""
+        self.write(TRACES, {run.id.encode(): f"{run.uid} {run.trace}".encode()})
 
     def save(self, run: RunRow) -> None:
         """Save a change of an open run, which may be its end."""
@@ -195,12 +216,14 @@ class RunRows(Spaces):
         if has_ended:
             if run.key and await self.run_of_key(run.key) == run:
                 self.write(KEYS, {key_row(run.key): None})
+            if run.trace:
+                self.write(TRACES, {run.id.encode(): None})
             self.write(RUNS, {run.id.encode(): None})
         return True
 
     async def is_all_gone(self) -> bool:
         """Return whether the actor has neither a run nor other rows."""
-        if {*self._buffer.names()} - {RUNS, OPEN, STEPS, FAILURES, INBOX, SIGNALS, KEYS}:
+        if {*self._buffer.names()} - {RUNS, OPEN, STEPS, FAILURES, TRACES, INBOX, SIGNALS, KEYS}:
             return False
         return not [key async for key, _ in self.reader(RUNS).scan(b"", None, limit=1)]
 

@@ -1,7 +1,8 @@
 """Metrics and spans of runs and their steps.
 
-A run outlives processes, so its trace id and whether it is traced follow from the run itself. Each node then adds its
-spans to the same trace.
+A run outlives processes, and a span is exported only when it ends. So a run begins with a span `start`, which ends at
+once, below the request or the parent that has caused the run. That span is saved with the run, and each node puts its
+spans below it.
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from hashlib import sha256
 from typing import Any
 
 from orbit_lite._actors.runs.rows import RunRow
@@ -48,6 +48,7 @@ class Telemetry:
     """ratio: the fraction of runs that are traced; None: tracing is off."""
 
     def __init__(self, ratio: float | None) -> None:
+        self.is_tracing = ratio is not None
         self._ratio = ratio or 0.0
         self._changes = Counter[tuple[str, str]]()
         self._attempts = CallStats()  # by workflow: the names of steps may hold data
@@ -56,7 +57,7 @@ class Telemetry:
         """Note that a run has started, paused or ended."""
         name = f"{reference.addressable_type}.{run.method}"
         self._changes[name, run.status] += 1
-        if run.status != "running" and (trace := self._trace_of(run)) is not None:
+        if run.status != "running" and (trace := self._trace_of(reference, run)) is not None:
             attributes = _attributes(reference, run) | {"orbit.run.status": run.status}
             times = {"context": trace, "start_time": run.created * 1_000_000}
             with tracing.span(f"workflow {name}", attributes, **times) as span:
@@ -66,14 +67,40 @@ class Telemetry:
     def attempt(self, reference: AddressableReference, run: RunRow, name: str) -> AbstractContextManager[object]:
         """Return a context for one attempt of a step."""
         timer = _Timer(self._attempts, f"{reference.addressable_type}.{run.method}")
-        if (trace := self._trace_of(run)) is None:
+        if (trace := self._trace_of(reference, run)) is None:
             return timer
         return _both(timer, tracing.span(f"step {name}", _attributes(reference, run), context=trace))
 
-    def _trace_of(self, run: RunRow) -> tracing.Moment | None:
-        if int(run.uid, 16) >= self._ratio * (1 << 64):
+    def note_start(self, reference: AddressableReference, run: RunRow, parent_trace: str) -> None:
+        """Give a new run its trace, if any. parent_trace: the `RunRow.trace` of its parent."""
+        cause = tracing.moment_of(parent_trace) if parent_trace else tracing.recorded_moment()
+        if cause is not None or self._is_drawn(run):
+            self._begin_trace(reference, run, cause)
+
+    def note_repeated_start(self, reference: AddressableReference, run: RunRow) -> None:
+        """Lead the trace of a request to the run that an earlier request has started."""
+        if not self.is_tracing or tracing.recorded_moment() is None:
+            return
+        links = [tracing.start().trace.Link(tracing.span_context_of(run.trace))] if run.trace else []
+        with tracing.span(f"start {reference.addressable_type}.{run.method}", _attributes(reference, run), links=links):
+            pass
+
+    def _is_drawn(self, run: RunRow) -> bool:
+        """Return whether a run is among the `ratio` of all runs. Each node comes to the same answer."""
+        return int(run.uid, 16) < self._ratio * (1 << 64)
+
+    def _begin_trace(self, reference: AddressableReference, run: RunRow, cause: tracing.Moment | None) -> None:
+        name = f"start {reference.addressable_type}.{run.method}"
+        context = tracing.moment_of("") if cause is None else cause
+        with tracing.span(name, _attributes(reference, run), context=context) as span:
+            run.trace = tracing.traceparent_of(span)
+
+    def _trace_of(self, reference: AddressableReference, run: RunRow) -> tracing.Moment | None:
+        if not self.is_tracing:
             return None
-        return tracing.trace_from(sha256(run.uid.encode()).digest())
+        if not run.trace and self._is_drawn(run):  # none was saved, so this trace lasts while the run is in memory
+            self._begin_trace(reference, run, None)
+        return tracing.moment_of(run.trace) if run.trace else None
 
     def samples(self) -> Iterator[Sample]:
         """Yield what the runs of this event loop have done."""

@@ -15,7 +15,7 @@ from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.queues.messages import QueueOperation
 from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.query import FindRuns
-from orbit_lite._actors.runs.reading import latest_rows, saved_failures, saved_run, saved_traceback
+from orbit_lite._actors.runs.reading import latest_rows, saved_failures, saved_run, saved_trace, saved_traceback
 from orbit_lite._actors.runs.rows import RunRow, StepRow, child_id
 from orbit_lite._actors.runs.spaces import STEPS, steps_range
 from orbit_lite._actors.runs.states import ENDED, StepKind, StepState
@@ -148,7 +148,9 @@ class Runs(lite.RunsBase):
         has_earlier = page.has_more or len(steps) < len(page.rows)
         earlier = page.rows[len(steps) - 1][0] if has_earlier else b""
         traceback = await saved_traceback(self._records, actor, run)
-        return lite.GetRunResponse(_run(actor, run), run.arguments, run.result, steps[::-1], earlier, traceback)
+        run.trace = await saved_trace(self._records, actor, run)
+        values = run.arguments, run.result
+        return lite.GetRunResponse(_run(actor, run), *values, steps[::-1], earlier, traceback, run.trace_id)
 
     async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:
         """Cancel an open run, or resume one that has a problem. Raises OrbitError."""

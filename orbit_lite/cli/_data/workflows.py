@@ -150,6 +150,7 @@ def show(*, actor: AddressableReference, id: str, limit: int, node: Remote, as_j
     if as_json:
         values = {"arguments": json.loads(found.arguments or "null"), "result": json.loads(found.result or "null")}
         values["traceback"] = found.traceback or None
+        values["trace_id"] = found.trace_id or None
         listed = [step_document(step, with_values=True) for step in steps]
         print_json(one | values | {"steps": listed, "has_earlier_steps": bool(found.earlier)})
         return
@@ -185,6 +186,7 @@ def _pairs(one: dict[str, Any], found: lite.GetRunResponse) -> Iterator[tuple[st
     yield "status", f"waiting {_why(one)}".rstrip() if one["status"] == "waiting" else one["status"]
     yield "problem", one["problem"]
     yield "result", quote(found.result, _LONGEST)
+    yield "trace", found.trace_id
     yield "started", moment(one["created_ms"])
     if one["ended_ms"]:
         yield "ended", moment(one["ended_ms"])

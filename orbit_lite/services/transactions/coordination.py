@@ -33,6 +33,7 @@ from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import AllowCall, check_invocation, check_node
 from orbit_lite.services.streaming import ClosingService
 from orbit_lite.services.transactions._ids import Ids
+from orbit_lite.services.transactions._tracebacks import add_traceback
 from orbit_proto.orbit import lite
 
 __all__ = ["TransactionsService"]
@@ -209,6 +210,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         """Call an actor within an attempt of a client, or within one that an actor of another node belongs to."""
         deadline = current_deadline()
         timeout = None if deadline is None else deadline.remaining()
+        origin = ""  # stays empty for a client, which must get no traceback
         try:
             if transacted_call.fixed_client or transacted_call.client:
                 result = await self._call_for_client(transacted_call, timeout)
@@ -217,9 +219,12 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
                 request, _ = TransactedCallConverter.from_proto(transacted_call)
                 if request.transaction is None:
                     raise InternalError("a call without a transaction")
-                result = await self._transactions.find(request.transaction).call(request, timeout=timeout)
+                run = self._transactions.find(request.transaction)
+                origin = run.origin
+                result = await run.call(request, timeout=timeout)
         except OrbitError as error:
-            raise for_caller(error)  # noqa: B904  # it is the same error
+            add_traceback(for_caller(error), origin)
+            raise
         reply = lite.TransactedResult(result if isinstance(result, str) else result.decode())
         if transacted_call.id and isinstance(result, Tentative) and self._locate:  # only a first call has the id
             home = await self._locate(result.held.home)

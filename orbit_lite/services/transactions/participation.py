@@ -37,6 +37,7 @@ from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
+from orbit_lite.services.transactions._tracebacks import add_traceback, take_traceback
 from orbit_proto.orbit import lite
 
 __all__ = ["TransactionPeerService", "TransactionPeers", "ask_to_nest"]
@@ -67,7 +68,8 @@ class TransactionPeerService(lite.TransactionPeerBase):
         except OrbitError as error:
             _check_reader(transacted_call, error.details)
             error.details = tuple(_to_detail(detail) for detail in error.details)
-            raise for_caller(error)  # noqa: B904  # it is the same error
+            add_traceback(for_caller(error), request.call_id)
+            raise
         if isinstance(result, Tentative):
             _check_reader(transacted_call, [result.held])
         value = result if isinstance(result, str) else result.decode()
@@ -154,6 +156,7 @@ class TransactionPeers:
             reply = await stub.take_part(call, timeout=timeout, metadata=caller_metadata())
         except OrbitError as error:
             error.details = tuple(_from_detail(detail) for detail in error.details)
+            take_traceback(error)
             raise
         return TransactedResultConverter.from_proto(reply)
 
@@ -162,7 +165,11 @@ class TransactionPeers:
         if request.transaction is None:
             raise InternalError("a call without a transaction")
         stub = await self._coordinator(request.transaction)
-        reply = await stub.invoke(TransactedCallConverter.to_proto(request), timeout=timeout)
+        try:
+            reply = await stub.invoke(TransactedCallConverter.to_proto(request), timeout=timeout)
+        except OrbitError as error:
+            take_traceback(error)
+            raise
         return TransactedResultConverter.from_proto(reply)
 
     async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:

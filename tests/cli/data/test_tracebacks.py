@@ -5,13 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
 from orbit_lite._actors.runs.failures import MAX_FAILURES
+from orbit_lite._actors.runs.reading import latest_rows
+from orbit_lite._actors.runs.spaces import FAILURES, STEPS
 from orbit_lite._admin.data import runs
+from orbit_lite.model import AddressableReference
+from orbit_lite.model._rows import ScanRows
+from orbit_lite.testing import virtual_time
 from tests.cli.data.test_workflows import asker
 
 LINE = "return 1 // (len(card) - 16)"
@@ -216,3 +222,53 @@ async def test_steps_with_many_tracebacks_come_in_several_answers(orbit, monkeyp
         await (await node.launch(node.actor(Stubborn, "s").insist, id="r")).result()
         run = (await asker(orbit, node)("workflows", "show", "Stubborn", "s", "r", "--json")).document
     assert [(step["name"], len(step["failed_attempts"])) for step in run["steps"]] == [("a", 1), ("b", 1), ("c", 1)]
+
+
+@pytest.mark.parametrize("kind", ["call", "registered", "call of a call", "transaction"])
+@virtual_time
+async def test_the_traceback_of_an_actor_on_another_node_reaches_the_step(orbit_cluster, caplog, kind):
+    orbit_cluster.register(Till)
+    for key in "abcdef":
+        with pytest.raises(InvocationFailed if kind != "registered" else Declined) as raised:
+            await orbit_cluster.actor(Till, "t").pay(kind, key)
+        assert LINE not in repr(vars(raised.value))
+    attempts = [line for line in warnings_in(caplog) if "attempt 1 of" in line]
+    assert [LINE in line for line in attempts] == [True] * 6
+    assert any("on another node" in line for line in attempts)
+
+
+@pytest.mark.slow
+async def test_the_traceback_from_another_shard_is_saved_for_operators_and_not_for_the_workflow(orbit):
+    async with OrbitNode(port=0, actors=[Till], shards=2, shard_carrier="thread") as node:
+        tracebacks = []
+        for key in "abcdef":
+            run = await node.launch(node.actor(Till, "t").pay, "call", key, id=key)
+            await asyncio.gather(run.result(), return_exceptions=True)
+            answer = await asker(orbit, node)("workflows", "show", "Till", "t", key, "--json")
+            tracebacks.append(answer.document["steps"][0]["failed_attempts"][0]["traceback"])
+        records = node._wiring.records
+        till = AddressableReference.of("Till", "t")
+        rows = await latest_rows(records, till, partial(ScanRows, space=STEPS))
+    assert all(LINE in traceback for traceback in tracebacks)
+    assert any("on another node" in traceback for traceback in tracebacks)
+    assert not any(b"another node" in row for _, row in rows.rows)
+
+
+@actor("Shelf")
+class Shelf:
+    state: Nothing
+    context: ActorContext
+
+    @workflow
+    async def restock(self, rounds: int) -> None:
+        await asyncio.gather(self.context.step("charge", charge), return_exceptions=True)
+        if rounds:
+            self.context.start_over(rounds - 1)
+
+
+async def test_a_run_that_starts_over_keeps_only_the_failures_of_its_last_round():
+    async with OrbitNode(port=0, actors=[Shelf]) as node:
+        await node.actor(Shelf, "s").restock(3)
+        shelf = AddressableReference.of("Shelf", "s")
+        page = await latest_rows(node._wiring.records, shelf, partial(ScanRows, space=FAILURES))
+    assert len(page.rows) == 1

@@ -186,9 +186,9 @@ async def test_a_failed_run_shows_as_text_and_in_metrics_and_one_trace(
         assert metric(node, "runs_ended_total") == {"Parcel.send failed": 1}
         assert metric(node, "step_duration_seconds") == {"Parcel.send ValueError": 2}
     spans = [span for span in exporter.get_finished_spans() if span.attributes.get("orbit.run.id") == ODD]
-    assert [span.name for span in spans] == ["step weigh", "step weigh", "workflow Parcel.send"]
+    assert [span.name for span in spans] == ["start Parcel.send", "step weigh", "step weigh", "workflow Parcel.send"]
     assert len({span.context.trace_id for span in spans}) == 1
-    assert not any(span.status.is_ok for span in spans)
+    assert not any(span.status.is_ok for span in spans[1:])
 
 
 async def test_only_operators_see_and_change_runs(tmp_path: Path) -> None:

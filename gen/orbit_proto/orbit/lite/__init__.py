@@ -4516,6 +4516,9 @@ class GetRunResponse(_orbit.Message):
     traceback: str = _orbit.field(6, 'string')
     """Of the exception that has ended a failed run."""
 
+    trace_id: str = _orbit.field(7, 'string')
+    """In hex digits. Empty if the run is not traced."""
+
 
 @_orbit.message('orbit.lite.ChangeRunRequest')
 class ChangeRunRequest(_orbit.Message):

@@ -7,6 +7,7 @@ from hashlib import sha256
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.declaring import queue_of
 from orbit_lite._actors.runs.links import Parent, Placement
+from orbit_lite._actors.runs.reading import saved_run, saved_trace
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.scheduled.schedule import arguments_for
@@ -20,7 +21,7 @@ from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite._values.changes.stamps import BLANK, INPUT
 from orbit_lite.errors import IdempotencyKeyReused, InvocationFailed, Status, quote
 from orbit_lite.model import ANSWERS_KEPT
-from orbit_lite.model._actor_text import actor_to_text
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 
 
 def short_digest(*parts: object) -> str:
@@ -67,6 +68,7 @@ class Starter:
             run = await host.rows.run(run_id)
         if run is not None:
             check_method(run, method)
+            host.engine.telemetry.note_repeated_start(host.reference, run)
             return run
 
         workflow = host.cell.actor_type.method(method)
@@ -92,6 +94,9 @@ class Starter:
             run.stamps = [BLANK if stamp == INPUT else stamp for stamp in run.stamps]
             run.within = placement.get("within", "") if placement else ""
 
+        if host.engine.telemetry.is_tracing:
+            host.engine.telemetry.note_start(host.reference, run, await self._trace_of(parent))
+
         if queue_of(workflow):
             await self._queueing.enter(run, placement, is_new=True)
             host.rows.add(run)
@@ -99,7 +104,19 @@ class Starter:
             host.schedule_recovery(run.id, now)  # first, because it refuses code that may not change the actor
             host.rows.add(run)
             self._executions.begin_new(run)
+        if run.trace and host.engine.is_upgraded():  # an earlier release would never delete it
+            host.rows.save_trace(run)
         return run
+
+    async def _trace_of(self, parent: Parent | None) -> str:
+        """Return the trace of a run's parent. The call that starts a child has no place for it."""
+        if parent is None:
+            return ""
+        records = self._host.records
+        actor = actor_from_text(parent.actor)
+        await records.read([], is_fresh=True)
+        run = await saved_run(records, actor, parent.run)
+        return "" if run is None else await saved_trace(records, actor, run)
 
     async def _run_of_key(self, key: str) -> RunRow | None:
         """Return the run for which an idempotency key still counts. Raises IdempotencyKeyReused."""

@@ -318,7 +318,10 @@ class StepAttempt(ABC):
         request = self.request
         run = self._ledger.run
         facts = str(host), quote(run.id), self._number, str(request), sequel, row.problem
-        _log.warning("%s, run %s: attempt %d of the %s has failed, and %s: %s", *facts, exc_info=self._exception)
+        template = "%s, run %s: attempt %d of the %s has failed, and %s: %s"
+        _log.warning(
+            template, *facts, exc_info=self._exception, extra={"trace_id": run.trace_id} if run.trace else None
+        )
         if not host.engine.is_upgraded():
             return
         failure = Failure(

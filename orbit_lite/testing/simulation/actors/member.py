@@ -42,6 +42,7 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services._subscriptions import for_subscriber
 from orbit_lite.services.actors.service import for_caller
+from orbit_lite.services.transactions._tracebacks import add_traceback, take_traceback
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation.actors.log import Log, Replica
 from orbit_lite.testing.simulation.actors.network import Host, Network
@@ -141,7 +142,11 @@ class Calls:
         self.on_gone: Callable[[], None] = lambda: None
 
     async def _ask(self, node_id: NodeId, work: Callable[[Member], Awaitable[_Result]], timeout: float) -> _Result:
-        return await self._network.call(self._member, node_id, work, timeout=timeout)
+        try:
+            return await self._network.call(self._member, node_id, work, timeout=timeout)
+        except OrbitError as error:
+            take_traceback(error)
+            raise
 
     async def _ask_briefly(self, node_id: NodeId, answer: Callable[[Member], _Result]) -> _Result:
         async def work(member: Member) -> _Result:
@@ -169,7 +174,15 @@ class Calls:
     ) -> JsonText:
         """See OtherCoordinators."""
         sent = replace(request, attempt=Attempt.FIRST)  # the wire has no more
-        return await self.invoke(node_id, sent, attempts=attempts, timeout=timeout)
+
+        async def work(member: Member) -> JsonText:
+            try:
+                return await call_actor(member, sent, attempts, timeout)
+            except OrbitError as error:
+                add_traceback(error, request.call_id)
+                raise
+
+        return await self._ask(node_id, work, timeout)
 
     async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
         """See OtherCoordinators."""
@@ -178,10 +191,14 @@ class Calls:
         limit = _REQUEST_TIMEOUT if timeout is None else timeout
 
         async def work(member: Member) -> JsonText:
+            origin = ""
             try:
-                return await member.system.transactions.find(context).call(request, timeout=limit)
+                run = member.system.transactions.find(context)
+                origin = run.origin
+                return await run.call(request, timeout=limit)
             except OrbitError as error:
-                raise for_caller(error)  # noqa: B904  # it is the same error
+                add_traceback(for_caller(error), origin)
+                raise
 
         return await self._ask(context.coordinator, work, limit)
 

@@ -1,0 +1,54 @@
+"""Brings the traceback of a failed method to the node of the workflow's step that has called it.
+
+It travels as metadata of the error, and only in answers to nodes. The receiver turns it into the error's cause. No node
+passes the metadata of an error on, also not one of an earlier release, so no client gets it.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final
+
+from orbit_lite._actors.idempotency import origin_of
+from orbit_lite.errors import InvocationFailed, OrbitError
+from orbit_lite.rpc.wire.details import StatusDetail
+from orbit_lite.telemetry._tracebacks import MAX_TRACEBACK, traceback_text
+
+#: The name of the metadata, whose value is compressed UTF-8.
+_METADATA: Final = "orbit-traceback-bin"
+#: Characters of the traceback. The step's own frames need room beside it.
+_MAX_TEXT: Final = MAX_TRACEBACK // 2
+#: Bytes of the trailers with a traceback. Larger ones may be refused, and the error with them.
+_MAX_TRAILERS: Final = 12_000
+
+
+class RemoteTraceback(BaseException):
+    """Has the lines of another node's traceback as its notes. It is no Exception, so no workflow's code gets it."""
+
+    __module__ = "orbit_lite"
+
+
+def add_traceback(error: OrbitError, call_id: str) -> None:
+    """Put a traceback into the metadata of an error for another node, if a step has caused the call."""
+    if not isinstance(error, InvocationFailed) or error.__cause__ is None or not origin_of(call_id):
+        return
+    packed = zlib.compress(traceback_text(error.__cause__, _MAX_TEXT).encode())
+    details = sum(len(detail.value) for detail in error.details if isinstance(detail, StatusDetail))
+    # The message is sent with percent escapes, and again with the details in base64.
+    size = 5 * len(error.message.encode()) + len(error.raised) + 2 * (details + len(packed))
+    if size <= _MAX_TRAILERS:
+        error.metadata = (*error.metadata, (_METADATA, packed))
+
+
+def take_traceback(error: OrbitError) -> None:
+    """Make the traceback in another node's error, if any, the cause of that error."""
+    packed = dict(error.metadata).get(_METADATA)
+    if not isinstance(packed, bytes):
+        return
+    error.metadata = tuple(pair for pair in error.metadata if pair[0] != _METADATA)
+    try:
+        text = zlib.decompressobj().decompress(packed, 4 * _MAX_TEXT).decode(errors="replace")
+    except zlib.error:
+        return
+    error.__cause__ = RemoteTraceback("on another node")
+    error.__cause__.add_note(text)
