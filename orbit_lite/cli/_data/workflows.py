@@ -80,7 +80,7 @@ def list_(
 ) -> None:
     """List the runs that have not expired, by actor and id. It activates no actor.
 
-    Failed and paused runs are found at once. For others the node looks at each saved actor, so --type makes it quicker.
+    Failed and paused runs are found at once. For others it looks at each saved actor, so --type makes it quicker.
     """
     from orbit_lite._admin.data.runs import run_document
     from orbit_proto.orbit import lite

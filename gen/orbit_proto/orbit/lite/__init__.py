@@ -4508,7 +4508,7 @@ class GetRunResponse(_orbit.Message):
 
     result: str = _orbit.field(3, 'string')
     steps: 'list[RunStep]' = _orbit.field(4, 'message')
-    """The last steps, in order. A step is absent while its first attempt runs."""
+    """The last steps, in order. An answer with many tracebacks may have fewer than were asked for."""
 
     earlier: bytes = _orbit.field(5, 'bytes')
     """Empty if no steps are before these."""
