@@ -238,7 +238,8 @@ async def test_a_run_stays_listed_when_it_is_imported_without_a_mark_or_renamed(
     monkeypatch.setattr(listing, "_LONG_WALK", 1)
     async with OrbitNode(port=0, actors=[Order]) as old, OrbitNode(port=0, actors=[Refund]) as new:
         await add_unmarked(Shop(old), "old")
-        (tmp_path / "export").write_text((await asker(orbit, old)("actors", "export")).out)
+        verdict = '{"type":"$runs","key":"marks","version":2,"state":{"is_complete":true}}\n'  # as 0.3.0 exports it
+        (tmp_path / "export").write_text((await asker(orbit, old)("actors", "export")).out + verdict)
         shop = Shop(new)
         ask = asker(orbit, new)
         for number in range(RUNS_PER_CHECK):
