@@ -43,7 +43,7 @@ class Side:
             OrbitNode(port=0, actors=[Order], state=url) if url else OrbitNode(port=0, actors=[Order], data_dir=folder)
         )
         self._node = await self._stack.enter_async_context(node)
-        self._stub = lite.RunsStub(await self._stack.enter_async_context(Channel(node.url)))
+        self._stub = lite.RunsStub(await self._stack.enter_async_context(Channel.from_url(node.url)))
         self._has_one_actor = has_one_actor
         await asyncio.gather(node.actor(Order, 0).fulfil(True), return_exceptions=True)
 
