@@ -6,6 +6,7 @@ to the page as text, since JavaScript would round large integers.
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Mapping
 
@@ -24,9 +25,9 @@ __all__ = ["RUN_ACTIONS", "RunPages"]
 
 #: The values of `do` that change a run, each with what the operator reads afterwards.
 RUN_ACTIONS = {
-    "retry-run": "The run is retried.",
-    "resume-run": "The run is resumed.",
-    "cancel-run": "The run is being cancelled. It ends when its `finally` blocks have run.",
+    "retry-run": "You have retried the run.",
+    "resume-run": "You have resumed the run.",
+    "cancel-run": "You have cancelled the run. Its `finally` blocks run before it ends.",
 }
 #: Runs in one answer.
 _MAX_RUNS = 20
@@ -93,6 +94,7 @@ class RunPages:
         answer = await self._runs.get(actor, run_id, 0, end)
         characters = sum(map(_characters, answer.steps))
         while answer.earlier and len(answer.steps) < _MAX_STEPS and characters < _MAX_STEP_TEXT:
+            await asyncio.sleep(0)  # a store may answer without waiting
             page = await self._runs.get(actor, run_id, _MAX_STEPS - len(answer.steps), answer.earlier)
             answer.steps = [*page.steps, *answer.steps]
             answer.earlier = page.earlier

@@ -250,6 +250,7 @@ async def test_an_operator_sees_values_and_retries_resumes_and_cancels(visitor, 
         await visitor.press("#run-actions .retry")
         await visitor.sees("#run-result", str(2**63 + 1))
         assert await visitor.texts("#steps > :last-child li .status") == ["failed", "failed", "completed"]
+        assert await visitor.texts("#steps > :last-child small") == ["3 attempts"]
 
         await visitor.run(f"location.href = {json.dumps(page_of(node, 'Order:s:b', 'late'))}")
         await visitor.sees("#run-title", "is paused.")

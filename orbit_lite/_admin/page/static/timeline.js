@@ -47,6 +47,9 @@ function attemptsOf(step) {
   return [...failed, { number, status: step.status, began_ms: step.attempt_began_ms, ended_ms: isOpenStep(step) ? null : step.changed_ms }];
 }
 
+/* A retry of the run begins to count a step's attempts anew. */
+const attemptCount = step => Math.max(step.attempts, attemptsOf(step).length);
+
 function stepBars(step, origin) {
   const end = isOpenStep(step) ? null : step.changed_ms;
   const attempts = attemptsOf(step).map(attempt => bar(`work ${attempt.status}`, attempt.began_ms, attempt.ended_ms, origin));
@@ -65,7 +68,7 @@ const preformatted = (text, look) => Object.assign(element("pre", look, text), {
 const block = (title, text) => text ? [element("h3", "", title), preformatted(text)] : [];
 
 function stepNote(step) {
-  const notes = [["started", "completed"].includes(step.status) ? "" : step.status, step.attempts > 1 && `${step.attempts} attempts`];
+  const notes = [["started", "completed"].includes(step.status) ? "" : step.status, attemptCount(step) > 1 && `${attemptCount(step)} attempts`];
   if (isOpenStep(step) && step.due_ms) notes.push(`${step.status === "retrying" ? "again at" : "until"} ${dated(step.due_ms)}`);
   if (step.status !== "completed") notes.push(step.problem);
   return notes.filter(Boolean).join(" · ");
@@ -115,7 +118,7 @@ function drawFold(row, steps, origin) {
   label.title = `${stepName(steps[0])} … ${stepName(steps.at(-1))}`;
   if (names.size === 1) label.append(element("b", "", `${steps.length} × `), steps[0].name);
   else label.append(element("b", "", `${steps.length} steps`), element("span", "soft", " from "), stepName(steps[0]));
-  const notes = [steps[0].status === "completed" ? "" : steps[0].status, steps[0].attempts > 1 && "several attempts each"];
+  const notes = [steps[0].status === "completed" ? "" : steps[0].status, attemptCount(steps[0]) > 1 && "several attempts each"];
   const note = element("small", `status ${steps[0].status}`, notes.filter(Boolean).join(" · "));
   row.firstChild.replaceChildren(label, track(steps, origin), element("span", "took"), note);
 }
@@ -123,7 +126,7 @@ function drawFold(row, steps, origin) {
 /* Returns the steps in groups, of which each gets one row. */
 function folded(steps) {
   if (steps.length <= MAX_UNFOLDED) return steps.map(step => [step]);
-  const fate = step => `${step.status} ${step.attempts > 1}`;
+  const fate = step => `${step.status} ${attemptCount(step) > 1}`;
   const groups = [];
   for (const step of steps.slice(0, -LAST_STEPS)) {
     const group = groups.at(-1);
