@@ -91,6 +91,8 @@ class RaftConsensus:
         self._driver: Driver | None = None
         #: Awaited with a timeout before a node is added. It may raise ChangeRefused.
         self._before_add: Callable[[float], Awaitable[None]] | None = None
+        #: Returns the size of the large machines' files; see `Retention`. Set it before `start`.
+        self._state_bytes: Callable[[], int] = lambda: 0
 
     # ------------------------------------------------------------ life
 
@@ -132,6 +134,7 @@ class RaftConsensus:
             store=self.store,
             thread=thread,
             metrics=self.metrics,
+            state_bytes=self._state_bytes,
         )
         await self._driver.begin(self._founders)
 

@@ -26,6 +26,7 @@ from orbit_lite.errors import ClusterError, InternalError, OrbitError, Status
 from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId, RaftCommand
 from orbit_lite.raft._members.first_release import await_upgrade, is_shared_with_first_release
 from orbit_lite.raft._members.peers import Peers
+from orbit_lite.raft._members.retention import KeepingStore, Retention
 from orbit_lite.raft.core.errors import FoundedApart, NotLeader, ProposalLost, StoreFailed, WipedNode
 from orbit_lite.raft.core.messages import Outgoing, Ready, Response, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -33,7 +34,7 @@ from orbit_lite.raft.exchange import Exchange
 from orbit_lite.raft.machines import Machines
 from orbit_lite.raft.metrics import RaftMetrics
 from orbit_lite.raft.observers import Changes, Observers
-from orbit_lite.raft.ports import LogStore, RaftTransport
+from orbit_lite.raft.ports import AskingTransport, LogStore, RaftTransport
 from orbit_lite.raft.proposals import Proposal, Proposals
 from orbit_lite.raft.replica import Replica
 from orbit_lite.raft.store_thread import StoreThread
@@ -64,8 +65,9 @@ class Driver:
         store: LogStore,
         thread: StoreThread,
         metrics: RaftMetrics,
+        state_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
-        """thread: runs the store, and ends with the driver."""
+        """thread: runs the store, and ends with the driver. state_bytes: see `Retention`."""
         self.core = core
         core.is_thrifty = True
         self.loop = asyncio.get_running_loop()
@@ -84,6 +86,10 @@ class Driver:
             core, cluster_id, transport, store, in_thread=self.in_thread, spawn=self.spawn, kinds=machines.kinds
         )
         self.states = StateSource(core.node_id, machines.large, self.check)
+        retention = None
+        if isinstance(store, KeepingStore) and isinstance(transport, AskingTransport):
+            retention = Retention(core, store, transport, self.in_thread, self.spawn, self.wake, state_bytes)
+            core.kept = retention
         self.exchange = Exchange(
             transport,
             self.in_thread,
@@ -106,6 +112,7 @@ class Driver:
             in_store_thread=self.in_thread,
             spawn=self.spawn,
             wake=self.wake,
+            retention=retention,
         )
         self._observers = observers
         self._transport = transport
@@ -133,6 +140,8 @@ class Driver:
             self.peers.ask_around()  # learn whom to trust before the leader calls
         if is_shared_with_first_release(self._store):
             self.spawn(await_upgrade(self.core, self._store, self._transport, self.in_thread))
+        if self.replica.retention is not None and self.replica.retention.keeps_entries():
+            self.replica.retention.review()
         self.wake()
 
     # ------------------------------------------------------------ the end

@@ -17,6 +17,7 @@ from orbit_lite._runtime.futures import settle
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LogEntry
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
+from orbit_lite.raft._members.retention import Retention
 from orbit_lite.raft.core.errors import ProposalDropped, StoreCorrupt
 from orbit_lite.raft.core.messages import Ready, SnapshotMeta
 from orbit_lite.raft.core.node import RaftCore
@@ -49,6 +50,7 @@ class Replica:
     in_store_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]  # runs a task whose failure is the node's failure
     wake: Callable[[], None]  # called when the core has news
+    retention: Retention | None = None  # None if the store or the transport cannot do its part
 
     def __post_init__(self) -> None:
         #: The snapshot that is being written, if one is.
@@ -189,11 +191,16 @@ class Replica:
                 return
             meta = frozen.meta
             first_index = core.first_index_after(meta)
-            await self.in_store_thread(partial(self.store.write_snapshot, meta, first_index=first_index))
+            if self.retention is None:
+                await self.in_store_thread(partial(self.store.write_snapshot, meta, first_index=first_index))
+            else:
+                await self.retention.write_snapshot(meta, first_index)
             self.metrics.snapshot_save.record(time.perf_counter() - began)
             if not self._is_over:
                 core.compacted(meta)
                 self.wake()
+                if self.retention is not None:
+                    self.retention.review()
         finally:
             self.writing = None
 

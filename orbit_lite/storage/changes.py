@@ -6,6 +6,7 @@ transaction is rolled back then.
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -16,7 +17,7 @@ from orbit_lite.storage import snapshots
 from orbit_lite.storage.database import Transaction
 from orbit_lite.storage.rows import CHAIN_START, Damaged, EntryRow, Held, State, dump_entry
 
-__all__ = ["append", "drop_before", "install", "put_snapshot", "receive"]
+__all__ = ["append", "checksum_at", "drop_before", "install", "put_snapshot", "receive"]
 
 
 def append(transaction: Transaction, entries: Sequence[LogEntry]) -> None:
@@ -24,7 +25,7 @@ def append(transaction: Transaction, entries: Sequence[LogEntry]) -> None:
     state, first = transaction.state, entries[0].index
     if not state.base < first <= state.last + 1:
         raise InternalError(f"entry {first} does not join the log {state.base + 1}..{state.last}")
-    rows = _rows_of(entries, _checksum_at(transaction, first - 1))
+    rows = _rows_of(entries, checksum_at(transaction.connection, state, first - 1))
     if first <= state.last:
         transaction.connection.execute("DELETE FROM entries WHERE idx >= ?", (first,))
     transaction._insert(rows)
@@ -93,7 +94,7 @@ def drop_before(transaction: Transaction, index: int) -> None:
     """Drop the entries before the index, which the snapshot covers."""
     base = min(index - 1, transaction.state.last)
     if base > transaction.state.base:
-        digest = _checksum_at(transaction, base)
+        digest = checksum_at(transaction.connection, transaction.state, base)
         transaction.connection.execute("DELETE FROM entries WHERE idx <= ?", (base,))
         transaction.state = transaction.state._replace(base=base, base_checksum=digest)
 
@@ -106,14 +107,13 @@ def _empty_log(transaction: Transaction, index: int) -> None:
     )
 
 
-def _checksum_at(transaction: Transaction, index: int) -> bytes:
+def checksum_at(connection: sqlite3.Connection, state: State, index: int) -> bytes:
     """Return the checksum of the chain up to this entry, or up to the start of the log."""
-    state: State = transaction.state
     if index == state.last:
         return state.last_checksum
     if index == state.base:
         return state.base_checksum
-    rows = transaction.connection.execute("SELECT checksum FROM entries WHERE idx = ?", (index,)).fetchall()
+    rows = connection.execute("SELECT checksum FROM entries WHERE idx = ?", (index,)).fetchall()
     if len(rows) != 1 or type(rows[0][0]) is not bytes:
         raise Damaged(f"entry {index} is gone")
     digest: bytes = rows[0][0]

@@ -12,15 +12,23 @@ from pathlib import Path
 
 from orbit_lite.model import LogEntry
 from orbit_lite.raft import Stored
+from orbit_lite.storage._kept import first_loaded
+from orbit_lite.storage.changes import checksum_at
 from orbit_lite.storage.database import reading
 from orbit_lite.storage.rows import Damaged, State, load_entry
 from orbit_lite.storage.snapshots import is_whole, pieces
 
 __all__ = ["load"]
 
+#: Below the index of every row, so that one which should not be there is noticed.
+_BEFORE_ALL = -(1 << 63)
+
 
 def load(folder: Path, connection: sqlite3.Connection, state: State) -> Stored:
-    """Return everything in the store. Raises StoreCorrupt, StoreFailed."""
+    """Return everything in the store, except the entries that it only keeps for others.
+
+    Raises StoreCorrupt, StoreFailed.
+    """
     with reading(folder):
         entries = tuple(_entries(connection, state))
         if state.snapshot is not None and not is_whole(connection, state.snapshot):
@@ -38,14 +46,16 @@ def load(folder: Path, connection: sqlite3.Connection, state: State) -> Stored:
 
 def _entries(connection: sqlite3.Connection, state: State) -> list[LogEntry]:
     entries: list[LogEntry] = []
-    digest = state.base_checksum
-    query = "SELECT idx, term, timestamp_ms, command, checksum FROM entries ORDER BY idx"
-    with closing(connection.execute(query)) as cursor:
-        for index, row in enumerate(cursor, state.base + 1):
+    first = first_loaded(connection, state)
+    digest = checksum_at(connection, state, first - 1)
+    after = first - 1 if first > state.base + 1 else _BEFORE_ALL
+    query = "SELECT idx, term, timestamp_ms, command, checksum FROM entries WHERE idx > ? ORDER BY idx"
+    with closing(connection.execute(query, (after,))) as cursor:
+        for index, row in enumerate(cursor, first):
             if row[0] != index:
                 raise Damaged(f"entry {index} is gone")
             entries.append(load_entry(row, digest))
             digest = row[4]
-    if state.base + len(entries) != state.last or digest != state.last_checksum:
-        raise Damaged(f"the log ends at {state.base + len(entries)}, not with the entry {state.last} that was written")
+    if first - 1 + len(entries) != state.last or digest != state.last_checksum:
+        raise Damaged(f"the log ends at {first - 1 + len(entries)}, not with the entry {state.last} that was written")
     return entries

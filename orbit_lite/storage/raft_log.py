@@ -4,12 +4,14 @@ database.py has the files and the cost of a write, mark.py notices a lost end, c
 changes.py has the kinds of writes, rows.py the format of values; recovery.py is for operators.
 
 The database reuses the pages of dropped entries and snapshot pieces. So its size is limited by its largest content at
-one time, which is the log and at most three snapshots (old, new and incoming), and does not grow with history.
+one time, which is the log and at most three snapshots (old, new and incoming), and does not grow with history. It
+shrinks after it has kept many entries for another member (_kept.py).
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -23,7 +25,8 @@ from orbit_lite._compat import old_calls
 from orbit_lite.errors import ConfigurationError, InternalError
 from orbit_lite.model import LogEntry, NodeId
 from orbit_lite.raft import HardState, SnapshotChunk, SnapshotMeta, Stored
-from orbit_lite.storage import changes, contents, snapshots
+from orbit_lite.raft._members.retention import LogSpace
+from orbit_lite.storage import _kept, changes, contents, snapshots
 from orbit_lite.storage.database import (
     Database,
     Transaction,
@@ -35,6 +38,11 @@ from orbit_lite.storage.database import (
 from orbit_lite.storage.rows import Held
 
 __all__ = ["SqliteLogStore", "create_store"]
+
+#: Most bytes in use with which the file is rewritten after it has kept entries. Writes wait for that.
+_MAX_REWRITTEN_BYTES = 64 << 20
+#: Fewest unused bytes for which that is done.
+_MIN_UNUSED_BYTES = 128 << 20
 
 
 @dataclass(slots=True)
@@ -216,6 +224,9 @@ class SqliteLogStore:
         A stored snapshot that reaches as far is kept instead. Raises StoreFailed. Raises InternalError, and changes
         nothing, when the draft is not what meta describes or first_index would leave a gap after the snapshot.
         """
+        self._put_draft(meta, first_index, changes.drop_before)
+
+    def _put_draft(self, meta: SnapshotMeta, first_index: int, end_entries: Callable[[Transaction, int], None]) -> None:
         self._database.check()
         if first_index > meta.index + 1:
             raise InternalError(f"a log from {first_index} on does not join a snapshot up to {meta.index}")
@@ -228,13 +239,45 @@ class SqliteLogStore:
                 changes.put_snapshot(transaction, Held(meta, draft.number, draft.size))
             else:
                 snapshots.drop(transaction.connection, draft.number)
-            changes.drop_before(transaction, first_index)
+            end_entries(transaction, first_index)
         self._draft = None
         self._database.settle()
 
     @property
     def _first_index(self) -> int:
         return self._database.state.base + 1
+
+    def _write_snapshot_keeping(self, meta: SnapshotMeta, *, first_index: int) -> None:
+        """See `KeepingStore`, also for the next three."""
+        self._put_draft(meta, first_index, _kept.keep_before)
+
+    def _read_kept(self, first: int, last: int, max_bytes: int) -> Sequence[LogEntry]:
+        with reading(self.directory):
+            with self._database.lock:
+                self._database.check()
+                packed = _kept.read(self._database.connection, self._database.state, first, last, max_bytes)
+            return _kept.unpack(packed)
+
+    def _drop_kept(self, before: int) -> None:
+        with self._database.transaction() as transaction:
+            _kept.drop_some(transaction, before)
+        self._database.settle()
+        used, unused = self._file_bytes()
+        if used <= _MAX_REWRITTEN_BYTES and unused >= _MIN_UNUSED_BYTES:
+            self._vacuum()  # if there is no room for that, a later drop tries again
+
+    def _space(self) -> LogSpace:
+        used, unused = self._file_bytes()
+        with reading(self.directory):
+            return LogSpace(used, shutil.disk_usage(self.directory).free + used + unused)
+
+    def _file_bytes(self) -> tuple[int, int]:
+        """Return the bytes of the database's pages that are in use, and of the others."""
+        query = "SELECT * FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
+        with self._database.lock, reading(self.directory):
+            self._database.check()
+            [(pages, unused_pages, page_size)] = self._database.connection.execute(query).fetchall()
+        return (pages - unused_pages) * page_size, unused_pages * page_size
 
     def _vacuum(self) -> str:
         """Remove all traces of dropped entries and snapshots. Return what prevented it, or "". Raises StoreFailed."""

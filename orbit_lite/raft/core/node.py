@@ -69,6 +69,11 @@ _MAX_COMMITTED = 1024
 #: The fewest bytes of entries for which a snapshot is taken before it must be.
 _EARLY_BYTES = 2 << 20
 
+#: Most entries that stay in memory after a snapshot, unless the settings say so.
+_MAX_TRAILING_ENTRIES = 5_000
+#: Most bytes of these entries.
+_MAX_TRAILING_BYTES = 8 << 20
+
 
 class RaftCore(RaftState):
     """One node of a cluster.
@@ -356,13 +361,14 @@ class RaftCore(RaftState):
         return is_due and not leader.is_sending_snapshot(self)
 
     def first_index_after(self, meta: SnapshotMeta) -> int:
-        """Return where the log begins after this snapshot: some entries stay for followers that are behind."""
+        """Return where the log in memory begins after a snapshot: some entries stay for followers that are behind."""
         if meta.index < self.first_index:  # a leader's snapshot has overtaken it
             return meta.index + 1
-        config = self.config
+        max_entries = self.config.snapshot_trailing_entries
+        max_bytes = self.config.snapshot_trailing_bytes
         first = max(
-            meta.index + 1 - config.snapshot_trailing_entries,
-            self.log.first_within(config.snapshot_trailing_bytes, meta.index),
+            meta.index + 1 - (_MAX_TRAILING_ENTRIES if max_entries is None else max_entries),
+            self.log.first_within(_MAX_TRAILING_BYTES if max_bytes is None else max_bytes, meta.index),
             min(self.drop_through, meta.index) + 1,
         )
         return max(self.first_index, min([first, *leader.needed_by_followers(self), *self.needed_by_backups()]))

@@ -32,10 +32,12 @@ class Progress:
         "_flights",
         "_is_waiting",
         "_retry_at",
+        "advanced_at",
         "awaited",
         "commit_sent",
         "has_snapshot",
         "inflight_bytes",
+        "installed",
         "last_contact",
         "match_index",
         "next_index",
@@ -55,6 +57,7 @@ class Progress:
         self.next_index = next_index
         self.round = 0  # the latest heartbeat round that it answered
         self.last_contact = now  # seconds; when it answered anything
+        self.advanced_at = -math.inf  # when it last confirmed entries that only the disk has
         self.awaited = 0  # the last entry that it has forwarded or must read: a caller there waits for the commit
         self.sent_at = -math.inf  # when it was last sent entries
         self.send_due = math.inf  # while its entries wait for more: when they must leave
@@ -62,6 +65,7 @@ class Progress:
         self.snapshot: SnapshotMeta | None = None  # the snapshot that it is receiving
         self.snapshot_offset = 0  # how much of it the follower has, in bytes
         self.has_snapshot = False  # it installed a snapshot, and still lacks committed entries after it
+        self.installed = 0  # the index of the last snapshot that it installed
         self.inflight_bytes = 0
         self._flights: deque[tuple[int, int, float]] = deque()  # last index, bytes, sent at
         self._is_waiting = False  # PROBE, SNAPSHOT: for the answer to the latest request …
@@ -122,11 +126,14 @@ class Progress:
         self._retry_at = retry_at
 
     def contact(self, now: float, *, patience: float) -> None:
-        """Note an answer of the follower. Requests without an answer for longer than `patience` are considered lost."""
+        """Note an answer of the follower. Requests without an answer for longer than `patience` are considered lost.
+
+        Not so while it works through a long backlog: they then wait in line, and to resend them would slow it further.
+        """
         self.last_contact = now
         if self._is_waiting and now >= self._retry_at:
             self._is_waiting = False
-        elif self._flights and now - self._flights[0][2] > patience:
+        elif self._flights and now - self._flights[0][2] > patience and now - self.advanced_at > patience:
             self.become_probe(self.match_index + 1)
 
     def failed(self, last_index: int, now: float) -> None:

@@ -72,11 +72,12 @@ class RaftConfig(Config):
     snapshot_bytes: int = size(16 * MIB, 1, 1 << 40)
     """Maximum bytes of applied entries between two snapshots: the log is in memory until then."""
 
-    snapshot_trailing_entries: int = whole(5_000, 0, 1 << 62)
-    """Maximum entries that stay in the log after a snapshot, for followers that are a little behind."""
+    snapshot_trailing_entries: int | None = whole(None, 0, 1 << 62, none="auto")
+    """Maximum entries that stay in the log after a snapshot, for followers that are behind. "auto" keeps 5,000 in
+    memory. If `snapshot_trailing_bytes` is "auto", too, the disk also keeps older ones that a member lacks."""
 
-    snapshot_trailing_bytes: int = size(8 * MIB, 0, 1 << 40)
-    """Maximum bytes of these entries."""
+    snapshot_trailing_bytes: int | None = size(None, 0, 1 << 40, none="auto")
+    """Maximum bytes of these entries. "auto" keeps 8 MiB in memory."""
 
     snapshot_chunk_bytes: int = size(256 * KIB, 1, 4 * MIB - 64 * KIB)
     """Maximum bytes of a snapshot in one message."""

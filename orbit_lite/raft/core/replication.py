@@ -5,9 +5,12 @@ from __future__ import annotations
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse
 from orbit_lite.raft.core.messages import InstallSnapshotRequest, InstallSnapshotResponse
 from orbit_lite.raft.core.progress import Progress, ProgressState
-from orbit_lite.raft.core.state import RaftState
+from orbit_lite.raft.core.state import KeptEntries, RaftState
 
 __all__ = ["appended", "farewell", "heartbeat", "installed", "replicate", "unreached"]
+
+#: Most AppendEntries in flight with entries from the disk. Heartbeats wait behind them.
+_MAX_KEPT_APPENDS = 4
 
 
 def heartbeat(raft: RaftState, progress: Progress, *, is_notice: bool = False) -> None:
@@ -46,6 +49,10 @@ def replicate(raft: RaftState, progress: Progress, released: int) -> None:
             _send_chunk(raft, progress)
             return
         prev_log_term = log.term(first - 1)
+        if prev_log_term is None and raft.kept is not None and raft.kept.first_index < first:
+            if not _send_kept(raft, progress, raft.kept):
+                return
+            continue
         if prev_log_term is None:
             if raft.snapshot is None:
                 return
@@ -59,6 +66,20 @@ def replicate(raft: RaftState, progress: Progress, released: int) -> None:
         raft.send(progress.node_id, request)
         progress.commit_sent = min(raft.commit, last)
         progress.sent_entries(last, size, raft.now, _retry_at(raft))
+
+
+def _send_kept(raft: RaftState, progress: Progress, kept: KeptEntries) -> bool:
+    """Send the follower's next entries, which are no longer in memory. Return False if that has to wait."""
+    first = progress.next_index
+    batch = kept.batch(progress.node_id, first)
+    if batch is None or progress.inflight_appends >= _MAX_KEPT_APPENDS:
+        return False
+    last = batch.entries[-1].index
+    request = AppendEntriesRequest(raft.term, raft.node_id, first - 1, batch.prev_log_term, batch.entries, raft.commit)
+    raft.send(progress.node_id, request)
+    progress.commit_sent = last
+    progress.sent_entries(last, batch.size, raft.now, _retry_at(raft))
+    return True
 
 
 def _retry_at(raft: RaftState) -> float:
@@ -81,13 +102,19 @@ def appended(
     prev_log_index = request.prev_log_index
     if not response.success:
         hint = response.last_log_index
-        if hint >= prev_log_index:
+        if hint >= prev_log_index and prev_log_index < log.base_index and raft.kept is not None:
+            # The terms there are not in memory. Go back by a batch, but try the disk's oldest entry before a snapshot.
+            oldest = min(raft.kept.first_index, prev_log_index - 1)
+            hint = max(prev_log_index - raft.config.max_append_entries, oldest)
+        elif hint >= prev_log_index:
             # Its entry there has an older term than ours, so its log holds none of our entries of our term.
             hint = log.last_with_term_up_to(request.prev_log_term - 1, prev_log_index - 1)
         progress.reject(prev_log_index, hint)
         return False
     index = prev_log_index + len(request.entries)
     is_news = progress.acknowledge(index)
+    if is_news and index < log.base_index:
+        progress.advanced_at = raft.now
     if progress.match_index >= raft.commit:
         progress.has_snapshot = False
     if progress.state is ProgressState.SNAPSHOT and progress.match_index >= log.base_index:
@@ -106,6 +133,7 @@ def installed(
         is_news = progress.acknowledge(snapshot.index)
         progress.become_probe(progress.match_index + 1)
         progress.has_snapshot = True
+        progress.installed = snapshot.index
         return is_news
     if response.next_offset > progress.snapshot_offset:
         progress.become_snapshot(snapshot)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol
 
-from orbit_lite.model import NodeId
+from orbit_lite.model import LogEntry, NodeId
 from orbit_lite.raft.core.duties import Duties
 from orbit_lite.raft.core.errors import StoreCorrupt
 from orbit_lite.raft.core.log import RaftLog
@@ -29,7 +30,16 @@ from orbit_lite.raft.core.progress import Progress
 from orbit_lite.raft.core.raft_config import RaftConfig
 from orbit_lite.raft.core.reads import PendingRead, ReadQueue, Rounds
 
-__all__ = ["LARGEST_INDEX", "MOST_TERMS_AHEAD", "IncomingSnapshot", "Leadership", "RaftState", "Transfer"]
+__all__ = [
+    "LARGEST_INDEX",
+    "MOST_TERMS_AHEAD",
+    "IncomingSnapshot",
+    "KeptBatch",
+    "KeptEntries",
+    "Leadership",
+    "RaftState",
+    "Transfer",
+]
 
 #: Terms are uint64. No node enters the last one, because nobody could be elected after it.
 _LARGEST_TERM = (1 << 64) - 2
@@ -45,6 +55,27 @@ _DISK_KNOWN_FOR = 10
 
 #: Factor by which a node that would rather not lead waits longer before it campaigns.
 _RELUCTANCE = 4
+
+
+class KeptBatch(NamedTuple):
+    """The entries for one AppendEntries. size: their wire bytes."""
+
+    prev_log_term: int
+    entries: tuple[LogEntry, ...]
+    size: int
+
+
+class KeptEntries(Protocol):
+    """The committed entries before the log in memory that the disk still has."""
+
+    @property
+    def first_index(self) -> int:
+        """The oldest one. It cannot be sent, since the term before it is not known."""
+        ...
+
+    def batch(self, follower: NodeId, first: int) -> KeptBatch | None:
+        """Return entries from `first` on without waiting. None: ask again, once `must_replicate` is set."""
+        ...
 
 
 @dataclass(slots=True)
@@ -111,6 +142,7 @@ class RaftState:
         "is_reluctant",
         "is_thrifty",
         "is_transfer_target",
+        "kept",
         "leader",
         "leadership",
         "log",
@@ -165,6 +197,7 @@ class RaftState:
         self.is_transfer_target = False  # whether the leader asked for this candidacy
         self.is_thrifty = False  # whether a busy leader sends at once only to a majority; the driver may set it
         self.needed_by_backups: Callable[[], Iterable[int]] = tuple  # entries that no compaction may drop
+        self.kept: KeptEntries | None = None  # the driver may set it
         self.drop_through = 0  # entries up to this one do not trail a snapshot; the driver's owner may set it
         self.is_reluctant = False  # see `RaftCore.hesitate`
         # A leader's lease relies on what this node may have promised just before it was restarted.

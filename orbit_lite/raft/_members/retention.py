@@ -1,0 +1,300 @@
+"""Keeps entries on disk for the members that lack them, so that they catch up without a copy of the whole state.
+
+A snapshot ends an entry's stay in memory. It leaves the disk once every member has it, or once the log has outgrown its
+limit. Each voter keeps the entries itself, because any of them may lead when the member is back. Only a leader sees how
+far the others are, so each voter asks them now and then; members of every release answer that.
+
+The limit grows with the state. So the log outlasts a copy, unless the cluster writes more than its whole state
+meanwhile: no member could keep up with that.
+
+If the settings say how many entries trail a snapshot, more are kept only for a member that gets a copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
+
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import LogEntry, NodeId
+from orbit_lite.raft.core.errors import StoreCorrupt
+from orbit_lite.raft.core.log import wire_bytes
+from orbit_lite.raft.core.messages import SnapshotMeta
+from orbit_lite.raft.core.node import RaftCore
+from orbit_lite.raft.core.raft_config import RaftConfig
+from orbit_lite.raft.core.state import KeptBatch
+from orbit_lite.raft.ports import AskingTransport
+from orbit_lite.raft.transfer import in_thread
+
+__all__ = ["KeepingStore", "LogSpace", "Retention", "limit_of"]
+
+_log = logging.getLogger("orbit_lite.raft")
+
+#: Bytes to which the log may grow, however small the state is.
+_MIN_LIMIT: Final = 1 << 30
+#: Share of the space that would be free without the log, beyond which it never grows.
+_MAX_SHARE: Final = 1 / 4
+#: Seconds between two rounds of questions. Each takes a connection of its own to each member.
+_INTERVAL: Final = 2.0
+#: So many AppendEntries are read from the disk at a time.
+_READ_AHEAD: Final = 4
+
+
+class LogSpace(NamedTuple):
+    """used: the bytes of the log on disk. room: the bytes that would be free on that disk without it."""
+
+    used: int
+    room: int
+
+
+def limit_of(space: LogSpace, state_bytes: int) -> int:
+    """Return the bytes beyond which the log keeps nothing for other members."""
+    return min(max(_MIN_LIMIT, state_bytes), int(space.room * _MAX_SHARE))
+
+
+@runtime_checkable
+class KeepingStore(Protocol):
+    """A LogStore that can keep entries which `load` no longer returns."""
+
+    @property
+    def _first_index(self) -> int:
+        """The oldest entry on disk. Any thread may read this."""
+        ...
+
+    def write_snapshot(self, meta: SnapshotMeta, *, first_index: int) -> None: ...
+
+    def _write_snapshot_keeping(self, meta: SnapshotMeta, *, first_index: int) -> None:
+        """Do the same as `write_snapshot`, but keep the entries before first_index."""
+        ...
+
+    def _read_kept(self, first: int, last: int, max_bytes: int) -> Sequence[LogEntry]:
+        """Return the first two of the entries first..last, and more within max_bytes. Any thread may call this.
+
+        Raises LookupError if they were dropped; StoreCorrupt.
+        """
+        ...
+
+    def _drop_kept(self, before: int) -> None:
+        """Drop some of the oldest entries before an index: so few that other writes can wait for it."""
+        ...
+
+    def _space(self) -> LogSpace:
+        """Return the size of the log, and the room for it."""
+        ...
+
+
+@dataclass(slots=True)
+class _Member:
+    """What this node knows of another member's log."""
+
+    #: An entry that it has; the later ones are kept. None: the log has moved on, and it has not answered since.
+    has: int | None = 0
+    #: The end of its log in its latest answer; None if it gave none in the last round.
+    answer: int | None = None
+    #: Whether it answers, and gets a copy or entries that are no longer in memory.
+    is_catching_up: bool = False
+    #: The latest snapshot that it is known to have got from this node.
+    installed: int = 0
+
+
+@dataclass(eq=False, repr=False)
+class Retention:
+    """Writes the snapshots of one node, and decides when the entries before them leave its disk.
+
+    Args:
+        in_store_thread, spawn, wake: as for `Replica`.
+        state_bytes: returns the size of the large machines' files, as far as it is known. It may block.
+    """
+
+    core: RaftCore
+    store: KeepingStore
+    transport: AskingTransport
+    in_store_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
+    spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+    wake: Callable[[], None]
+    state_bytes: Callable[[], int]
+
+    def __post_init__(self) -> None:
+        config = self.core.config
+        self._keeps_for_all = config.snapshot_trailing_entries is None and config.snapshot_trailing_bytes is None
+        self._members: dict[NodeId, _Member] = {}
+        self._readable_from = 0  # a damaged entry lies before this one
+        self._is_asking = False
+        self._is_trimming = False
+        self._wants_answers = False
+        self._batches: dict[NodeId, dict[int, KeptBatch]] = {}  # the latest read for a follower, by first index
+        self._reading: set[NodeId] = set()
+
+    async def write_snapshot(self, meta: SnapshotMeta, first_index: int) -> None:
+        """Store the draft of a snapshot, after which the log in memory begins at first_index."""
+        store = self.store
+        if self._first_needed(first_index) >= first_index and not self.keeps_entries():
+            await self.in_store_thread(partial(store.write_snapshot, meta, first_index=first_index))
+        else:
+            await self.in_store_thread(partial(store._write_snapshot_keeping, meta, first_index=first_index))
+            await self._drop_some(first_index)
+
+    def review(self) -> None:
+        """Ask the members how far they are, and drop what they no longer need. Call it after each snapshot."""
+        self._wants_answers = True
+        if not self._is_asking:
+            self._is_asking = True
+            self.spawn(self._ask_in_rounds())
+        self._begin_trimming()
+
+    # ------------------------------------------------------------ KeptEntries
+
+    @property
+    def first_index(self) -> int:
+        """See `KeptEntries`."""
+        return max(self.store._first_index, self._readable_from)
+
+    def batch(self, follower: NodeId, first: int) -> KeptBatch | None:
+        """See `KeptEntries`."""
+        batch = self._batches.get(follower, {}).get(first)
+        if batch is None and follower not in self._reading:
+            self._reading.add(follower)
+            self.spawn(self._read(follower, first))
+        return batch
+
+    async def _read(self, follower: NodeId, first: int) -> None:
+        core = self.core
+        last = min(core.log.base_index, first + _READ_AHEAD * core.config.max_append_entries - 1)
+        read = partial(self.store._read_kept, first - 1, last, _READ_AHEAD * core.config.max_append_bytes)
+        try:
+            self._batches[follower] = _batches_of(await in_thread(read), core.config)
+        except StoreCorrupt as error:  # this node itself does not need these entries
+            _log.warning("members that lack entry %d get a copy of the state: %s", first, error)
+            self._readable_from = max(self._readable_from, last + 1)
+        except LookupError:
+            pass  # they were dropped meanwhile, which `first_index` now tells
+        self._reading.remove(follower)
+        if core.leadership is not None:
+            core.leadership.must_replicate = True
+            self.wake()
+
+    # ------------------------------------------------------------ who needs what
+
+    def keeps_entries(self) -> bool:
+        """Return whether the disk has entries that are no longer in memory."""
+        return self.store._first_index < self.core.log.base_index
+
+    def _follow_members(self) -> None:
+        """Know the members for which this node keeps entries: none if it has no vote, and so will not lead."""
+        core = self.core
+        members = core.configuration.members if core.is_voter else ()
+        others = [member.node_id for member in members if member.node_id != core.node_id]
+        self._members = {node_id: self._members.get(node_id) or _Member() for node_id in others}
+        if core.leadership is None:
+            return
+        for node_id, progress in core.leadership.progress.items():
+            member = self._members.get(node_id)
+            if member is not None and progress.installed > member.installed:
+                member.installed = progress.installed
+                member.has = progress.installed
+                member.is_catching_up = True
+
+    def _first_needed(self, first_index: int) -> int:
+        """Return the oldest entry to keep, if the log in memory begins at first_index."""
+        self._follow_members()
+        needed = first_index
+        for member in self._members.values():
+            if member.has is None:
+                continue
+            if member.is_catching_up:
+                needed = min(needed, member.has)
+            elif self._keeps_for_all:
+                needed = min(needed, max(member.has, self.core.drop_through + 1))
+        return max(needed, self._readable_from)
+
+    async def _ask_in_rounds(self) -> None:
+        while self._wants_answers or self.keeps_entries():
+            self._wants_answers = False
+            self._follow_members()
+            await asyncio.gather(*(self._ask(node_id, member) for node_id, member in self._members.items()))
+            self._begin_trimming()
+            await asyncio.sleep(_INTERVAL)
+            self._batches.clear()
+        self._is_asking = False
+
+    async def _ask(self, node_id: NodeId, member: _Member) -> None:
+        in_memory = self.core.log.base_index
+        try:
+            said = await self.transport.ask_who(node_id)
+        except OrbitError:
+            said = None
+        if said is None or said.position is None or said.node_id != str(node_id):
+            member.answer = None
+            member.is_catching_up = False
+            return
+        end = said.position[1]
+        # A former leader's log may end in entries that the cluster has replaced. Not so once it takes new ones.
+        if end >= in_memory or member.answer not in (None, end):
+            member.has = end
+        elif member.has is None:
+            member.has = 0
+        member.answer = end
+        is_replaying = end < in_memory and (self._keeps_for_all or member.is_catching_up)
+        member.is_catching_up = bool(said.lacks) or is_replaying
+
+    # ------------------------------------------------------------ dropping
+
+    def _begin_trimming(self) -> None:
+        if not self._is_trimming and self.keeps_entries():
+            self._is_trimming = True
+            self.spawn(self._trim())
+
+    async def _trim(self) -> None:
+        while await self._drop_some(self.core.first_index):
+            pass
+        self._is_trimming = False
+
+    async def _drop_some(self, first_index: int) -> bool:
+        """Drop some entries before first_index that nobody needs, or that exceed the limit. Return whether any were."""
+        store = self.store
+        before = store._first_index
+        if before >= first_index:
+            return False
+        needed = self._first_needed(first_index)
+        if before < needed:
+            await self.in_store_thread(partial(store._drop_kept, needed))
+        elif await self.in_store_thread(self._is_over_limit):
+            await self.in_store_thread(partial(store._drop_kept, first_index))
+            self._give_up_members()
+        return store._first_index > before
+
+    def _is_over_limit(self) -> bool:
+        space = self.store._space()
+        if space.used <= limit_of(space, 0):  # which spares the look at the state's files
+            return False
+        return space.used > limit_of(space, self.state_bytes())
+
+    def _give_up_members(self) -> None:
+        """Keep nothing more for the members whose next entry was dropped: each of them needs a copy anyway."""
+        for node_id, member in self._members.items():
+            if member.has is not None and member.has < self.store._first_index:
+                if member.has and (self._keeps_for_all or member.is_catching_up):
+                    _log.info("the log has reached its limit, and %s may need a copy of the state", node_id)
+                member.has = None
+
+
+def _batches_of(entries: Sequence[LogEntry], config: RaftConfig) -> dict[int, KeptBatch]:
+    """Cut the entries after the first one into the contents of AppendEntries, by their first index."""
+    batches = {}
+    start = 1
+    while start < len(entries):
+        size = wire_bytes(entries[start].command)
+        end = start + 1
+        while end < min(len(entries), start + config.max_append_entries):
+            more = wire_bytes(entries[end].command)
+            if size + more > config.max_append_bytes:
+                break
+            size += more
+            end += 1
+        batches[entries[start].index] = KeptBatch(entries[start - 1].term, tuple(entries[start:end]), size)
+        start = end
+    return batches

@@ -1,0 +1,104 @@
+"""Entries that a snapshot covers, and that stay on disk only because other members lack them.
+
+They are the oldest rows of `entries`, in the same chain of checksums. They may be gigabytes, so they are not loaded
+with the rest, and are checked only when they are read. The table `kept` says where they end. Earlier releases ignore
+it, and load all rows.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from binascii import unhexlify
+from typing import Final, NamedTuple
+
+from orbit_lite.model import LogEntry
+from orbit_lite.storage import changes
+from orbit_lite.storage.database import Transaction
+from orbit_lite.storage.rows import Damaged, State, load_entry
+
+#: Most bytes that one transaction drops. SQLite may overwrite them, through its -wal file.
+_MAX_DROPPED_BYTES: Final = 8 << 20
+#: Most entries that one transaction drops.
+_MAX_DROPPED_ENTRIES: Final = 20_000
+
+# Both queries return one row: beside a busy event loop, each row may wait 5 ms for the GIL.
+_LENGTHS: Final = "SELECT group_concat(length(command)) FROM entries WHERE idx BETWEEN ? AND ?"
+_PACKED: Final = """
+SELECT group_concat(idx || ' ' || term || ' ' || timestamp_ms || ' ' || hex(command) || ' ' || hex(checksum))
+FROM (SELECT * FROM entries WHERE idx BETWEEN ? AND ? ORDER BY idx)
+"""
+
+
+class Packed(NamedTuple):
+    """Rows that have not been checked yet. before: the checksum of the entry before them."""
+
+    before: bytes
+    rows: bytes
+    indices: range
+
+
+def keep_before(transaction: Transaction, index: int) -> None:
+    """Note that the entries before an index need not be loaded."""
+    connection = transaction.connection
+    connection.execute("CREATE TABLE IF NOT EXISTS kept (id INTEGER PRIMARY KEY, before_idx INTEGER NOT NULL)")
+    connection.execute("INSERT OR REPLACE INTO kept VALUES (1, ?)", (index,))
+
+
+def first_loaded(connection: sqlite3.Connection, state: State) -> int:
+    """Return the first entry after the kept ones."""
+    first = state.base + 1
+    if state.snapshot is None or not connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'kept'").fetchall():
+        return first
+    rows = connection.execute("SELECT before_idx FROM kept").fetchall()
+    if len(rows) != 1 or type(rows[0][0]) is not int:  # the row has no checksum: any value leaves the log whole
+        return first
+    return max(first, min(rows[0][0], state.snapshot.meta.index + 1))
+
+
+def read(connection: sqlite3.Connection, state: State, first: int, last: int, max_bytes: int) -> Packed:
+    """Return the first two of the entries first..last, and more within max_bytes.
+
+    Raises LookupError if they were dropped; Damaged.
+    """
+    if first <= state.base:
+        raise LookupError(f"entry {first} was dropped")
+    last = max(first + 1, _fitting(connection, first, last, max_bytes)[0])
+    [(rows,)] = connection.execute(_PACKED, (first, last)).fetchall()
+    return Packed(changes.checksum_at(connection, state, first - 1), rows or b"", range(first, last + 1))
+
+
+def unpack(packed: Packed) -> list[LogEntry]:
+    """Check and return the entries. Raises Damaged."""
+    entries = []
+    before = packed.before
+    try:
+        for row in packed.rows.split(b","):
+            index, term, timestamp_ms, command, digest = row.split(b" ")
+            checksum = unhexlify(digest)
+            entries.append(load_entry((int(index), int(term), int(timestamp_ms), unhexlify(command), checksum), before))
+            before = checksum
+    except ValueError as error:
+        raise Damaged(f"entry {packed.indices[0] + len(entries)} cannot be read") from error
+    if len(entries) != len(packed.indices):
+        raise Damaged(f"entry {packed.indices[0] + len(entries)} is gone")
+    return entries
+
+
+def drop_some(transaction: Transaction, before: int) -> None:
+    """Drop the oldest entries before an index, up to the limits of one transaction."""
+    first = transaction.state.base + 1
+    limit = min(before - 1, first + _MAX_DROPPED_ENTRIES)
+    last, size = _fitting(transaction.connection, first, limit, _MAX_DROPPED_BYTES)
+    changes.drop_before(transaction, last + 1)
+    transaction.data_bytes += size
+
+
+def _fitting(connection: sqlite3.Connection, first: int, last: int, max_bytes: int) -> tuple[int, int]:
+    """Return the entry with which first..last reach max_bytes, or else the last one; and the bytes up to it."""
+    [(lengths,)] = connection.execute(_LENGTHS, (first, last)).fetchall()
+    size = 0
+    for index, length in enumerate(lengths.split(b",") if lengths else (), first):
+        size += int(length)
+        if size >= max_bytes:
+            return index, size
+    return last, size
