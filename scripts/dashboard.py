@@ -88,6 +88,14 @@ ROWS: dict[str, list[Panel]] = {
             "s",
             {"{{instance}} → {{to}}": quantile("orbit_raft_peer_round_trip_time_seconds", "instance, to")},
         ),
+        Panel(
+            "Free space, and the size of the store",
+            "bytes",
+            {
+                "{{instance}} {{folder}}: free": "orbit_disk_free_bytes{@}",
+                "{{instance}} {{folder}}: store": "orbit_disk_store_bytes{@}",
+            },
+        ),
     ],
     "Transactions": [
         Panel(

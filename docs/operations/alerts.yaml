@@ -86,6 +86,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} takes {{ $value | humanizeDuration }} to write to its disk (99th percentile)."
           runbook: docs/guides/alerts.md#orbitslowdisk
+      - alert: OrbitDiskFills
+        expr: orbit_disk_free_bytes < orbit_disk_store_bytes or orbit_disk_free_bytes < 100 * 1024 * 1024
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B free on the disk of its store."
+          runbook: docs/guides/alerts.md#orbitdiskfills
       - alert: OrbitSlowPeer
         expr: histogram_quantile(0.99, rate(orbit_raft_peer_round_trip_time_seconds_bucket[5m])) > 0.15
         for: 10m

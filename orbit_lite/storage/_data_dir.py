@@ -25,6 +25,11 @@ def raft_directory(data_dir: Path) -> Path:
     return data_dir / "raft"
 
 
+def store_folders(data_dir: Path) -> tuple[Path, Path]:
+    """Return the folders of the log and of the records. Each may be on a disk of its own."""
+    return raft_directory(data_dir), data_dir / "actors"
+
+
 @dataclass(frozen=True, slots=True)
 class KeptName:
     """The content of NAME_FILE. is_member: the node is a member of a cluster."""

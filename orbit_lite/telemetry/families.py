@@ -46,6 +46,8 @@ HELP: Mapping[str, str] = {
     "orbit_raft_snapshot_index": "Index of the last entry in the latest snapshot.",
     "orbit_raft_snapshot_size_bytes": "Size of the latest snapshot.",
     "orbit_raft_snapshot_restores_total": "Snapshots that this node has got from the leader.",
+    "orbit_disk_free_bytes": "Free space on a disk of `data_dir`, by the first `folder` of the store on that disk.",
+    "orbit_disk_store_bytes": "Size of the log and the records on that disk.",
     "orbit_raft_wal_fsync_duration_seconds": "Time to write entries to the disk and sync it.",
     "orbit_raft_snapshot_save_duration_seconds": "Time to save a snapshot.",
     "orbit_raft_peer_round_trip_time_seconds": "Time until another member answers this node.",

@@ -30,6 +30,23 @@ tests:
               runbook: docs/guides/alerts.md#orbitnoquorum
               code: ORB-3001
 
+  - name: A store outgrows the free space
+    interval: 1m
+    input_series:
+      - series: orbit_disk_free_bytes{instance="a", folder="raft"}
+        values: 4294967296x40
+      - series: orbit_disk_store_bytes{instance="a", folder="raft"}
+        values: 3000000000x20 5000000000x20
+    alert_rule_test:
+      - { eval_time: 19m, alertname: OrbitDiskFills, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: OrbitDiskFills
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a, folder: raft }
+            exp_annotations:
+              summary: a has only 4GiB free on the disk of its store.
+              runbook: docs/guides/alerts.md#orbitdiskfills
+
   - name: One of five nodes may be lost
     interval: 1m
     input_series:

@@ -26,6 +26,8 @@ _SLOW_DISK = 0.025
 #: Free bytes below which a disk will soon be full, and below which it is effectively full.
 _LITTLE_ROOM = 1 << 30
 _NO_ROOM = 100 << 20
+#: Free space, as a share of the store's size, below which a disk is effectively full.
+_MIN_SHARE = 0.1
 #: Seconds by which an event loop may be late.
 _LATE = 0.1
 #: Seconds without an answer to the leader after which a member counts as down.
@@ -347,9 +349,8 @@ def _disks(cluster: _Cluster) -> _Found:
         if not found.data_dir:
             continue
         place = f"{found.data_dir} of {patient.name}"
-        if found.free_bytes is not None and found.free_bytes < _LITTLE_ROOM:
-            verdict = Verdict.BAD if found.free_bytes < _NO_ROOM else Verdict.ADVICE
-            yield verdict, f"{place} has {found.free_bytes >> 20} MiB left", "make room: a full disk stops the node"
+        if found.free_bytes is not None and found.free_bytes < max(_LITTLE_ROOM, found.store_bytes):
+            yield _little_room(place, found.free_bytes, found.store_bytes)
         elif found.sync is None:
             yield (
                 Verdict.BAD,
@@ -364,6 +365,16 @@ def _disks(cluster: _Cluster) -> _Found:
                 f"a small write to {place} takes {_ms(found.sync)} until it is on disk",
                 "move --data-dir to a local SSD that no other program keeps busy",
             )
+
+
+def _little_room(place: str, free_bytes: int, store_bytes: int) -> tuple[Verdict, str, str]:
+    verdict = Verdict.BAD if free_bytes < max(_NO_ROOM, store_bytes * _MIN_SHARE) else Verdict.ADVICE
+    evidence = f"{place} has {free_bytes >> 20:,} MiB left"
+    fix = "make room: a full disk stops the node"
+    if free_bytes < store_bytes:
+        evidence += f", less than its store of {store_bytes >> 20:,} MiB"
+        fix += ", and a node that falls far behind needs room for a copy of the store"
+    return verdict, evidence, fix
 
 
 def _loops(cluster: _Cluster) -> _Found:

@@ -86,6 +86,7 @@ class Examination:
     `data_dir` takes to reach the disk. contacts: other members. etcd: its endpoints. stalls: the recent
     ones of any member. code: a digest of each actor type's source. compatible_with: that setting, if it is set.
     ruled, hosted: the types and methods that its rules name, and that it has, as `Type` and `Type:method`.
+    free_bytes, store_bytes: the room on its tightest disk, and the size of the log and the records there.
     """
 
     node_id: str
@@ -96,6 +97,7 @@ class Examination:
     loop_lag: float = 0.0
     sync: float | None = None
     free_bytes: int | None = None
+    store_bytes: int = 0
     data_dir: str = ""
     election_timeout: float | None = None
     certificate_expires_in: float | None = None

@@ -6,7 +6,6 @@ import asyncio
 import hashlib
 import logging
 import os
-import shutil
 import statistics
 import sys
 import tempfile
@@ -19,6 +18,7 @@ from pathlib import Path
 import orbit_lite
 from orbit_lite._admin.node import Node
 from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination, unmatched
+from orbit_lite._admin.status.disks import Disk, measure_disks
 from orbit_lite._admin.status.service import AdminClient
 from orbit_lite._admin.status.stalls import Stalls
 from orbit_lite.actors import ActorRegistry
@@ -27,6 +27,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeView
 from orbit_lite.model.messages import EVENTS_METHOD
 from orbit_lite.rpc import Unimplemented
+from orbit_lite.storage._data_dir import store_folders
 from orbit_lite.telemetry.recorder import Event, Recorder
 
 __all__ = ["CodeDigests", "Examiner"]
@@ -59,7 +60,7 @@ class Examiner:
         self._code = CodeDigests(node.actors.registry)
         self._ruled = () if (guard := node.protection.guard) is None else tuple(guard._rules._subjects())
         self._measuring: asyncio.Task[Examination] | None = None
-        self._writing: asyncio.Task[tuple[float | None, int | None]] | None = None
+        self._writing: asyncio.Task[tuple[float | None, Disk | None]] | None = None
         if node.config.raft:
             self.recorder.position = node.consensus.position
             node.consensus.tell(self.recorder.note)
@@ -122,14 +123,16 @@ class Examiner:
     async def _measure(self) -> Examination:
         others = [view for view in self._node.directory.members() if not view.is_self]
         lag = await _loop_lag()
-        sync, free = await self._measure_disk()
+        sync, disk = await self._measure_disk()
         if len(others) > _MOST_CONTACTS:  # each node takes those after itself, so that all are called
             others = sorted(others, key=lambda view: view.node.id < self._node.node_id)[:_MOST_CONTACTS]
         etcd, contacts = await asyncio.gather(self._call_etcd(), asyncio.gather(*map(self._call, others)))
-        found = self._examination(loop_lag=lag, sync=sync, free_bytes=free, contacts=tuple(contacts), etcd=tuple(etcd))
+        found = self._examination(loop_lag=lag, sync=sync, contacts=tuple(contacts), etcd=tuple(etcd))
+        if disk is not None:
+            found = replace(found, free_bytes=disk.free_bytes, store_bytes=disk.store_bytes)
         return replace(found, ruled=self._ruled, hosted=tuple(self._hosted()))
 
-    async def _measure_disk(self) -> tuple[float | None, int | None]:
+    async def _measure_disk(self) -> tuple[float | None, Disk | None]:
         """See `_try_disk`. A hung disk reports the full timeout. Its thread stays blocked, so start no second one."""
         if (folder := self._node.config.data_dir) is None:
             return None, None
@@ -175,12 +178,10 @@ async def _loop_lag() -> float:
     return worst
 
 
-def _try_disk(folder: Path) -> tuple[float | None, int | None]:
-    """Return how long a small write takes to reach the disk, and how many bytes are free. None: the test failed."""
-    try:
-        free = shutil.disk_usage(folder).free
-    except OSError:
-        free = None
+def _try_disk(folder: Path) -> tuple[float | None, Disk | None]:
+    """Return how long a small write takes to reach the disk, and the disk with least room. None: the test failed."""
+    disks = measure_disks(store_folders(folder)) or measure_disks([folder])
+    tightest = min(disks, key=lambda disk: disk.free_bytes - disk.store_bytes, default=None)
     try:
         times = []
         with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
@@ -189,9 +190,9 @@ def _try_disk(folder: Path) -> tuple[float | None, int | None]:
                 file.write(_WRITE)
                 os.fsync(file.fileno())
                 times.append(time.perf_counter() - began)
-        return statistics.median(times), free
+        return statistics.median(times), tightest
     except OSError:  # usually because the disk is full
-        return None, free
+        return None, tightest
 
 
 class CodeDigests:

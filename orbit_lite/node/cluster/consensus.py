@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any, Final
 
+from orbit_lite._admin.status.disks import DiskWatch, folder_bytes
 from orbit_lite._admin.status.readiness import ConsensusFacts
 from orbit_lite._backup.machine import PAUSED, RESTORES, RESUME, RestoresMachine
 from orbit_lite._backup.online import LogFeedService, backup
@@ -43,6 +44,7 @@ from orbit_lite.services.raft._joining import Joining
 from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
+from orbit_lite.storage._data_dir import store_folders
 from orbit_lite.storage.files import as_store_failure
 
 __all__ = ["MOST_VOTERS", "NodeConsensus", "ReplicatedState", "Voters", "next_voter"]
@@ -152,8 +154,8 @@ class NodeConsensus(ReplicatedState):
             raise
 
     def _build(self, node_id: NodeId, config: NodeConfig, machines: StateMachines) -> None:
-        #: Where the log and the records are. Each may be on a disk of its own.
-        self.folders = self.store.directory, self._folder / "actors"
+        self.folders = store_folders(self._folder)
+        self._disks = DiskWatch(self.folders)
         own = {**self.machines, CERTIFICATES: self._certificates}
         if taken := own.keys() & machines.keys():
             self.records.close()
@@ -169,6 +171,7 @@ class NodeConsensus(ReplicatedState):
             cluster_id=config.cluster_id,
             join=bool(config.join),
         )
+        self.consensus._state_bytes = partial(folder_bytes, self.folders[1])
         self.store._may_have_tail = lambda: version_name(ACTORS, 4) in self.consensus.machines_in_use
         # A log of release f0ac31c lacks the addresses of its founders, so a member that joined needs its seeds, too.
         addresses = founders if self.store.is_empty else config.seed_nodes
@@ -193,7 +196,7 @@ class NodeConsensus(ReplicatedState):
             start=self._start,
             drain=self._hand_over,
             close=self._close,
-            samples=lambda: [*self.consensus.samples(), *feed.samples()],
+            samples=lambda: [*self.consensus.samples(), *feed.samples(), *self._disks.samples()],
         )
 
     def _failed(self, failure: OrbitError) -> None:
@@ -279,6 +282,7 @@ class NodeConsensus(ReplicatedState):
         if self._config.compatible_with is not None:
             await asyncio.to_thread(self._check_formats, self._config.compatible_with)
         await asyncio.to_thread(restore_machines, self.store.directory, self.machines)
+        await self._disks.start()
         await self.consensus.start(self.transport)
         self._opened_at = self.consensus.core.commit
         self._voters.start()
@@ -309,6 +313,7 @@ class NodeConsensus(ReplicatedState):
             steps.push_async_callback(self._joining.close)
             steps.push_async_callback(self._voters.close)
             steps.push_async_callback(self._eraser.close)
+            steps.push_async_callback(self._disks.close)
 
     def _close_records(self) -> None:
         try:

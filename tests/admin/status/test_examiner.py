@@ -41,6 +41,7 @@ async def test_a_node_measures_its_disk_its_loop_and_says_the_time(node: OrbitNo
     assert found.sync is not None
     assert found.sync > 0
     assert found.free_bytes
+    assert found.store_bytes
     assert found.election_timeout == 1.0
     assert abs(found.now - time.time()) < 60
     assert found.contacts == ()
@@ -50,7 +51,7 @@ async def test_a_disk_that_hangs_does_not_keep_the_node_from_answering(
     node: OrbitNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_back = threading.Event()
-    monkeypatch.setattr("orbit_lite._admin.status.examiner._try_disk", lambda _: is_back.wait() and (0.001, 1))
+    monkeypatch.setattr("orbit_lite._admin.status.examiner._try_disk", lambda _: is_back.wait() and (0.001, None))
     monkeypatch.setattr("orbit_lite._admin.status.examiner._PATIENCE", 0.01)
     try:
         assert [(await examined(node)).sync for _ in range(2)] == [0.01, 0.01]
@@ -83,4 +84,7 @@ async def test_the_flight_recorder_tells_of_elections(node: OrbitNode) -> None:
 
 
 def test_a_disk_that_takes_no_writes_still_says_how_full_it_is() -> None:
-    assert _try_disk(Path("/proc")) == (None, 0)
+    sync, disk = _try_disk(Path("/proc"))
+    assert sync is None
+    assert disk is not None
+    assert disk.free_bytes == 0

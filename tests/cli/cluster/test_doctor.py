@@ -142,6 +142,7 @@ def test_a_removed_node_that_still_runs_is_told_how_to_come_back() -> None:
         (patient(A, contact(B), gone(C)), "addresses", "(default:a) cannot reach (default:c) at http://c:1"),
         (patient(A, sync=0.3), "disks", "takes 300 ms until it is on disk"),
         (patient(A, free_bytes=5 << 20), "disks", "has 5 MiB left"),
+        (patient(A, free_bytes=9 << 30, store_bytes=100 << 30), "disks", "less than its store of 102,400 MiB"),
         (patient(A, sync=None), "disks", "(default:a) cannot write to /data"),
         (patient(A, loop_lag=0.7), "event loops", "up to 700 ms at a time"),
         (patient(A, contact(B, round_trip=0.4), contact(C)), "timeouts", "(default:a) needs 400 ms to (default:b)"),
@@ -154,6 +155,12 @@ def test_each_check_finds_its_fault_and_knows_a_remedy(broken: Patient, check: s
     found = wrong(broken, patient(B), patient(C))[check]
     assert evidence in found.evidence
     assert found.fix
+
+
+@pytest.mark.parametrize(("free_gib", "verdict"), [(100, None), (99, Verdict.ADVICE), (9, Verdict.BAD)])
+def test_free_space_is_judged_by_the_size_of_the_store(free_gib: int, verdict: Verdict | None) -> None:
+    finding = wrong(patient(A, free_bytes=free_gib << 30, store_bytes=100 << 30), patient(B), patient(C)).get("disks")
+    assert (finding and finding.verdict) == verdict
 
 
 def test_two_nodes_with_one_vote_want_a_third() -> None:

@@ -1328,7 +1328,10 @@ class ExamineResponse(_orbit.Message):
     """How long a small write to the data directory takes until it is on disk. Absent without such a directory."""
 
     free_bytes: int | None = _orbit.field(8, 'uint64', optional=True)
-    """Space that is left there."""
+    """Space that is left there. Of two disks, it is that of the one with less room beside its part of the store."""
+
+    store_bytes: int = _orbit.field(26, 'uint64')
+    """Size of the log and the records on that disk."""
 
     data_dir: str = _orbit.field(9, 'string')
     election_timeout: float | None = _orbit.field(10, 'double', optional=True)
