@@ -215,6 +215,7 @@ SHELLS = {
     "orbit_lite.raft.opening",
     "orbit_lite.raft.operations",
     "orbit_lite.raft._members.peers",
+    "orbit_lite.raft._members.retention",
     "orbit_lite.raft.proposals",
     "orbit_lite.raft.replica",
     "orbit_lite.raft.requests",

@@ -92,6 +92,8 @@ UPWARD = {
     "directory.Host": "EtcdMembership",
     "raft.AskingTransport": "GrpcRaftTransport",
     "raft.BoundTransport": "GrpcRaftTransport",
+    "raft.KeepingStore": "SqliteLogStore",
+    "raft.KeptEntries": "Retention",
     "raft.Said": "Metadata",
     "raft.StreamingTransport": "GrpcRaftTransport",
     "raft._InheritedStore": "SqliteLogStore",
@@ -120,7 +122,7 @@ def is_forbidden(importer, imported):
     """Return whether an import contract forbids the import."""
 
     def is_in(module, packages):
-        return any(f"{module}.".startswith(f"{package}.") for package in packages)
+        return any(f"{module}.".startswith(package.removesuffix(".*") + ".") for package in packages)
 
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     for contract in settings["tool"]["importlinter"]["contracts"]:
