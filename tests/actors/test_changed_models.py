@@ -12,6 +12,7 @@ import pytest
 
 from orbit_lite import DurableList, SerializationError, actor
 from orbit_lite._actors.state import StateCodec, state_type
+from orbit_lite._admin.data.repair import with_fields
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.forms import form_of
 from orbit_lite.testing import MemoryNode
@@ -398,6 +399,15 @@ def test_only_new_violations_are_refused(make):
         saved.read(cls)
         with pytest.raises(SerializationError, match=f"value.{name}.* is refused"):
             saved.change(**{name: item})
+
+
+@pytest.mark.parametrize("make", [a_dataclass, a_model])
+def test_an_operator_may_add_no_violation(make):
+    cls = make(cents=(pydantic.PositiveInt, 1), tax=(pydantic.PositiveInt, 1))
+    states = state_type(type("Owner", (), {"__annotations__": {"state": cls}}))
+    assert json.loads(with_fields(states, b'{"cents":-5,"tax":1}', {"tax": 2})) == {"cents": -5, "tax": 2}
+    with pytest.raises(SerializationError, match="tax is refused"):
+        with_fields(states, b'{"cents":-5,"tax":1}', {"tax": -2})
 
 
 def test_the_whole_model_is_checked_beside_an_old_violation():

@@ -125,11 +125,11 @@ class Checks:
         if (hosted := registry.get(name)) is not None and hosted.state is not None:
             if part.state:
                 (codec := StateCodec(hosted.state)).read(part.state)
-                yield from _unknown_fields(codec)
+                yield from _misfits(codec)
             for space_name, space in part.spaces.items():
                 if (declared := self._declared[name].get(space_name)) is not None:
                     for _, codec in read_collection(declared, space):
-                        yield from _unknown_fields(codec)
+                        yield from _misfits(codec)
                 elif is_collection(space_name):
                     yield _unknown(f"{name} has no collection", space_name, self._declared[name])
                 elif space_name == RUNS:
@@ -150,8 +150,12 @@ def _unknown(problem: str, name: str, known: Iterable[str]) -> tuple[str, bool]:
     return f"{problem} {quote(name)!r}{meant and f' (did you mean {meant}?)'}", bool(meant)
 
 
-def _unknown_fields(codec: StateCodec) -> Iterator[tuple[str, bool]]:
-    return (_unknown(f"{gap.cls} has no field", name, gap.missing) for gap in codec.gaps for name in gap.unknown)
+def _misfits(codec: StateCodec) -> Iterator[tuple[str, bool]]:
+    for gap in codec.gaps:
+        for name in gap.unknown:
+            yield _unknown(f"{gap.cls} has no field", name, gap.missing)
+    for field, _ in sorted(codec._run.violations):
+        yield f"{field} violates a constraint", False
 
 
 def _unknown_workflows(hosted: ActorType, space: SpaceChange) -> Iterator[tuple[str, bool]]:

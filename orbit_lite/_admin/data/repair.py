@@ -155,8 +155,9 @@ def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) 
     given, upgrades, old = dict(given), len(states.upgrades), StateCodec(states)
     if given.pop(UPGRADES, upgrades) != upgrades:
         raise ParseError(f"leave out {UPGRADES}, and give the fields as today's class has them")
+    saved_codec = StateCodec(states)
     with suppress(OrbitError):  # its stamp would not hold for the given fields, so bring it up to date first
-        record = record and (codec := StateCodec(states)).write(codec.begin(record, None)[0], record)
+        record = record and saved_codec.write(saved_codec.begin(record, None)[0], record)
     try:
         fields = {} if record is None else old._fields(record)
     except Misfit as error:
@@ -164,6 +165,8 @@ def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) 
     try:
         merged = pack(fields | given, upgrades, old._run)
         new = StateCodec(states)
+        new._run.is_checking = True  # only the violations of the saved state may stay
+        new._run.violations = saved_codec._run.violations
         state = new._load(form, new._fields(merged))
     except Exception as error:  # the constructors of users' classes may raise anything
         raise BadState(refused("the state", error).message) from error

@@ -370,3 +370,16 @@ def test_a_slip_is_refused_and_a_leftover_of_earlier_code_is_named(orbit, file, 
         orbit("backup", tmp_path / "backup", endpoint)
         told = orbit("restore", tmp_path / "backup", "--type", "Counter", "--yes", endpoint)
         assert (told.status, "warning: Count has no field 'Value'" in told.err) == (0, True)
+
+
+def test_only_an_export_may_violate_a_constraint(orbit, file):
+    pydantic = pytest.importorskip("pydantic")
+
+    drawer = pydantic.create_model("Drawer", cents=(pydantic.NonNegativeInt, 0))
+    till = actor("Till")(type("Till", (), {"__annotations__": {"state": drawer}}))
+    line = {"type": "Till", "key": "a", "state": {"cents": -5}}
+    with running(actors=[till]) as endpoint:
+        for lines, status in [([line], 1), ([{"orbit_lite_export": 1}, line, {"end_of_export": True}], 0)]:
+            file.write_text("\n".join(map(json.dumps, lines)))
+            told = orbit("actors", "import", file, endpoint)
+            assert (told.status, "Drawer.cents violates a constraint" in told.err) == (status, True), told.err
