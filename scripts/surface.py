@@ -485,9 +485,11 @@ def keep_programs(root: Path, folder: Path) -> None:
             folder.mkdir(parents=True, exist_ok=True)
             name = "-".join(page.relative_to(root).parts).removeprefix("docs-")
             (folder / name).write_text(programs, encoding="utf-8")
-    for example in (root / "docs/examples").glob("*.py"):
-        (folder / "examples").mkdir(parents=True, exist_ok=True)
-        (folder / "examples" / example.name).write_bytes(example.read_bytes())
+    for example in (root / "docs/examples").rglob("*.py"):
+        if not example.name.startswith("test_"):  # pytest would collect it
+            copy = folder / example.relative_to(root / "docs")
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_bytes(example.read_bytes())
 
 
 def main(arguments: list[str]) -> int:

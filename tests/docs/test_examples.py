@@ -2,15 +2,18 @@
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
+from orbit_lite import ActorContext, BlockingClient, actor, workflow
 from tests.admin.page.test_page import EVIL, browser
 
 httpx = pytest.importorskip("httpx2")
@@ -26,19 +29,21 @@ SERVERS = {
 
 
 class Example:
-    def __init__(self, stack, program, folder, server, ports):
+    def __init__(self, stack, program, folder, server, ports, *, actors=None, app=None):
         name = program.name
         self._stack, self._folder = stack, folder
         grpc_port, port = self._ports = ports
+        self.endpoint = f"http://127.0.0.1:{grpc_port}"
         self._environment = {
             **os.environ,
-            "PYTHONPATH": str(program.parent),
-            "ORBIT_ENDPOINT": f"http://127.0.0.1:{grpc_port}",
+            "PYTHONPATH": os.pathsep.join([str(program.parent), os.environ.get("PYTHONPATH", "")]),
+            "ORBIT_ENDPOINT": self.endpoint,
             "HOME": str(folder),  # gunicorn keeps a socket there
         }
-        self._serve = f"orbit_lite serve --no-config --actors {name} --data-dir data -p {grpc_port} --http-port off"
+        options = f"--no-config --data-dir data -p {grpc_port} --http-port off"
+        self._serve = f"orbit_lite serve --actors {actors or name} {options}"
         self.node = self._start(self._serve, grpc_port)
-        self._start(f"{SERVERS[server].format(port)} {name}:app", port)
+        self._start(f"{SERVERS[server].format(port)} {app or f'{name}:app'}", port)
         self.url = f"http://127.0.0.1:{port}"
         limits = httpx.Limits(max_keepalive_connections=0)  # so that any worker may get a request
         self.web = stack.enter_context(httpx.Client(base_url=self.url, timeout=100, limits=limits, trust_env=False))
@@ -59,17 +64,17 @@ class Example:
         self.node = self._start(self._serve, self._ports[0])
 
 
-def sources():
-    """Return today's folder of examples, and those of releases that have other ones."""
-    by_content = {frozenset(map(Path.read_bytes, folder.glob("*.py"))): folder for folder in (*RELEASED, EXAMPLES)}
-    return list(by_content.values())
+def each_version(name, folders=(*RELEASED, EXAMPLES)):
+    """Run a test with each different text that an example has had, as `program`."""
+    by_content = {(folder / f"{name}.py").read_bytes(): folder / name for folder in folders}
+    return pytest.mark.parametrize("program", by_content.values(), ids=lambda program: program.parents[1].name)
 
 
-@pytest.fixture(params=sources(), ids=lambda folder: folder.parent.name)
-def start(request, tmp_path, reserve_port):
+@pytest.fixture
+def start(tmp_path, reserve_port):
     with ExitStack() as stack:
-        yield lambda name, server: Example(
-            stack, request.param / name, tmp_path, server, (reserve_port(), reserve_port())
+        yield lambda program, server, **options: Example(
+            stack, program, tmp_path, server, (reserve_port(), reserve_port()), **options
         )
 
 
@@ -80,9 +85,92 @@ def test_an_example_is_short(name):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    "command",
+    [
+        "pytest -p no:cacheprovider test_shop.py",
+        "django test signup --settings signup.settings",
+    ],
+    ids=["shop", "signup"],
+)
+def test_the_own_tests_of_an_example_pass(command):
+    done = subprocess.run([sys.executable, "-m", *command.split()], cwd=EXAMPLES, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert re.search(r"^=+ \d+ passed in|^Ran [1-9]", done.stdout + done.stderr, re.MULTILINE)
+
+
+#: COMMIT runs this trigger, which waits while the test holds the lock.
+SLOW_COMMIT = """
+create function wait() returns trigger language plpgsql
+    as 'begin perform pg_advisory_xact_lock_shared(1); return null; end';
+create constraint trigger wait after update on goods initially deferred for each row execute function wait()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_the_shop_takes_stock_once_if_its_node_is_killed_during_commit(start, postgres, monkeypatch):
+    from pg8000.native import Connection
+
+    postgres.sql("create database shop")
+    monkeypatch.setenv("DATABASE_URL", f"postgresql+pg8000://postgres@127.0.0.1:{postgres.port}/shop")
+    example = start(EXAMPLES / "shop", "uvicorn", actors="shop:setup")
+    names = ("tea", "cup")
+
+    def order(name):
+        cart = {"email": name, "card": "good", "items": {name: 2}}
+        return example.web.post("/orders", json=cart, headers={"Idempotency-Key": "1"}).json()
+
+    def waiting(event, statement):
+        """Wait until both orders wait in a statement, and return the server's processes for them."""
+        query = "select pid from pg_stat_activity where datname = 'shop' and wait_event = :event and query ilike :text"
+        while True:
+            rows = admin.run(query, event=event, text=statement)
+            if len(rows) == len(names):
+                return [pid for (pid,) in rows]
+            time.sleep(0.05)
+
+    for name in names:
+        example.web.post(f"/products/{name}", params={"cents": 100, "stock": 5}).raise_for_status()
+    with ThreadPoolExecutor() as pool, Connection("postgres", "127.0.0.1", "shop", postgres.port) as admin:
+        admin.run(SLOW_COMMIT)
+        admin.run("select pg_advisory_lock(1)")
+        answers = pool.map(order, names)
+        committing = waiting("advisory", "commit")
+        example.kill_and_restart_the_node()
+        waiting("transactionid", "insert into done%")  # the second attempts wait for the fate of the first
+        admin.run("select pg_terminate_backend(:pid, 100000)", pid=committing[0])  # one commit fails, one succeeds
+        admin.run("select pg_advisory_unlock(1)")
+        assert list(answers) == [200, 200]
+        assert admin.run("select stock from goods") == [[3], [3]]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_django_starts_a_task_on_a_real_node(start, tmp_path, monkeypatch):
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "signup.settings")
+    subprocess.run([sys.executable, "-m", "django", "migrate", "--pythonpath", EXAMPLES], cwd=tmp_path, check=True)
+    app = "django.core.wsgi:get_wsgi_application()"
+    example = start(EXAMPLES / "signup", "gunicorn", actors="signup.node:setup", app=app)
+    user_id = example.web.post("/users", data={"name": "ann", "email": "ann@example.com"}).json()["id"]
+
+    @actor("Member")
+    class Member:
+        context: ActorContext
+
+        @workflow
+        async def welcome(self, user_id: int) -> None: ...
+
+    with BlockingClient(example.endpoint) as orbit:
+        orbit.get_run(orbit.actor(Member, user_id).welcome, "welcome").result()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@each_version("shop", [folder for folder in RELEASED if folder.parent.name in ("dac528ec", "0403b967")])
 @pytest.mark.parametrize("server", ["uvicorn", "gunicorn for ASGI"])
-def test_the_shop_sells_all_goods_of_an_order_once_or_none(start, server):
-    web = start("shop", server).web
+def test_the_shop_of_actors_sells_all_goods_of_an_order_once_or_none(start, program, server):
+    web = start(program, server).web
 
     def order(key, card="good", **items):
         cart = {"customer": "ann", "card": card, "items": items}
@@ -102,8 +190,9 @@ def test_the_shop_sells_all_goods_of_an_order_once_or_none(start, server):
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(browser.CHROMIUM is None, reason="no Chromium is installed")
-def test_a_browser_sees_the_bids_of_others_also_after_a_crash(start):
-    example = start("auction", "uvicorn")
+@each_version("auction")
+def test_a_browser_sees_the_bids_of_others_also_after_a_crash(start, program):
+    example = start(program, "uvicorn")
     with browser.Browser(390, 800) as visitor:
         visitor.open(example.url)
         visitor.wait("best.textContent == 'No bid yet'")
@@ -119,8 +208,9 @@ def test_a_browser_sees_the_bids_of_others_also_after_a_crash(start):
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_the_agent_streams_tokens_and_waits_for_approval_through_a_crash(start):
-    example = start("agent", "gunicorn")
+@each_version("agent")
+def test_the_agent_streams_tokens_and_waits_for_approval_through_a_crash(start, program):
+    example = start(program, "gunicorn")
     web = example.web
     with web.stream("GET", "/ann/live") as live:
         lines = live.iter_lines()
