@@ -455,7 +455,7 @@ class ActorContext(ActorAccess):
 
         The record is saved together with the state that the running method leaves, or not at all if the method fails.
         Then the cluster makes the call, even if all nodes were down in between. If the call fails, it is retried; a
-        durable receiver applies it once. The actor needs a `state`.
+        durable receiver saves its changes once. The actor needs a `state`.
 
         Args:
             args: as for a direct call. They are checked now, if the receiver's class is known.
@@ -670,8 +670,9 @@ class ActorContext(ActorAccess):
     ) -> Coroutine[Any, Any, Any]:
         """In a workflow, run a function and save its result or exception. Once saved, it never runs again.
 
-        A method of this actor or another one, and `self.context.transact`, take effect exactly once. A workflow runs as
-        a child. Any other function runs at least once, on a thread if it is no `async def`; see `step_key`.
+        Any function runs again if its node dies before that, and then repeats its SQL, mails and requests; see
+        `step_key`. Only the data of durable actors changes exactly once, in a step that is an actor's method or
+        `self.context.transact`. A workflow runs as a child. Any other function gets a thread if it is no `async def`.
 
         Args:
             name: finds the saved step again. It may repeat, as in a loop.

@@ -17,8 +17,8 @@ __all__ = ["ReceiptedStepCall", "StepCall", "step_key"]
 def step_key() -> str:
     """Return a key for the running step of a workflow: the same in each attempt, and in no other step of any run.
 
-    Give it to outside services as their idempotency key. It also works in the actors that the step calls. Raises
-    TypeError elsewhere.
+    Give it to outside services as their idempotency key, or save it in the transaction of the step's SQL. It also works
+    in the actors that the step calls. Raises TypeError elsewhere.
     """
     call = current_call.get()
     call_id = "" if call is None else call.identify()

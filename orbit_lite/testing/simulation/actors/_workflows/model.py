@@ -18,7 +18,7 @@ WORKFLOW_RULES = {
     "steps": "a step has one outcome, and never begins again once that is saved",
     "order": "a step begins only when the result that it gets is saved",
     "keys": "an outside step runs at least once, always under one key, which no other step has",
-    "exactly once": "the changes of a method, call or transaction are saved once, together with its step",
+    "exactly once": "the changes of actors by a method, call or transaction are saved once, together with its step",
     "signals": "a run takes its signals once and in order, and no wait times out while one is there",
     "races": "a race has one winner",
     "cancellation": "a run is cancelled only on request, and then runs its `finally` block",
