@@ -34,6 +34,7 @@ from orbit_lite.model import AddressableReference, Json, Key, LaterCall, NodeId,
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model._updates import Topic
 from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import COMPUTED
 from orbit_lite.model.shards import split_shard
 
 if TYPE_CHECKING:
@@ -484,7 +485,10 @@ class ActorContext(ActorAccess):
             called = actor_type.method(method)
             arguments = arguments_for(called if actor_type is hosted else called.typed(), args, is_saved=True)
         rule = rule_of(every)
-        due = first_time(recorder.records.now(), seconds_of(after, "after"), at, rule)
+        delay = seconds_of(after, "after")
+        due = first_time(recorder.records.now(), delay, at, rule)
+        if rule and at is None and not delay:
+            arguments += COMPUTED
         if isinstance(to, Proxy) and to._idempotency_key:
             if rule:
                 raise Misuse("an idempotency key names one call, so it cannot be repeated with `every`")

@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, islice
 from operator import attrgetter
 from typing import Any, Final, Protocol
@@ -186,6 +186,7 @@ class Journal:
         self._is_packed: bool = getattr(log, "_is_private", False)
         self._may_pack = may_pack
         self._packing: asyncio.Task[None] | None = None
+        self._has_asked_to_pack = asyncio.Event()  # set after the first answer, whichever that is
         self.compatible_with = compatible_with
         self._upgrading: asyncio.Task[None] | None = None
         self._partial: Commit | None = None  # the commit whose parts are being sent
@@ -363,7 +364,16 @@ class Journal:
 
     async def update(self, update: lite.RecordedCallUpdate) -> None:
         """Note how an attempt to make a scheduled call ended. Raises OrbitError."""
+        if update.plan_due_ms and not await self._takes_plans():
+            update = replace(update, plan_due_ms=0, plan_ms=0, fired_ms=[])
         await self._ask("updates", [bytes(update)])
+
+    async def _takes_plans(self) -> bool:
+        """Return whether an update may have a plan. Earlier releases refuse its fields, except in a packed entry."""
+        if self._may_pack and not self._is_packed:
+            self._ask_to_pack()
+            await self._has_asked_to_pack.wait()
+        return self._is_packed or getattr(self._store, "_is_private", False)
 
     def _ask(self, kind: str, items: list[bytes]) -> asyncio.Future[Any]:
         _check_size(items)
@@ -494,7 +504,7 @@ class Journal:
     def _write(self, entry: _Entry) -> bytes:
         """Give an entry the next number, and return its bytes."""
         if self._packing is None and self._may_pack:
-            self._packing = spawn(self._begin_to_pack(), "packed entries")
+            self._ask_to_pack()
         self._number += 1
         return entry.draft.write(self._name, self._number, self._clock(), is_packed=self._is_packed)
 
@@ -570,6 +580,11 @@ class Journal:
 
     # ------------------------------------------------------------ versions
 
+    def _ask_to_pack(self) -> None:
+        if self._packing is None:
+            self._packing = spawn(self._begin_to_pack(), "packed entries")
+            self._packing.add_done_callback(lambda _: self._has_asked_to_pack.set())
+
     async def _begin_to_pack(self) -> None:
         """Ask until the log confirms that all members read packed entries. No commit waits for this."""
         while not self._is_packed:
@@ -577,6 +592,7 @@ class Journal:
                 await self._log.propose(ACTORS, b"", version=ENTRY_VERSION, timeout=_VERSION_PAUSE / 5)
                 self._is_packed, self._version = True, ENTRY_VERSION
             except OrbitError:
+                self._has_asked_to_pack.set()
                 await asyncio.sleep(_VERSION_PAUSE)
 
     async def _upgrade(self, version: int) -> None:

@@ -151,6 +151,9 @@ class Tables(Protocol):
     def calls_at(self, at_ms: int, limit: int) -> Sequence[StoredCall]:
         """Return the scheduled calls that are tried next at a time, by number. at_ms: 0 for the parked ones."""
 
+    def calls_after(self, position: tuple[int, int], limit: int) -> Sequence[StoredCall]:
+        """Return the scheduled calls that follow a time and a number in the order of `due`."""
+
     def number(self, actor: str, name: str) -> int | None:
         """Return the number of the actor's scheduled call of this name."""
 

@@ -33,7 +33,7 @@ from orbit_lite.codec.wire import varint
 from orbit_lite.errors import quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Change, Life
 from orbit_lite.model._rows import Space, unpack_index_keys
-from orbit_lite.model.records import delivery_of
+from orbit_lite.model.records import COMPUTED, delivery_of
 from orbit_proto.orbit import lite
 
 __all__ = [
@@ -166,6 +166,21 @@ class RecordsState(Layers):
                     if len(found) == limit or at_ms > until_ms:
                         break
         return list(found.values())
+
+    def calls_after(self, position: tuple[int, int], limit: int) -> tuple[list[StoredCall], tuple[int, int] | None]:
+        """Return about `limit` scheduled calls, and the position at which more may follow; None if none does.
+
+        position: a time at which calls are tried next, which is above 0, and a call's number.
+        """
+        written = self.tables.calls_after(position, limit)
+        end = (written[-1][1].at_ms, written[-1][1].number) if len(written) == limit else None
+        calls = {stored[1].number: stored for stored in written} | self.before.calls | self.recent.calls
+        chosen = []
+        for stored in filter(None, calls.values()):
+            place = stored[1].at_ms, stored[1].number
+            if position < place and (end is None or place <= end):
+                chosen.append(stored)
+        return chosen, end
 
     def calls_of(self, actor: str, name: str = "") -> list[lite.RecordedCall]:
         """Return the calls that an actor has scheduled, by number, or only the one of this name."""
@@ -353,7 +368,11 @@ class RecordsState(Layers):
             self.head.last_number += 1
             self.head.calls += 1
             self.first_due = min(self.first_due, call[4])
-            recent.keep(actor, lite.RecordedCall(*call, self.head.last_number, at_ms=max(1, call[4])))
+            stored = lite.RecordedCall(*call, self.head.last_number, at_ms=max(1, call[4]))
+            if call[3][-1:] == COMPUTED:
+                stored.arguments = stored.arguments.removesuffix(COMPUTED)
+                stored.plan_due_ms = stored.plan_ms = stored.due_ms
+            recent.keep(actor, stored)
 
     def _remember(self, transaction: str, result: str | None, actor: str = "") -> None:
         self.recent.results[transaction, actor] = self._span, self.head.index, result
@@ -424,4 +443,8 @@ class RecordsState(Layers):
             moved = lite.RecordedCall.FromString(bytes(call))
             moved.next_ms, moved.at_ms = update.next_ms, update.at_ms
             moved.attempts, moved.problem = update.attempts, update.problem
+            if update.plan_due_ms:
+                moved.plan_due_ms = update.plan_due_ms
+                moved.plan_ms = update.plan_ms
+                moved.fired_ms = update.fired_ms
             self._replace(actor, call, moved)

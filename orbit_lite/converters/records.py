@@ -228,4 +228,5 @@ def call_to_proto(call: LaterCall) -> lite.RecordedCall:
 def call_from_proto(proto: lite.RecordedCall) -> LaterCall:
     """Raises ParseError for a target that cannot be read."""
     target = actor_from_text(proto.target)
-    return LaterCall(proto.name, target, proto.method, proto.arguments, proto.due_ms, proto.every)
+    due = proto.plan_ms if proto.plan_due_ms == proto.due_ms else proto.due_ms  # they differ after a clock was set back
+    return LaterCall(proto.name, target, proto.method, proto.arguments, due, proto.every)

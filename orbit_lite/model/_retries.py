@@ -138,3 +138,8 @@ def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | No
     if not failures or is_given_up(error):
         return None
     return _SCHEDULED.after(failures, draw)
+
+
+def longest_scheduled_pause(attempts: int) -> float:
+    """Return the most seconds that a scheduled call waits after so many failures, also if it repeats."""
+    return _SCHEDULED.after(min(max(1, attempts), SCHEDULED_ATTEMPTS), 1.0)

@@ -72,6 +72,7 @@ SHELLS = {
     "orbit_lite._actors.queries.search",
     "orbit_lite._actors.reference",
     "orbit_lite._actors.scheduled.clock",
+    "orbit_lite._actors.scheduled.corrections",
     "orbit_lite._actors.scheduled.deliveries",
     "orbit_lite._actors.stalls.blocking",
     "orbit_lite._actors.stalls.culprit",

@@ -24,6 +24,7 @@ from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.spaces import Spaces
 from orbit_lite._actors.runs.states import UNDER_WAY, RunState
+from orbit_lite._actors.scheduled.plans import SLACK_MS
 from orbit_lite._actors.turns.state_attribute import turns_of
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
@@ -109,6 +110,10 @@ class QueueActor:
         line.now = self._turns.records.now()
         name = str(self._turns.activation.actor.key.value)
         line.declare(self._batcher.declared_limits(name) or limits or line.summary.limits)
+        if self.state.changed > line.now + SLACK_MS:
+            line.note_set_back()
+            self.state.changed = line.now
+            self._next_check = 0.0
 
         if operation == QueueOperation.PAUSE:
             line.summary.is_paused = True

@@ -13,7 +13,7 @@ import math
 from typing import Final, NamedTuple
 
 from orbit_lite._actors.queues.holders import Holders, Need
-from orbit_lite._actors.queues.rates import Rate, Starts
+from orbit_lite._actors.queues.rates import Rate, Starts, up_to
 from orbit_lite._actors.queues.rows import (
     AGES,
     CHILDREN,
@@ -36,6 +36,7 @@ from orbit_lite._actors.queues.rows import (
 )
 from orbit_lite._actors.queues.table import Table
 from orbit_lite._actors.runs.links import Ticket
+from orbit_lite._actors.scheduled.plans import SLACK_MS
 
 #: The groups that order the queue keys, by `Lane.order`.
 _ORDERS: Final = {READY.name: READY, TIMED.name: TIMED}
@@ -89,9 +90,17 @@ class Line:
         """Apply these limits from now on."""
         if limits != self.summary.limits:
             self.summary.limits = limits
-            self.summary.edition += 1
-            self._changed_keys |= dict.fromkeys(self.holders.queue_keys)
-            self.holders.idle.end_postponements()
+            self._void_times()
+
+    def note_set_back(self) -> None:
+        """Let no rate hold a run back for more than its period, after the clock was set back."""
+        self.summary.starts = up_to(self.summary.starts, self.now)
+        self._void_times()
+
+    def _void_times(self) -> None:
+        self.summary.edition += 1
+        self._changed_keys |= dict.fromkeys(self.holders.queue_keys)
+        self.holders.idle.end_postponements()
 
     # ------------------------------------------------------------ notifications, which may come twice
 
@@ -159,7 +168,11 @@ class Line:
         self._changed_keys[ticket.key] = None
 
     async def _lane(self, lane_id: str) -> Lane:
-        return await self._table.get(LANES, lane_id) or Lane("", "", [])
+        lane = await self._table.get(LANES, lane_id) or Lane("", "", [])
+        if lane.starts and lane.starts[-1].time > self.now + SLACK_MS:
+            lane = lane._replace(starts=up_to(lane.starts, self.now))
+            self._table.put(LANES, lane_id, lane)
+        return lane
 
     async def _first(self, group: Group[Ticket]) -> Ticket:
         """Return the first ticket of a group that has one."""

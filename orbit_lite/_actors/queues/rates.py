@@ -21,6 +21,12 @@ class Starts(NamedTuple):
     runs: int
 
 
+def up_to(starts: list[Starts], now: int) -> list[Starts]:
+    """Return the starts, with those after now as if they were now: the clock was set back."""
+    late_runs = sum(earlier.runs for earlier in starts if earlier.time > now)
+    return [*(earlier for earlier in starts if earlier.time <= now), Starts(now, late_runs)] if late_runs else starts
+
+
 class Rate(NamedTuple):
     """At most so many runs begin in any period of this length. Lists of starts have the oldest first."""
 

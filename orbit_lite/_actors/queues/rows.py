@@ -50,7 +50,7 @@ class Summary:
     Attributes:
         depth: how many tickets wait.
         running: how many hold a slot.
-        edition: grows when the limits change.
+        edition: grows when the limits change, or the clock was set back.
         turn: the last number that a key has drawn; see `ReadyPosition`.
         starts: those that count for the queue's rate.
     """

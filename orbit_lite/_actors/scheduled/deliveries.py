@@ -4,21 +4,24 @@ Only the next calls are in memory. A call is made at least once. A durable recei
 disappears in the entry that commits the receiver's answer. A failed call is retried as `scheduled_pause` says, and
 then parked: kept, but no longer retried. An operator can start another round of attempts; see `RecordsAdministration`.
 A call that repeats is tried at each of its times and at least hourly, and is parked only if it ends nodes.
+`corrections` brings calls forward after the clock was set back.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.backlog.waits import Waits, current_waits
+from orbit_lite._actors.scheduled.corrections import MAX_REFUSED_MS, Corrections, correction, next_round
 from orbit_lite._actors.scheduled.problems import read_problem, write_problem
-from orbit_lite._actors.scheduled.schedule import next_time
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
 from orbit_lite._store.rules import RecordsState, StoredCall
@@ -55,8 +58,6 @@ _BUSY: Final = 4
 _DOUBTS: Final = 1_000
 #: A call that has found no room is made again after half of its delay, but after at least so many milliseconds.
 _MIN_REFUSED_MS: Final = 1_000
-#: And after at most so many.
-_MAX_REFUSED_MS: Final = 60_000
 #: Seconds between polls of the tables without a notification: the clock may have been changed.
 _MAX_PAUSE: Final = 60.0
 #: Seconds between a follower's checks of whether it has become leader.
@@ -130,6 +131,7 @@ class Deliveries:
         self._under_way: dict[int, asyncio.Task[None]] = {}
         self._quick: dict[int, float] = {}  # recently started calls, oldest first
         self._tasks = Tasks()
+        self._corrections = Corrections(journal, store, self._tasks, self._longest_wait_of)
         # Calls that turn up although they were due before this time were another node's.
         self._missed: int | None = None
         self._doubts = _DOUBTS
@@ -145,6 +147,8 @@ class Deliveries:
         self._store.on_recorded = self._wakeup.set
         self._store.is_soon = self._is_soon
         self._tasks.spawn(self._work(calls), "scheduled calls")
+        if self._longest_pause < math.inf:  # else nobody sets the clock
+            self._tasks.spawn(self._corrections.watch(self._leads, self._wakeup.set), "watch the clock")
 
     async def close(self) -> None:
         """Make no more calls, and cancel those in flight: another node retries them."""
@@ -154,6 +158,10 @@ class Deliveries:
     def _treatment_of(self, actor: str, call: SavedCall) -> Treatment:
         """Return how to treat a call that an actor has scheduled. A feature with calls of its own overrides this."""
         return _ORDINARY
+
+    def _longest_wait_of(self, actor: str, call: SavedCall) -> int | None:
+        """Return by how many milliseconds a feature puts one of its own calls off at most, if it may be made early."""
+        return None
 
     def _is_soon(self, at_ms: float) -> bool:
         moment = asyncio.get_running_loop().time() + (at_ms - self._now()) / 1000
@@ -213,6 +221,7 @@ class Deliveries:
         else:
             due = (await self._store.read(partial(self._new_drivers, held)))[: max(0, free)]
         if self._missed is None:
+            self._corrections.begin()
             self._missed = now - _TAKEOVER_MS
             self._doubts = _DOUBTS
         missed = self._missed
@@ -262,15 +271,13 @@ class Deliveries:
                 await self._journal.update(update)
                 return
             if not admission.try_enter(call.target, waits):
-                await admission.enter(call.target, waits, call.due_ms)
+                await admission.enter(call.target, waits, min(call.due_ms, call.at_ms))
                 if not self._leads() or await self._is_gone(call):
                     return
-            if call.every and call.next_ms <= self._now():
+            planned = next_round(call, self._now()) if call.every else None
+            if planned is not None:
                 # All replicas must agree on the next time, so it is in the log before the receiver's answer is.
-                update.next_ms = next_time(call.every, call.due_ms, self._now())
-                update.at_ms = call.at_ms
-                update.attempts = call.attempts
-                update.problem = call.problem
+                update = planned
                 await self._journal.update(update)
             request = InvocationRequest(
                 actor_from_text(call.target),
@@ -286,7 +293,7 @@ class Deliveries:
             is_refused = isinstance(error, OverloadedError) and error.executed is Executed.NO
             is_outage = waits.has_met_outage or isinstance(error, StateUnavailable | StateUnknown)
             if is_dormant or is_refused or is_outage:  # that was no attempt
-                pause = min(max((self._now() - call.due_ms) // 2, _MIN_REFUSED_MS), _MAX_REFUSED_MS)
+                pause = min(max((self._now() - call.due_ms) // 2, _MIN_REFUSED_MS), MAX_REFUSED_MS)
                 if is_outage:  # it is over once this update is saved
                     pause = _MIN_REFUSED_MS
                 pause -= int(random.random() * pause / 2)  # if all came back at once, the room would lie idle between
@@ -301,9 +308,24 @@ class Deliveries:
         try:
             if not await self._is_gone(call):
                 await self._journal.update(update)
+            if call.every:
+                await self._correct(call, update)
         except OrbitError as error:
             _log.warning("the call %r that %s scheduled is made again: %s", call.name, actor, error)
             await asyncio.sleep(_TURN)
+
+    async def _correct(self, call: SavedCall, update: lite.RecordedCallUpdate) -> None:
+        """Bring a repeating call forward that an attempt has left at a time of a wrong clock. Raises OrbitError."""
+        source = update if update.plan_due_ms else call
+        call = replace(call, plan_due_ms=source.plan_due_ms, plan_ms=source.plan_ms, fired_ms=source.fired_ms)
+        if update.is_done:
+            call = replace(call, due_ms=update.next_ms, at_ms=update.next_ms, next_ms=0, attempts=0, problem="")
+        else:
+            call = replace(call, at_ms=update.at_ms, next_ms=update.next_ms)
+            call = replace(call, attempts=update.attempts, problem=update.problem)
+        corrected = correction(call, self._now())
+        if corrected is not None:
+            await self._journal.update(corrected)
 
     async def _is_gone(self, call: SavedCall) -> bool:
         return await self._store.read(lambda state: state.is_delivered(call.number, call.due_ms))

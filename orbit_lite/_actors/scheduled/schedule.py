@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta, tzinfo
 
@@ -20,7 +21,7 @@ from orbit_lite.config import DURATION, Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, ParseError, SerializationError, quote
 from orbit_lite.model import Json
 
-__all__ = ["arguments_for", "check_name", "check_time", "first_time", "next_time", "rule_of"]
+__all__ = ["arguments_for", "check_name", "check_time", "first_time", "is_cron", "latest_time", "next_time", "rule_of"]
 
 _SHORTEST = 1_000
 #: The end of the year 9999.
@@ -103,6 +104,18 @@ def moment_of(time: int, zone: tzinfo) -> datetime:
     return (datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time)).astimezone(zone)
 
 
+def is_cron(every: str) -> bool:
+    """Return whether a rule is a cron rule, and no duration."""
+    return " " in every.strip()
+
+
+def latest_time(every: str, due: int, now: int, zone: tzinfo = UTC) -> int:
+    """Return the last time of a rule from `due` to `now`, however many lie between; `due` if that is later."""
+    if next_time(every, due, due, zone) > now:
+        return due
+    return due + bisect_right(range(due, now), now, key=lambda time: next_time(every, due, time, zone))
+
+
 def next_time(every: str, due: int, now: int, zone: tzinfo = UTC) -> int:
     """Return the first time after `due` and `now`, skipping missed times.
 
@@ -110,7 +123,7 @@ def next_time(every: str, due: int, now: int, zone: tzinfo = UTC) -> int:
     ParseError.
     """
     after = max(due, now)
-    if " " in every.strip():
+    if is_cron(every):
         try:
             times = (int(moment.timestamp() * 1000) for moment in CronSim(every, moment_of(after, zone)))
             return next(time for time in times if time > after)  # in an hour that repeats, cronsim may go back

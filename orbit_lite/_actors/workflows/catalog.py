@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, tzinfo
@@ -12,7 +11,7 @@ from zoneinfo import ZoneInfo, available_timezones
 
 from orbit_lite._actors.definition import ActorDefinition
 from orbit_lite._actors.queues.declaring import Queue, queue_of
-from orbit_lite._actors.scheduled.schedule import arguments_for, moment_of, next_time, rule_of
+from orbit_lite._actors.scheduled.schedule import arguments_for, latest_time, moment_of, next_time, rule_of
 from orbit_lite._actors.workflows.declaring import SCHEDULE
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration
@@ -61,9 +60,7 @@ class Schedule:
 
     def latest(self, due: int, now: int) -> int:
         """Return its last time from `due` to `now`, however many lie between."""
-        if self.next(due, due) > now:
-            return due
-        return due + bisect_right(range(due, now), now, key=lambda time: self.next(due, time))
+        return latest_time(self.rule, due, now, self.zone)
 
     def run_at(self, due: int) -> tuple[str, str]:
         """Return the id and the arguments of the run for a time."""

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.scheduled import deliveries
 from orbit_lite._actors.scheduled.deliveries import SavedCall, Treatment
 from orbit_lite._actors.workflows.keyed_calls import has_key
+from orbit_lite._actors.workflows.messages import operation_in
 from orbit_lite.model.messages import WORKFLOW
 
 __all__ = ["Deliveries", "is_paused_run"]
 
 #: Begins the text of a queue's actor. A type's name has no colon.
 _QUEUE = f"{QUEUE_TYPE}:"
+#: Milliseconds by which runs put their own calls off at most, unless the node has a backlog.
+_MAX_WAIT: Final = 15_000
+#: The operations of the calls that are due at once or soon, and do no harm if they come early.
+_SHORT: Final = frozenset({"recover", "child", "children", "signal", "inbox", "claims", "stop"})
 
 
 def is_paused_run(call: SavedCall) -> bool:
@@ -29,3 +36,11 @@ class Deliveries(deliveries.Deliveries):
             may_be_dormant=actor.startswith(_QUEUE),
             parked_as="the run is paused" if is_paused_run(call) else "",
         )
+
+    def _longest_wait_of(self, actor: str, call: SavedCall) -> int | None:
+        if call.method != WORKFLOW or call.every:
+            return None
+        if actor.startswith(_QUEUE):
+            return 0  # a queue knows itself whether its rate lets a run begin
+        is_computed = call.plan_due_ms == call.due_ms
+        return _MAX_WAIT if is_computed or operation_in(call.arguments) in _SHORT else None

@@ -16,6 +16,7 @@ Nodes call the method WORKFLOW, directly or by a scheduled call. Its first argum
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -380,6 +381,12 @@ def parse(arguments: Sequence[Any]) -> Message:
             state = ScheduleState(*seen) if seen else None
             return ScheduleProposal(node, method, state, ScheduleState(*proposed), DueRun(*run) if run else None)
     raise cannot_do(arguments[0])
+
+
+def operation_in(arguments: str) -> str:
+    """Return the first of the arguments of WORKFLOW, without parsing the others, which may have 900 KB."""
+    operation = re.match(r'\[\s*"(\w+)"', arguments)
+    return "" if operation is None else operation[1]
 
 
 def cannot_do(operation: object) -> InvocationFailed:

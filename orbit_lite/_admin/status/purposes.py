@@ -7,8 +7,8 @@ only stands for a schedule, a failed run or a queued run. Its time lies in the y
 from __future__ import annotations
 
 import json
-import re
 
+from orbit_lite._actors.workflows.messages import operation_in
 from orbit_lite.errors import quote
 from orbit_lite.model import LaterCall, RecordedCall
 from orbit_lite.model.messages import WORKFLOW
@@ -28,8 +28,6 @@ _PURPOSES = {
     "signal": "gets the result of a child run",
     "child": "starts or cancels a child run",
 }
-#: Finds the first argument without parsing the others, which may have 900 KB.
-_OPERATION = re.compile(r'\[\s*"(\w+)"')
 
 
 def purpose_of(call: LaterCall) -> str:
@@ -38,8 +36,7 @@ def purpose_of(call: LaterCall) -> str:
         return f"runs {quote(json.loads(call.arguments)[1])} on a schedule"
     if _marks_queued_run(call):
         return "has a run that waits in a queue"
-    operation = _OPERATION.match(call.arguments) if call.method == WORKFLOW else None
-    return _PURPOSES.get(operation[1], "") if operation else ""
+    return _PURPOSES.get(operation_in(call.arguments), "") if call.method == WORKFLOW else ""
 
 
 def next_time_of(scheduled: RecordedCall) -> int | None:

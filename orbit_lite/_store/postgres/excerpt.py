@@ -74,7 +74,9 @@ _NAME_ID: Final = 3
 _CALLS: Final = f"SELECT {', '.join(CALLS.columns)} FROM $schema.calls"
 _CALLS_AT: Final = f"{_CALLS} WHERE at_ms >= 0 AND at_ms = :b::BIGINT ORDER BY at_ms, id LIMIT :a"
 #: `at_ms > 0` lets the plan use the partial index `calls_due`.
-_DUE: Final = f"{_CALLS} WHERE at_ms > 0 AND (at_ms, id) > (:a::BIGINT, :b::BIGINT) ORDER BY at_ms, id LIMIT 16"
+_DUE: Final = f"{_CALLS} WHERE at_ms > 0 AND (at_ms, id) > (:a::BIGINT, :b::BIGINT) ORDER BY at_ms, id LIMIT :c"
+#: The calls that `due` reads at once.
+_DUE_PAGE: Final = 16
 _NAMES: Final = "SELECT name FROM {} WHERE id >= :a AND id < :b AND version > 0 ORDER BY id LIMIT :c"
 #: Larger than any index, and than the number of any scheduled call.
 _LAST: Final = 1 << 62
@@ -376,13 +378,16 @@ class Excerpt:
 
     def due(self) -> Generator[tuple[int, int], None, None]:
         last = 1, 0
-        while rows := self._rows(_DUE, last):
+        while rows := self._rows(_DUE, (*last, _DUE_PAGE)):
             for row in rows:
                 last = row[4], row[0]
                 yield last
 
     def calls_at(self, at_ms: int, limit: int) -> list[StoredCall]:
         return [_stored_call(row) for row in self._rows(_CALLS_AT, (limit, at_ms))]
+
+    def calls_after(self, position: tuple[int, int], limit: int) -> list[StoredCall]:
+        return [_stored_call(row) for row in self._rows(_DUE, (*position, limit))]
 
     def spaces(self, actor: str) -> dict[str, StoredSpace]:
         return unpack_spaces((self._row(self._records, key_of(actor)) or _NO_RECORD)[_SPACES])

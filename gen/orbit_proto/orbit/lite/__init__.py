@@ -4131,7 +4131,7 @@ class RecordedCallUpdate(_orbit.Message):
     problem: str = _orbit.field(7, 'string')
     is_cancelled: bool = _orbit.field(8, 'bool')
     plan_due_ms: int = _orbit.field(9, 'uint64')
-    """Only in packed entries. Without plan_due_ms, the call keeps its plan."""
+    """In the Raft log, only in packed entries. Without plan_due_ms, the call keeps its plan."""
 
     plan_ms: int = _orbit.field(10, 'uint64')
     fired_ms: list[int] = _orbit.field(11, 'uint64')

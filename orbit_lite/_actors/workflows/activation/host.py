@@ -38,6 +38,7 @@ from orbit_lite.errors import InvocationFailed, OverloadedError, quote
 from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, Json, LaterCall
 from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import COMPUTED
 
 #: Milliseconds until the recovery of a running run, at least. It is due after half of the time that the run has run.
 _MIN_RECOVERY_DELAY: Final = 2_000
@@ -220,6 +221,14 @@ class RunHost:
         else:
             self.unschedule(run_call_name(run_id))
 
+    def schedule_look(self, run_id: str, due: int) -> None:
+        """Like `schedule_wake`, for a time that the library has chosen. It moves if the clock is set back."""
+        self.record(self._look(run_id, due))
+
+    def _look(self, run_id: str, due: int) -> LaterCall:
+        arguments = render_arguments(["wake", run_id]) + COMPUTED
+        return LaterCall(run_call_name(run_id), self.reference, WORKFLOW, arguments, due)
+
     def schedule_expiry(self, run_id: str, due: int) -> None:
         """Have an ended run deleted."""
         self.schedule(run_call_name(run_id), due, "expire", run_id)
@@ -247,10 +256,8 @@ class RunHost:
 
     def hand_over(self, run_id: str) -> None:
         """Have a run woken at once, wherever the actor lives next. The actor's last commit saves that."""
-        arguments = render_arguments(["wake", run_id])
-        wake = LaterCall(run_call_name(run_id), self.reference, WORKFLOW, arguments, self.now())
         with suppress(InvocationFailed):  # the commit has too many calls, so the run waits for its recovery
-            self.turns.activation.record(wake)
+            self.turns.activation.record(self._look(run_id, self.now()))
 
     def close(self) -> None:
         """Give no more turns."""

@@ -86,7 +86,7 @@ class Queueing:
         """Have a queued run woken, in case its report gets no answer."""
         host = self._host
         ahead = len(self.reports) + host.engine.batcher.unanswered(ticket.queue)
-        host.schedule_wake(ticket.run, host.now() + REPORT_TIMEOUT + _TIMEOUT_PER_REPORT * ahead)
+        host.schedule_look(ticket.run, host.now() + REPORT_TIMEOUT + _TIMEOUT_PER_REPORT * ahead)
 
     def leave(self, run: RunRow, ticket: Ticket) -> None:
         """Let a run clean up without a slot, since a cancellation must not wait for a slot."""

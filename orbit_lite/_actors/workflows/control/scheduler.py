@@ -11,6 +11,9 @@ wherever its actor lives. A node with another version replaces the saved one onl
 A scheduled call that never falls due marks a schedule. A node that sees the schedule leave the code cancels that mark.
 So a schedule that comes back makes up for downtime, but not for its absence.
 
+After the clock was set back, the saved time lies further ahead than the rule's next one, and a node proposes that one
+instead. The actor knows which times of a cron rule have fired, and starts no run for those.
+
 Times are Unix milliseconds.
 """
 
@@ -30,6 +33,7 @@ from orbit_lite._actors.queues.audit import audit
 from orbit_lite._actors.queues.batcher import Invoke
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite._actors.scheduled.plans import Plan
 from orbit_lite._actors.scheduled.schedule import moment_of
 from orbit_lite._actors.workflows.catalog import TAG, Schedule, WorkflowCatalog
 from orbit_lite._actors.workflows.declaring import is_workflow
@@ -183,6 +187,8 @@ class Scheduler:
         due = saved.due
         if not is_in_force:  # a missed time of the old rule may be no time of this one
             due = schedule.next(due - 1, due - 1)
+        loop = asyncio.get_running_loop()
+        looked = loop.time()
         while True:
             is_held = self._is_held() or self._is_left_to_stranger(schedule.method.label)
             if is_held or (not is_in_force and self._is_declared(saved.version)):
@@ -190,6 +196,12 @@ class Scheduler:
                 continue
             time_left = due - self._now()
             if is_in_force and time_left > 0:
+                # The clock may have been set back at any moment since the last look.
+                last_look = self._now() - int(1000 * (loop.time() - looked))
+                corrected = Plan(due).corrected(schedule.rule, last_look, schedule.zone).time
+                if corrected < due:
+                    return await self._propose(schedule, saved, corrected)
+                looked = loop.time()
                 await asyncio.sleep(min(time_left / 1000, _MAX_SLEEP))
                 continue
             await self._check_clock()

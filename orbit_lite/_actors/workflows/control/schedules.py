@@ -6,14 +6,20 @@ See `scheduler` for the nodes' side.
 from __future__ import annotations
 
 import logging
+from typing import Any, Final
 
 from orbit_lite._actors.runs.states import ENDED
+from orbit_lite._actors.scheduled.plans import SLACK_MS, has_fired, with_fired
+from orbit_lite._actors.scheduled.schedule import is_cron
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.control.starting import Starter
 from orbit_lite._actors.workflows.messages import DueRun, ScheduleProposal, ScheduleState
 from orbit_lite.model.records import SCHEDULE_DUE
 
 _log = logging.getLogger("orbit_lite.actors")
+
+#: Begins the key of the row with the times that a cron rule has fired; see `plans`. No method's name has a space.
+_FIRED: Final = "fired "
 
 
 async def take_proposal(host: RunHost, starter: Starter, proposal: ScheduleProposal) -> ScheduleState:
@@ -31,17 +37,48 @@ async def take_proposal(host: RunHost, starter: Starter, proposal: SchedulePropo
                 return saved
             if saved.due > host.now():  # the schedule is back in the code
                 state = saved
-    if proposal.run is not None:
-        last_id = await _start_unless_open(host, starter, method, proposal.run, last_id)
+    rules = [schedule.rule for schedule in host.engine.declared.schedules if schedule.version == state.version]
+    run = proposal.run
+    if rules and is_cron(rules[0]):
+        fired = await _fired_times(host, method, state.version, row)
+        if run is not None:
+            is_repeat = has_fired(fired, run.due)
+            fired = with_fired(fired, run.due, state.due)
+            run = None if is_repeat else run
+        host.rows.save_schedule(_FIRED + method, [*state, fired])
+    elif rules and run is not None:
+        run = run._replace(id=await _unused_id(host, run.id))
+    if run is not None:
+        last_id = await _start_unless_open(host, starter, method, run, last_id)
     host.rows.save_schedule(method, [*state, last_id])
     host.schedule(mark, SCHEDULE_DUE, "mark", method, *state, proposal.node)
     return state
 
 
+async def _fired_times(host: RunHost, method: str, version: str, row: list[Any] | None) -> list[int]:
+    """Return the ranges in which a version of a cron rule has fired. row: that of the schedule."""
+    if not row or row[0] != version:
+        return []
+    noted = await host.rows.schedule(_FIRED + method)
+    if noted and noted[:2] == row[:2]:
+        return list(noted[2])
+    return [0, row[1]]  # a release up to 0.3.0 has moved it on, and may have fired any earlier time
+
+
+async def _unused_id(host: RunHost, run_id: str) -> str:
+    """Return an id for the run of an interval. After the clock was set back, an earlier run may have its time."""
+    unused = run_id
+    number = 1
+    while await host.rows.run(unused) is not None:
+        number += 1
+        unused = f"{run_id}#{number}"
+    return unused
+
+
 async def _start_unless_open(host: RunHost, starter: Starter, method: str, run: DueRun, last_id: str) -> str:
     """Start a run, unless the schedule's last run was open at its time. Return the id of the last run."""
     last = await host.rows.run(last_id) if last_id else None
-    if last is not None and (last.status not in ENDED or last.ended > run.due):
+    if last is not None and (last.status not in ENDED or run.due < last.ended <= host.now() + SLACK_MS):
         _log.warning("the run %s is skipped, since %s was still open", run.id, last_id)
         return last_id
     started = await starter.start(method, run.id, run.arguments)

@@ -8,6 +8,7 @@ from typing import Final
 
 from orbit_lite._actors.runs.rows import CHILD
 from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.scheduled.plans import SLACK_MS
 from orbit_lite._actors.workflows.replay.requests import Request
 
 #: What `Agenda.next_time` returns if nothing will be due, and if a step is due at once.
@@ -75,6 +76,18 @@ class Agenda:
                 earliest = heap[0][0] or AT_ONCE
         return earliest
 
+    def hasten_retries(self, now: int) -> bool:
+        """Let the steps be due that were put off at a later time than now, since the clock was set back.
+
+        Return whether the first step was one of them. The others are looked at only then.
+        """
+        if not self.steps or not _was_put_off_after(self.steps[0], now):
+            return False
+        self.steps[:] = sorted(
+            (AT_ONCE, *entry[1:]) if _was_put_off_after(entry, now) else entry for entry in self.steps
+        )
+        return True
+
     def expired(self, now: int) -> Request | None:
         """Return the sleep or wait whose time was up first."""
         if self.timers and self.timers[0][0] <= now:
@@ -84,3 +97,8 @@ class Agenda:
     def take_out(self, step: Request) -> None:
         """Take a step, wherever it stands."""
         self.steps[:] = sorted(entry for entry in self.steps if entry[2] is not step)
+
+
+def _was_put_off_after(entry: _Entry, now: int) -> bool:
+    due, _, step = entry
+    return due > now and step.row is not None and step.row.at > now + SLACK_MS

@@ -124,6 +124,8 @@ class Driver:
 
             due = agenda.next_time()
             now = host.now() if due > AT_ONCE or agenda.timers else AT_ONCE  # for speed: most steps need no clock
+            if due > now and agenda.hasten_retries(now):
+                continue
             is_due = NEVER < due <= now
             if host.engine.is_draining and not ledger.unsaved:
                 if not tasks.attempts:
@@ -334,7 +336,10 @@ class Driver:
         run.waits = sorted(islice(agenda.waits, MAX_WAITS))
         run.deploy = host.engine.deploy
         host.rows.save(run)
-        host.schedule_wake(run.id, due)
+        if agenda.steps and due:
+            host.schedule_look(run.id, due)
+        else:
+            host.schedule_wake(run.id, due)
 
 
 def _is_new_child(request: Request) -> bool:

@@ -76,7 +76,7 @@ class Executions:
         if len(self.by_run) < _MAX_WOKEN or run.status is RunState.PAUSED:
             self.wake(run_id)
         else:
-            host.schedule_wake(run_id, host.now())
+            host.schedule_look(run_id, host.now())
 
     # ------------------------------------------------------------ ending them
 

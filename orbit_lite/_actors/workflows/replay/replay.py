@@ -29,6 +29,7 @@ from typing import Final
 
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.states import StepKind, StepState
+from orbit_lite._actors.scheduled.plans import SLACK_MS
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.replay.additions import Additions, may_lead_on
 from orbit_lite._actors.workflows.replay.comparison import Comparison
@@ -284,8 +285,10 @@ class Replay:
     def _start_of_timer(self, request: Request) -> int:
         """Return the time from which a timer without a row counts. An added limit must not be up at once."""
         is_limit = request.target == LIMIT or request.kind is StepKind.WAIT
-        if is_limit and self.timeline.position <= self.history.frontier:
-            return self._clock()
+        now = self._clock()
+        was_set_back = self.timeline.latest > now + SLACK_MS
+        if was_set_back or (is_limit and self.timeline.position <= self.history.frontier):
+            return now
         return self.timeline.latest
 
     def _resume(self, request: Request, row: StepRow) -> dict[Request, None]:
