@@ -23,14 +23,18 @@ from orbit_lite.storage._salvage import salvage_log
 from orbit_lite.storage.database import LOCK, STATES
 from orbit_lite.storage.files import Lock
 
+_OTHER_FOLDER = "TMPDIR names another folder"
+
 
 @contextmanager
 def in_data_dir(data_dir: Path) -> Iterator[Salvaged]:
     """Yield all that can be read of the records of a node that is not running. Its folder stays as it is."""
     log = raft_directory(data_dir)
     records = data_dir / ACTORS
-    with scratch_file() as file:
-        scratch = file.parent
+    with as_io_error(tempfile.gettempdir(), _OTHER_FOLDER):
+        temporary = tempfile.TemporaryDirectory(prefix="orbit-export-")
+    with temporary:
+        scratch = Path(temporary.name)
         with as_io_error(data_dir), ExitStack() as locked:
             if (log / LOCK).exists():
                 locked.callback(Lock(log / LOCK, is_writable=False).release)
@@ -65,9 +69,11 @@ def in_database(url: str) -> AbstractContextManager[Snapshot]:
 
 @contextmanager
 def scratch_file() -> Iterator[Path]:
-    """Yield a path for a temporary file, and remove its folder afterwards."""
-    advice = "TMPDIR names another folder"
-    with as_io_error(tempfile.gettempdir(), advice), tempfile.TemporaryDirectory(prefix="orbit-restore-") as folder:
+    """Yield a path for `export_moment`, and remove its folder afterwards."""
+    with (
+        as_io_error(tempfile.gettempdir(), _OTHER_FOLDER),
+        tempfile.TemporaryDirectory(prefix="orbit-restore-") as folder,
+    ):
         yield Path(folder, "actors.jsonl")
 
 
