@@ -10,6 +10,7 @@ import pytest
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
 from orbit_lite._actors.runs import listing, marks
 from orbit_lite._actors.workflows.activation import halting
+from orbit_lite._admin.page.runs import RunPages
 from orbit_lite._store.journal import Journal
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ActorPage
@@ -147,6 +148,8 @@ async def test_completed_runs_add_no_read_to_a_listing_of_failed_and_paused_ones
         assert [run.id async for run in shop.node.runs(Order.fulfil, status="failed")] == ["f"]
         answer = await asker(orbit, shop.node)("workflows", "list", "--status", "paused", "--json")
         assert [run["id"] for run in answer.document["runs"]] == ["p"]
+        page = await RunPages(shop.service, shop.records).show({"status": "failed"}, is_operator=False)
+        assert [run["id"] for run in page["runs"]] == ["f"]
         costs.append((len(reads), sum(reads)))
     assert costs[0] == costs[1]
 

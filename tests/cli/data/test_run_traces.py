@@ -43,8 +43,13 @@ class Order:
     async def fulfil(self) -> None:
         await self.context.step("own", self.take)
         await self.context.step("other", self.context.actor(Order, "shelf").take)
+        await self.context.launch(self.context.actor(Order, "audit").check)
         await self.context.wait("paid")
         await self.context.step("child", self.context.actor(Order, "mail").send)
+
+    @workflow
+    async def check(self) -> None:
+        pass
 
     @workflow(queue=Queue("mail", concurrency=1))
     async def send(self) -> None:
@@ -98,6 +103,7 @@ async def test_a_requests_trace_has_its_run_and_the_queued_child_over_a_restart(
     for name in ("step own", "step other", "start Order.send", "workflow Order.fulfil"):
         assert above[name][0] == "start Order.fulfil"
     assert above["on a thread"][:3] == ["step pack", "start Order.send", "start Order.fulfil"]
+    assert "start Order.fulfil" in above["start Order.check"]
     assert "step other" in above["Order.take"]
     ours = [span for span in spans.get_finished_spans() if span.instrumentation_scope.name != "shop"]
     assert {span.context.trace_id for span in ours} == {first.get_span_context().trace_id}
