@@ -82,6 +82,8 @@ class Registration:
         self.has_begun = asyncio.Event()
         #: Whether the replica has all that was committed before this process began.
         self.has_caught_up = False
+        #: Whether the node has no lease, and waits for its replica before it asks for one.
+        self.is_catching_up = False
         #: Why the last attempt failed; None when it did not.
         self.problem: OrbitError | None = None
         #: The support of this life, and the seconds for which it counts; inf: the node does not depend on it.
@@ -194,6 +196,7 @@ class Registration:
 
     async def _catch_up(self) -> None:
         """Wait until the replica has all that the cluster has committed. Raises OrbitError if that takes too long."""
+        self.is_catching_up = True
         try:
             if self._read is not None:
                 await self._read(self._request_timeout)
@@ -201,6 +204,7 @@ class Registration:
             if self._asked_life == self.incarnation:  # it may be registered, and its heartbeats would keep it so
                 self._begin_life()
             raise
+        self.is_catching_up = False
         self.has_caught_up = True
 
     async def withdraw(self, info: NodeInfo) -> Register:

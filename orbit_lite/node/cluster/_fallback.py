@@ -6,8 +6,8 @@ coordinates transactions. There are two causes:
 - It has *left consensus*: its disk is full, say, or it was removed. Its actors end after their running calls, whose
   commits go through a healthy member. Only a restart ends this, and after a full disk the node asks for one when there
   is room.
-- It is *behind*: it copies the state, or replays the log. It gives up its lease and its actors. This ends when it has a
-  lease again, for which `Registration` asks only once the node has caught up.
+- It is *behind*: it copies the state, or replays the log. It gives up its lease and its actors. This ends when it has
+  caught up. Only then does `Registration` ask for a new lease.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _LEAVING = 10.0
 _PAUSE = 0.1
 #: Seconds before the first look for room, which limits how often a node restarts, and between two looks at anything.
 _FIRST_LOOK, _LOOK = 5.0, 1.0
-#: Seconds for which a node may lack the state or a lease, although it hears a leader, before it counts as behind.
+#: Seconds for which a node that hears a leader may wait for the state or for entries, before it counts as behind.
 _MAX_DELAY = 0.5
 #: Bytes that count as room: the records are written in pieces of this size.
 _ROOM = 4 << 20
@@ -126,11 +126,11 @@ class Fallback:
                 await self.others.decide(LiteKind.DIRECTORY, goodbye)
 
     def _is_late(self, directory: ReplicatedDirectory) -> bool:
-        """Return whether the node cannot run actors although its cluster works."""
+        """Return whether the node waits for the state or for entries, although its cluster works."""
         consensus = self._raft.consensus
         if consensus.get_leader() is None or directory.failure is not None or self._node.state is not NodeState.ACTIVE:
             return False
-        return (bool(consensus.lacks) or not directory.has_lease) and bool(self._addresses())
+        return (bool(consensus.lacks) or directory._registration.is_catching_up) and bool(self._addresses())
 
     async def _await_removal(self) -> None:
         while not self.check():  # noqa: ASYNC110  # consensus reports no commit of a configuration

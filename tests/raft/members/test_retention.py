@@ -186,6 +186,19 @@ async def test_a_former_leader_with_entries_of_its_own_catches_up_from_the_disk(
 
 
 @virtual_time
+async def test_the_file_shrinks_once_the_member_that_was_away_is_removed(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("orbit_lite.storage.raft_log._MIN_UNUSED_BYTES", 1 << 20)
+    file = tmp_path / "a" / "raft.db"
+    async with three(tmp_path) as cluster:
+        await cluster.stop(C)
+        await cluster.write(A, 40, 100_000)
+        assert file.stat().st_size > 3 << 20
+        await cluster.nodes[A].remove_node(C)
+        await asyncio.sleep(10)
+        assert file.stat().st_size < 2 << 20
+
+
+@virtual_time
 async def test_a_member_gets_a_copy_once_the_log_has_reached_its_limit(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(retention, "_MIN_LIMIT", 400_000)
     async with three(tmp_path) as cluster:
