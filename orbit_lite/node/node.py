@@ -117,6 +117,8 @@ class OrbitNode(LocalNode, ActorAccess):
     _is_open = False
     #: Whether this machine remembers the node's folder; see `check_folder`.
     _is_remembered = True
+    #: Is called when the actors' modules are imported, and the setup functions have run.
+    _on_loaded: Callable[[], None] | None = None
 
     @old_calls.orbit_node
     def __init__(
@@ -408,6 +410,8 @@ class OrbitNode(LocalNode, ActorAccess):
             for module in filterfalse(names_function, self.config.actor_modules):
                 for cls in load_actors(module):
                     self.registry.register(cls)
+            if self._on_loaded is not None:
+                self._on_loaded()
             with untraced():
                 await self._parts.start()
         except BaseException:

@@ -32,4 +32,5 @@ __all__ = [
 ]
 
 logging.getLogger("orbit_lite").addHandler(LastResort())
-logging.getLogger("hpack").setLevel(logging.INFO)  # DEBUG logs all metadata, including tokens
+if not logging.getLogger("hpack").level:
+    logging.getLogger("hpack").setLevel(logging.INFO)  # DEBUG logs all metadata, including tokens

@@ -7,8 +7,9 @@ Further facts about an event travel in `extra`:
 
     log.warning("announcement failed: %s", error, extra={"peer": …, "code": error.orb_code, "duration_ms": 12.5})
 
-This module sanitizes text from peers: control and bidirectional characters become escapes, so one event stays one line,
-and values after names such as `authorization` or `api-key` are not written.
+Control and bidirectional characters become escapes, so one event stays one line. Beyond that, the application's events
+are written as they are. Only the library's are cut, thinned out when they repeat, and lose the values after names such
+as `authorization` or `api-key`. An event with the field `reference` is never left out: a caller has that reference.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from types import TracebackType
 from typing import Any, TextIO
 
 from orbit_lite._compat import old_calls
-from orbit_lite.errors import ConfigurationError, quote
+from orbit_lite.errors import QUOTE_LIMIT, ConfigurationError, quote
 from orbit_lite.telemetry.tracing import present
 
 __all__ = [
@@ -48,11 +49,44 @@ __all__ = [
 #: Fields with a fixed meaning, in the order of their output; other fields follow in the order given.
 FIELDS = ("code", "node", "term", "peer", "method", "tx", "trace_id", "span_id", "duration_ms")
 
+#: The parent of all the library's loggers.
+LIBRARY_LOGGER = "orbit_lite"
+#: These libraries log header fields of the calls that they carry for this one.
+_TRANSPORTS = ("grpclib", "h2", "hpack")
+
 #: Longest message or traceback in the output, in characters.
 _LONGEST = 16_384
 _REDACTED = "[redacted]"
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+
+
+# ---------------------------------------------------------------- loggers
+
+
+def is_library_logger(name: str) -> bool:
+    """Return whether a logger is one of this library's."""
+    return str(name).partition(".")[0] == LIBRARY_LOGGER  # `logging.makeLogRecord` may leave the name None
+
+
+def handlers_of(name: str) -> Iterator[tuple[logging.Logger, logging.Handler]]:
+    """Yield the handlers that the events of a logger reach, each with the logger that has it."""
+    logger: logging.Logger | None = logging.getLogger(name)
+    while logger is not None:
+        for handler in logger.handlers:
+            yield logger, handler
+        logger = logger.parent if logger.propagate else None
+
+
+def enable_library_loggers() -> None:
+    """Undo for the library what `logging.config` does by default to all loggers that a configuration does not name."""
+    for name, logger in list(logging.root.manager.loggerDict.items()):
+        if is_library_logger(name) and isinstance(logger, logging.Logger):
+            logger.disabled = False
+
+
+def _is_applications(record: logging.LogRecord) -> bool:
+    return str(record.name).partition(".")[0] not in (LIBRARY_LOGGER, *_TRANSPORTS)
 
 
 # ---------------------------------------------------------------- secrets
@@ -85,13 +119,18 @@ def _moment(record: logging.LogRecord) -> str:
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+def _shown(record: logging.LogRecord, text: str, limit: int = _LONGEST) -> str:
+    """Return a text of an event on one line. That of the library is also cut, and has no secrets."""
+    return quote(text, len(text)) if _is_applications(record) else quote(redact(text), limit)
+
+
 def text_of(record: logging.LogRecord) -> str:
-    """Return the message of an event, on one line and without secrets."""
+    """Return the message of an event, on one line, and without secrets if it is the library's."""
     try:
         text = record.getMessage()
     except Exception as error:  # noqa: BLE001  (a wrong format string must not lose the event)
         text = f"{record.msg} (its arguments do not fit: {type(error).__name__})"
-    return quote(redact(text), _LONGEST)
+    return _shown(record, text)
 
 
 def _fields(record: logging.LogRecord) -> Iterator[tuple[str, str | int | float | bool]]:
@@ -104,12 +143,14 @@ def _fields(record: logging.LogRecord) -> Iterator[tuple[str, str | int | float 
         value = values.get(name)
         if value is None:
             continue
-        if _SECRET_NAME.fullmatch(name):
+        if not _is_applications(record) and _SECRET_NAME.fullmatch(name):
             yield quote(name), _REDACTED
         elif isinstance(value, bool | int | float):
             yield quote(name), value
         else:
-            yield quote(name), quote(redact(str(value)))
+            yield quote(name), _shown(record, str(value), QUOTE_LIMIT)
+    if record.stack_info:
+        yield "stack", _shown(record, record.stack_info)
 
 
 def _chain(error: BaseException | None) -> Iterator[BaseException]:
@@ -151,9 +192,9 @@ class TextFormatter(logging.Formatter):
         parts += [f"{name}={_bare(value)}" for name, value in _fields(record)]
         error = record.exc_info[1] if record.exc_info else None
         if error is not None and not self._for_people:
-            parts.append("| " + " | from ".join(map(_compact, _chain(error))))
+            parts.append("| " + " | from ".join(_compact(record, link) for link in _chain(error)))
         line = " ".join(parts)
-        return f"{line}\n{_traceback(error)}" if error is not None and self._for_people else line
+        return f"{line}\n{_traceback(record, error)}" if error is not None and self._for_people else line
 
 
 def _bare(value: str | float) -> str:
@@ -162,8 +203,8 @@ def _bare(value: str | float) -> str:
     return str(value)
 
 
-def _compact(error: BaseException) -> str:
-    text = quote(redact(f"{type(error).__name__}: {error}".removesuffix(": ")), _LONGEST)
+def _compact(record: logging.LogRecord, error: BaseException) -> str:
+    text = _shown(record, f"{type(error).__name__}: {error}".removesuffix(": "))
     frames = traceback.extract_tb(_begin(error.__traceback__))[::-1]
     places = " < ".join(f"{PurePath(frame.filename).name}:{frame.lineno} {frame.name}" for frame in frames[:20])
     return f"{text} @ {quote(places, _LONGEST)}" if places else text
@@ -183,7 +224,7 @@ class JsonFormatter(logging.Formatter):
         for name, value in _fields(record):
             event.setdefault(name, value)
         if record.exc_info and record.exc_info[1] is not None:
-            event["traceback"] = _traceback(record.exc_info[1])
+            event["traceback"] = _traceback(record, record.exc_info[1])
         return json.dumps(event, ensure_ascii=False)
 
 
@@ -194,15 +235,15 @@ class _PlainFormatter(logging.Formatter):
         """Return one or more lines, without a line break at the end."""
         text = f"{record.levelname} {quote(record.name)}: {text_of(record)}"
         if record.exc_info and record.exc_info[1] is not None:
-            text += "\n" + _traceback(record.exc_info[1])
+            text += "\n" + _traceback(record, record.exc_info[1])
         return text
 
 
-def _traceback(error: BaseException) -> str:
-    lines = redact("".join(traceback.format_exception(type(error), error, _begin(error.__traceback__))))[
-        -_LONGEST:
-    ].splitlines()
-    return "\n".join(quote(line, _LONGEST) for line in lines)
+def _traceback(record: logging.LogRecord, error: BaseException) -> str:
+    text = "".join(traceback.format_exception(type(error), error, _begin(error.__traceback__)))
+    if not _is_applications(record):
+        text = redact(text)[-_LONGEST:]
+    return "\n".join(quote(line, len(line)) for line in text.splitlines())
 
 
 # ---------------------------------------------------------------- repeats
@@ -290,7 +331,7 @@ def _bare_event(like: logging.LogRecord, text: str) -> logging.LogRecord:
 
 
 class _Handler(logging.StreamHandler[TextIO]):
-    """Writes the events that the filter passes, and its summaries on the next event or on closing."""
+    """Writes events, but not all repeats of the library's. Their summaries follow on the next event or on closing."""
 
     lock: Any  # never None here
 
@@ -304,7 +345,8 @@ class _Handler(logging.StreamHandler[TextIO]):
         if not self.filter(record):
             return False
         with self.lock:
-            passes = self._repeats.filter(record)
+            may_drop = is_library_logger(record.name) and not hasattr(record, "reference")
+            passes = not may_drop or self._repeats.filter(record)
             self._sum_up(everything=False)
             if passes:
                 self.emit(record)
@@ -347,20 +389,17 @@ class LastResort(_Handler):
             super().emit(record)
 
     def _has_company(self, name: str) -> bool:
-        logger: logging.Logger | None = logging.getLogger(name)
-        while logger is not None:
-            if any(handler is not self and not isinstance(handler, Listener) for handler in logger.handlers):
-                return True
-            logger = logger.parent if logger.propagate else None
-        return False
+        return any(handler is not self and not isinstance(handler, Listener) for _, handler in handlers_of(name))
 
 
 # ---------------------------------------------------------------- programs
 
 #: Below WARNING, these libraries log header fields and other data of calls.
-_TALKATIVE = ("grpclib", "h2", "hpack", "asyncio")
+_TALKATIVE = (*_TRANSPORTS, "asyncio")
 
 _handler: _Handler | None = None
+#: The levels that this module has given to other loggers than the library's, by their names.
+_levels: dict[str, int] = {}
 
 
 def configure_logging(level: str = "info", format: str = "auto", stream: TextIO | None = None) -> logging.Handler:
@@ -382,6 +421,7 @@ def configure_logging(level: str = "info", format: str = "auto", stream: TextIO 
         _handler.close()
     _handler = _Handler(target, TextFormatter(for_people=is_terminal) if is_text else JsonFormatter(), RepeatFilter())
     root.addHandler(_handler)
+    _levels.clear()
     _set_level_of_all(number)
     return _handler
 
@@ -389,6 +429,7 @@ def configure_logging(level: str = "info", format: str = "auto", stream: TextIO 
 def change_level(level: str) -> None:
     """Change the level of the whole program after `configure_logging`, else of this library only.
 
+    A logger whose level the program has changed since then keeps that level.
     Raises ConfigurationError for an unknown level.
     """
     number = _level(level)
@@ -399,10 +440,14 @@ def change_level(level: str) -> None:
 
 
 def _set_level_of_all(number: int) -> None:
-    logging.getLogger().setLevel(number)
-    logging.getLogger("orbit_lite").setLevel(logging.NOTSET)  # inherit the program's level
-    for name in _TALKATIVE:
-        logging.getLogger(name).setLevel(max(number, logging.WARNING))
+    wanted = {"": number} | dict.fromkeys(_TALKATIVE, max(number, logging.WARNING))
+    for name, level in wanted.items():
+        logger = logging.getLogger(name)
+        if logger.level == _levels.get(name, logger.level):
+            logger.setLevel(level)
+            _levels[name] = level
+    is_inherited = logging.getLogger().level == number
+    logging.getLogger(LIBRARY_LOGGER).setLevel(logging.NOTSET if is_inherited else number)
 
 
 def _level(name: str) -> int:

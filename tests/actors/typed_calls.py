@@ -119,7 +119,7 @@ async def steps(context: ActorContext, untyped: Any) -> None:
     assert_type(await (await context.launch(charge, cents=5)).result(), str)
     assert_type(await (await context.launch(charge, cents=5, id=context.run_id)).result(), str)
     await context.step("a", charge, 5, retrys=1)  # type: ignore[call-arg]
-    await context.step("a", charge, 5, note=1)  # type: ignore[call-overload]
+    await context.step("a", charge, 5, note=1)  # type: ignore[arg-type]
     await context.step("a", charge, "5")  # type: ignore[call-overload]
     await context.step("a", weigh, "5")  # type: ignore[call-overload]
     await context.launch(charge, 5, 6)  # type: ignore[call-overload]

@@ -45,19 +45,26 @@ class Note:
         return self.state.text
 
 
-async def test_a_folder_alone_makes_state_survive(tmp_path: Path) -> None:
+async def test_a_folder_alone_makes_state_survive(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     for expected in (100, 200):
         async with OrbitNode(port=0, data_dir=tmp_path, actors=[Account]) as node:
             assert await node.actor("DurableAccount", "alice").invoke("credit", 100) == expected
+    assert "in memory" not in caplog.text
 
 
-async def test_without_a_folder_a_node_says_once_that_state_is_lost(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("is_late", [False, True], ids=["at its start", "for a later class"])
+async def test_without_a_folder_a_node_says_once_that_state_is_lost(
+    caplog: pytest.LogCaptureFixture, is_late: bool
+) -> None:
     with caplog.at_level(logging.WARNING, "orbit_lite.records"):
-        async with OrbitNode(port=0, actors=[Account]) as node:
+        async with OrbitNode(port=0, actors=[] if is_late else [Account]) as node:
+            assert ("set data_dir" in caplog.text) is not is_late
+            node.register(Account)
             for key in ("alice", "bob"):
                 assert await node.actor("DurableAccount", key).invoke("credit", 100) == 100
     assert [record.getMessage() for record in caplog.records if "set data_dir" in record.getMessage()] == [
-        "the state of actors is in memory, and is lost when the node ends: set data_dir to keep it"
+        "the state of actors is in memory, and is lost when the node ends: set data_dir to keep it "
+        "(`serve --data-dir DIR`). These types are durable: DurableAccount"
     ]
 
 

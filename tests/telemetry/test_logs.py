@@ -16,6 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.errors import ConfigurationError
+from orbit_lite.rpc.server.failures import status_of
 from orbit_lite.telemetry.logs import (
     FIELDS,
     JsonFormatter,
@@ -397,6 +398,40 @@ def test_repeats_are_summed_up_when_the_next_event_or_the_end_comes(monkeypatch:
 
 
 @pytest.mark.usefixtures("logging_restored")
+@pytest.mark.parametrize("format", ["text", "json"])
+@pytest.mark.parametrize("name", ["root", "shop.audit", "orbit_lite_extras", "asyncio"])
+def test_the_applications_lines_are_neither_dropped_nor_cut_nor_redacted(format: str, name: str) -> None:
+    stream = io.StringIO()
+    configure_logging("info", format, stream)
+    for number in range(50):
+        logging.getLogger(name).error("refund order_key=%s.", number)
+    long_text = "x" * 20_000
+    error = ValueError(f"sort_key={long_text}")
+    logging.getLogger(name).error(long_text, extra={"cache_key": long_text}, exc_info=error, stack_info=True)
+    *lines, last = stream.getvalue().splitlines()
+    assert [re.findall(r"order_key=(\d+)\.", line) for line in lines] == [[str(number)] for number in range(50)]
+    assert last.count(long_text) == 3
+    assert "Stack (most recent call last)" in last
+
+
+@pytest.mark.usefixtures("logging_restored")
+def test_a_line_whose_reference_a_caller_has_is_never_dropped() -> None:
+    stream = io.StringIO()
+    configure_logging("info", "json", stream)
+    references = [status_of(ValueError()).message.split()[-1] for _ in range(50)]
+    assert [json.loads(line)["reference"] for line in stream.getvalue().splitlines()] == references
+
+
+@pytest.mark.usefixtures("logging_restored")
+def test_a_changed_level_leaves_the_levels_that_the_application_has_set() -> None:
+    configure_logging("info", "text", io.StringIO())
+    logging.getLogger().setLevel(logging.ERROR)
+    change_level("debug")
+    assert logging.getLogger("orbit_lite.test").isEnabledFor(logging.DEBUG)
+    assert logging.getLogger().level == logging.ERROR
+
+
+@pytest.mark.usefixtures("logging_restored")
 def test_further_filters_on_the_handler_are_heeded() -> None:
     stream = io.StringIO()
     configure_logging("info", "text", stream).addFilter(lambda _: False)
@@ -516,6 +551,7 @@ def test_an_actor_that_raises_and_a_worker_that_dies_are_seen_by_a_program_that_
                         await node.actor("Greeter", "a").invoke("greet")
                     except Exception as error:
                         assert "ValueError" in str(error)
+                        print(str(error).rpartition("(reference ")[2][:8])
 
         async def crash(worker: object) -> None:
             os.kill(os.getppid(), signal.SIGTERM)
@@ -529,8 +565,8 @@ def test_an_actor_that_raises_and_a_worker_that_dies_are_seen_by_a_program_that_
     )
     assert done.returncode == 0, done.stderr
     assert "ERROR orbit_lite.actors: greet of Greeter:a raised ValueError" in done.stderr
-    assert done.stderr.count("ValueError: no name") == 1
+    assert done.stderr.count("ValueError: no name") == 50
     assert "cell.py" not in done.stderr, "a traceback begins where the user's own code does"
-    assert "49 more in 10 s" in done.stderr
+    assert sum(f"(reference {reference})" in done.stderr for reference in set(done.stdout.split())) == 50
     assert "ERROR orbit_lite.rpc: worker 0 failed" in done.stderr
     assert "RuntimeError: no configuration" in done.stderr

@@ -63,6 +63,11 @@ class Admission:
         finally:
             self.waiting -= 1
 
+    def waiting_for(self, actor: Hashable) -> int:
+        """Return how many wait for a slot of an actor."""
+        line = self._lines.get(actor)
+        return 0 if line is None else len(line.queue)
+
     def leave(self, actor: Hashable, who: object) -> None:
         """Pass a slot on, if `who` has one."""
         if (line := self._lines.get(actor)) is None or (began := line.holders.pop(who, None)) is None:

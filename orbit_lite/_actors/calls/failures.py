@@ -71,7 +71,7 @@ def method_failed(
         type(cause).__name__,
         mark,
         exc_info=cause,
-        extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code},
+        extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code, "reference": mark},
     )
     problem = type(cause).__name__
     if isinstance(cause, _ADVICE):

@@ -71,20 +71,21 @@ def serve_node(
     from orbit_lite.node._process import end_with_stdin, exit_blocked, invited
     from orbit_lite.node.certificates import Standing
     from orbit_lite.security.clusters import remember
-    from orbit_lite.telemetry.logs import configure_logging
+    from orbit_lite.telemetry._serving import NodeLogging
 
     def reload() -> NodeConfig:
         return load(options).config
 
     given = invited(reload())
     config = given if reloader is None else _with_disk(given)
-    configure_logging(config.log_level, config.log_format)
+    node_logging = NodeLogging(config.log_level, config.log_format)
     sys.path.insert(0, str(Path.cwd()))  # users keep their actors there; `python -m` does the same
     if die_with_parent:
         threading.Thread(target=end_with_stdin, name="parent watch", daemon=True).start()
     node = make(config)
     node._is_remembered = config is given  # without --reload, that command keeps the state in memory
     node._containment.exit = exit_blocked
+    node._on_loaded = node_logging.settle
     tasks = Tasks()
 
     async def make_way() -> None:

@@ -41,7 +41,7 @@ _OPTIONS = (
         metavar="PORT",
         help="Port of the admin page; off: none. Default: 8080, or the next free one.",
     ),
-    click.option("-n", "--node-id", metavar="[NS:]KEY", help="Identity of the node. Default: random."),
+    click.option("-n", "--node-id", metavar="[NS:]KEY", help="Identity of the node. Default: its folder's, or random."),
     click.option("--advertise", metavar="HOST[:PORT]", help="Address that other nodes use for this one."),
     click.option("--new-cluster", is_flag=True, default=None, help="Create a new cluster, which other nodes can join."),
     click.option(
@@ -76,7 +76,12 @@ _OPTIONS = (
     ),
     click.option("--shards", metavar="N|auto", help="Event loops that run actors; auto: one per core. Default: 1."),
     click.option("--shard-port", metavar="PORT", help="Port of shard 1; later shards count up. Default: free ports."),
-    click.option("--data-dir", metavar="DIR", help="Folder for the node's state. Default: NODE-ID.orbit."),
+    click.option(
+        "--data-dir",
+        metavar="DIR",
+        help="Folder for the node's state. Default: with --new-cluster or --join, a folder named after the node or its "
+        "port. Otherwise none: without --state, actors are kept only in memory.",
+    ),
     click.option("--state", metavar="URL", help="Keep the state of actors in a database: postgresql://USER@HOST/NAME."),
     click.option("-l", "--log-level", metavar="LEVEL", help="debug, info, warning, error or critical."),
     click.option(

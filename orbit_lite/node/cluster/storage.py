@@ -10,11 +10,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import cast
 
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._store.journal import MOVED, Journal
 from orbit_lite._store.machine import LoneLog, RecordsMachine
 from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.converters.records import ENTRY_VERSION
-from orbit_lite.errors import ConfigurationError
+from orbit_lite.errors import ConfigurationError, quote
 from orbit_lite.model import Directory
 from orbit_lite.model._formats import allowed_version
 from orbit_lite.model._limits import LARGEST_ENTRY
@@ -50,6 +51,8 @@ class MemoryStorage(Storage):
         self._directory = directory
         self._is_refused = node.config.directory is not None
         self._is_own = memory is None
+        self._registry = node.registry
+        self._has_warned = False
         machine = self.store = self._machine = RecordsMachine() if memory is None else memory.machine
         self.poll_interval = self.poll_interval if memory is None else math.inf
         self.records = Journal(
@@ -61,7 +64,22 @@ class MemoryStorage(Storage):
             max_bytes=LARGEST_ENTRY,
             compatible_with=node.config.compatible_with,
         )
-        self.part = Part("records", drain=self.records.drain, close=self._close)
+        self.part = Part("records", start=self._warn_of_durable_types, drain=self.records.drain, close=self._close)
+
+    def _warn_of_durable_types(self) -> None:
+        """Say once that the node has durable classes, and no place for them that outlasts it."""
+        if self._has_warned or not self._is_own or self._is_refused:
+            return
+        hosted = filter(None, map(self._registry.get, self._registry.types))
+        names = [actor_type.name for actor_type in hosted if actor_type.state is not None]
+        names = [name for name in names if name != QUEUE_TYPE]
+        if names:
+            self._has_warned = True
+            _log.warning(
+                "the state of actors is in memory, and is lost when the node ends: set data_dir to keep it "
+                "(`serve --data-dir DIR`). These types are durable: %s",
+                quote(", ".join(names)),
+            )
 
     def _check_alone(self) -> None:
         """Raise ConfigurationError if the node knows others: each would have records of its own."""
@@ -73,7 +91,7 @@ class MemoryStorage(Storage):
                 "--new-cluster and the others with --join"
             )
         if self._is_own and not self._machine.applied_index:
-            _log.warning("the state of actors is in memory, and is lost when the node ends: set data_dir to keep it")
+            self._warn_of_durable_types()  # they were registered after the start
 
     async def _close(self) -> None:
         await self.records.close()

@@ -86,8 +86,8 @@ class NodeConfig(Config):
 
     data_dir: Path | None = setting(None, PATH, key="server.data_dir")
     """Where durable state is kept. A node that has it and names no other node is a cluster of its own, with Raft on. A
-    node that finds its log there resumes from it. None = a folder of the current directory named after the node, if
-    there is any state."""
+    node that finds its log there resumes from it. None = a node with Raft takes a folder of the current directory,
+    named after the node or its port; any other node without `state` keeps its state only in memory."""
 
     shards: int | str = setting(1, SHARDS, key="server.shards")
     """Event loops that run this node's actors; "auto" = one for each core that the process may use."""

@@ -1,6 +1,7 @@
 """What a shard tells shard 0 about itself: its metrics, which become part of the node's, and its log.
 
-The program's log handlers and the flight recorder are in shard 0.
+The flight recorder and the program's log handlers are in shard 0. But a shard imports the application, too, which may
+set up the same handlers again. These get the shard's events at first hand, and their twins in shard 0 do not get them.
 """
 
 from __future__ import annotations
@@ -15,6 +16,14 @@ from operator import add
 from typing import Any
 
 from orbit_lite.node.shards.link import Link
+from orbit_lite.telemetry.logs import (
+    LIBRARY_LOGGER,
+    LastResort,
+    Listener,
+    enable_library_loggers,
+    handlers_of,
+    is_library_logger,
+)
 from orbit_lite.telemetry.metrics import Histogram, HistogramData, Sample
 from orbit_lite.telemetry.tracing import present
 
@@ -79,6 +88,19 @@ class Forwarder(logging.Handler):
         self._link = link
         self._loop = asyncio.get_running_loop()
 
+    def attach(self) -> None:
+        """Get the events of all loggers. Call it again after the application's code may have configured them."""
+        library = logging.getLogger(LIBRARY_LOGGER)
+        library.propagate = False  # shard 0 decides which of the root's handlers get the library's events
+        library.addHandler(self)
+        logging.root.addHandler(self)
+        enable_library_loggers()
+
+    def detach(self) -> None:
+        """Get no more events."""
+        logging.getLogger(LIBRARY_LOGGER).removeHandler(self)
+        logging.root.removeHandler(self)
+
     def emit(self, record: logging.LogRecord) -> None:
         """Send the event. It keeps its format string where possible, by which repeated events are recognised."""
         try:
@@ -91,27 +113,54 @@ class Forwarder(logging.Handler):
             fields.update(zip(("trace_id", "span_id"), present() or (), strict=False))
             error = record.exc_info[1] if record.exc_info else None
             text = "" if error is None else "".join(traceback.format_exception(error)).rstrip()
-            self._loop.call_soon_threadsafe(self._send, record, fields, text)
+            served = [_label_of(*pair) for pair in handlers_of(record.name) if _has_output(pair[1])]
+            if self._link.is_open:
+                self._loop.call_soon_threadsafe(self._send, record, fields, text, served)
+            else:
+                self._send(record, fields, text, served)
         except Exception:  # noqa: BLE001  (as in all handlers, a wrong format string must not fail the caller)
             self.handleError(record)
 
-    def _send(self, record: logging.LogRecord, fields: dict[str, object], error: str) -> None:
+    def _send(self, record: logging.LogRecord, fields: dict[str, object], error: str, served: list[str]) -> None:
         if self._link.is_open:
-            self._link.tell("log", fields, error)
-        elif record.levelno >= logging.ERROR and logging.lastResort is not None:
-            logging.lastResort.handle(record)  # it may say why the link has ended
+            self._link.tell("log", fields, error, served)
+            return
+        # The library's errors may say why the link has ended, and the application logs its clean-up.
+        is_wanted = record.levelno >= logging.ERROR or not is_library_logger(record.name)
+        if is_wanted and not served and logging.lastResort is not None:
+            logging.lastResort.handle(record)
+
+
+def _has_output(handler: logging.Handler) -> bool:
+    """Return whether a handler is one of the application's that does something."""
+    return not isinstance(handler, Forwarder | LastResort | Listener | logging.NullHandler)
+
+
+def _label_of(logger: logging.Logger, handler: logging.Handler) -> str:
+    """Return a text that is the same for a handler and for its twin in another shard."""
+    return f"{logger.name} {type(handler).__qualname__} {handler.name}"
 
 
 def _scalar(value: object) -> object:
     return value if type(value) in _SCALARS else str(value)
 
 
-def replay(shard: int, fields: dict[str, Any], error: str) -> None:
-    """Log an event that a `Forwarder` has sent."""
+def replay(shard: int, fields: dict[str, Any], error: str, served: Sequence[str] = ()) -> None:
+    """Log an event that a `Forwarder` has sent. served: the labels of the handlers that have got it in that shard."""
     record = logging.makeLogRecord(fields | {"shard": shard})
     if error:
         record.exc_info = ShardTraceback, ShardTraceback(error), None
-    logging.getLogger(record.name).handle(record)
+    logger = logging.getLogger(record.name)
+    if not served:
+        logger.handle(record)
+        return
+    twins = list(served)
+    for owner, handler in handlers_of(record.name):
+        label = _label_of(owner, handler)
+        if label in twins:
+            twins.remove(label)
+        elif record.levelno >= handler.level and not logger.disabled and logger.filter(record):
+            handler.handle(record)
 
 
 def levels() -> dict[str, int]:

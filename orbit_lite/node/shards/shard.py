@@ -13,7 +13,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, cast
 
@@ -89,9 +89,15 @@ class _Certificates:
 
 
 class Shard:
-    """One shard. listeners: its Unix socket and its TCP port. Shard 0 calls the public methods over the link."""
+    """One shard. listeners: its Unix socket and its TCP port. Shard 0 calls the public methods over the link.
 
-    def __init__(self, plan: Plan, link: Link, listeners: Sequence[socket.socket]) -> None:
+    on_loaded: is called whenever modules of the application have been imported, or its setup functions have run.
+    """
+
+    def __init__(
+        self, plan: Plan, link: Link, listeners: Sequence[socket.socket], on_loaded: Callable[[], None] | None = None
+    ) -> None:
+        self._on_loaded = on_loaded or (lambda: None)
         config, node_id = plan.config, node_of(plan.shard)
         self._config = config
         self._link = link
@@ -147,6 +153,7 @@ class Shard:
         """Host an actor class. Raises ConfigurationError."""
         given = {name: load(value) for name, value in registration.given.items()}
         self._actors.registry.register(load(registration.cls), **given)
+        self._on_loaded()
 
     def set_certificates(self, record: bytes) -> None:
         """Take what the cluster knows about certificates, and the node's present files."""
@@ -156,6 +163,7 @@ class Shard:
     async def serve(self) -> None:
         """Begin to take calls. Raises OrbitError."""
         await self._setup.run()
+        self._on_loaded()
         await self._parts.start()
         for listener in self._listeners:
             await self._server.start(sock=listener, ssl=self._protection.credentials)
@@ -230,15 +238,17 @@ async def _run(control: socket.socket, listeners: Sequence[socket.socket]) -> No
     async with contextlib.AsyncExitStack() as ending:
 
         def build(plan: Plan) -> None:
+            on_loaded = None
             if plan.config.shard_carrier != "thread":
                 forwarder = Forwarder(link)
-                logging.root.addHandler(forwarder)
-                ending.callback(logging.root.removeHandler, forwarder)
+                forwarder.attach()
+                ending.callback(forwarder.detach)
+                on_loaded = forwarder.attach
                 set_levels(plan.levels)
                 sys.argv = list(plan.argv)
                 if plan.thresholds:
                     gc.set_threshold(*plan.thresholds)
-            ending.push_async_callback(Shard(plan, link, listeners).close)
+            ending.push_async_callback(Shard(plan, link, listeners, on_loaded).close)
 
         link.serve(check_version, build, set_levels)
         await link.open(control)

@@ -271,6 +271,6 @@ class Slot:
         """Take the shard's present counts."""
         self.report, self._silence = report, 0.0
 
-    def log(self, fields: dict[str, Any], error: str) -> None:
+    def log(self, fields: dict[str, Any], error: str, served: Sequence[str]) -> None:
         """Log an event of the shard."""
-        replay(self.index, fields, error)
+        replay(self.index, fields, error, served)

@@ -38,5 +38,6 @@ def status_of(exception: BaseException) -> StatusReply:
     kind = type(exception).__name__
     call = current_call()
     extra = {} if call is None else {"method": call.method, "peer": str(call.peer)}
+    extra["reference"] = reference
     log.error("handler failed: %s, reference %s", kind, reference, exc_info=exception, extra=extra)
     return StatusReply(Status.UNKNOWN, f"{kind} in the handler; reference {reference}")

@@ -55,6 +55,8 @@ class Engine:
         self.locks = Admission(4, 8)
         #: How many steps wait for actors or use them.
         self.cluster_steps = 0
+        #: The types and methods of which the log has said that runs wait behind them.
+        self.contended: set[tuple[str, str]] = set()
         self.late_answers: dict[ActorCall, LateAnswer] = {}
 
     @property

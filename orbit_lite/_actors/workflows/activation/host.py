@@ -28,6 +28,7 @@ from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.runs.marks import run_call_name
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.activation.contention import Contention
 from orbit_lite._actors.workflows.activation.effects import WrittenEffects
 from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._runtime.futures import when_done
@@ -69,6 +70,7 @@ class RunHost:
         self.now = turns.records.now
         self.rows = RunRows(turns)
         self.written_effects = WrittenEffects(turns)
+        self.contention = Contention(cell.reference, engine.contended)
         #: They end with the activation.
         self.tasks = Tasks()
         #: The activation has ended, or ends now.

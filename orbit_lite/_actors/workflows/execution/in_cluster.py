@@ -28,8 +28,10 @@ from orbit_lite._actors.runs.states import StepEvent
 from orbit_lite._actors.threads import step_limit
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.scope import Scope, current_scope
+from orbit_lite._actors.workflows.activation.contention import MIN_SLOW_STEP
 from orbit_lite._actors.workflows.activation.receipts import receipt_name
 from orbit_lite._actors.workflows.activation.slots import Slots
+from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.attempt import MIN_OUTAGE_PAUSE, StepAttempt
 from orbit_lite._actors.workflows.execution.made_calls import MadeCalls
 from orbit_lite._actors.workflows.execution.progress import Progress
@@ -206,6 +208,7 @@ class MethodAttempt(_InTurn):
         host = self._host
         earlier_calls = await super()._made_calls() or []
         host.step_in_turn = self._ledger.key_of(self.request)
+        began = host.loop.time()
         try:
             self._tries += 1
             step_limit.set(self._limit)
@@ -223,9 +226,22 @@ class MethodAttempt(_InTurn):
             # The driver runs before the journal does, so the code's next requests join this turn's entry of the log.
             self._progress.notifications.notify()
         finally:
+            if host.loop.time() - began >= MIN_SLOW_STEP:
+                self._note_contention(began)
             self._slots.leave()  # the next step need not wait for this step's commit
             call.intercept = None
             host.step_in_turn = ""
+
+    def _note_contention(self, began: float) -> None:
+        """Count the steps that wait for the actor, and the runs that wait to be created."""
+        host = self._host
+        function = self.request.function
+        if getattr(function, "__self__", None) is not host.cell.instance or is_workflow(function):
+            return  # it is the library's, such as a launch
+        starts = sum(call.method.endswith("$start") for call in host.cell.mailbox.waiting)
+        waiting = starts + host.engine.turns.waiting_for(host.reference)
+        method = getattr(function, "__name__", "method")
+        host.contention.note(self.request.name, method, began=began, ended=host.loop.time(), waiting=waiting)
 
     def _write_interrupted(self, calls: list[MadeCall]) -> None:
         """Write the outcome that counts if a transaction of the method commits, and the method itself does not.

@@ -1,0 +1,67 @@
+"""Says in the log when runs keep waiting behind a step that is a method of their actor.
+
+Such a step holds the actor, so a queue with room for five runs still does one at a time, and nothing else shows why.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from typing import Final
+
+from orbit_lite.errors import quote
+from orbit_lite.model import AddressableReference
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Seconds from which a step counts. A quicker one only changes the state, and has no other form.
+MIN_SLOW_STEP: Final = 0.01
+#: Steps behind which runs must have waited.
+_MIN_STEPS: Final = 2
+#: Seconds that all those runs must have waited together.
+_MIN_WAIT: Final = 1.0
+#: After so many seconds in which no run has waited, the count begins anew.
+_MAX_GAP: Final = 60.0
+
+
+@dataclass(slots=True)
+class _Waits:
+    """The recent waits behind one method."""
+
+    steps: int = 0
+    seconds: float = 0.0
+    ended: float = 0.0
+
+
+class Contention:
+    """The waits at one activation. reported: the methods that the log has named, with their types, for all actors."""
+
+    def __init__(self, actor: AddressableReference, reported: set[tuple[str, str]]) -> None:
+        self._actor = actor
+        self._reported = reported
+        self._waits: dict[str, _Waits] = {}
+
+    def note(self, step: str, method: str, *, began: float, ended: float, waiting: int) -> None:
+        """Note that a step has held the actor for a time, at whose end so many others were waiting."""
+        if not waiting or (self._actor.addressable_type, method) in self._reported:
+            return
+        waits = self._waits.get(method)
+        if waits is None or began - waits.ended > _MAX_GAP:
+            waits = _Waits()
+            self._waits[method] = waits
+        waits.steps += 1
+        waits.seconds += waiting * (ended - began)
+        waits.ended = ended
+        if waits.steps < _MIN_STEPS or waits.seconds < _MIN_WAIT:
+            return
+        self._reported.add((self._actor.addressable_type, method))
+        _log.warning(
+            "runs of %s keep waiting behind the step %r: `self.%s` is a method of the actor, so it runs one at a time, "
+            "whatever a queue allows. If it needs no state, make it a plain function, which runs in parallel: "
+            "`await self.context.step(%r, %s, …)`",
+            quote(str(self._actor)),
+            quote(step),
+            method,
+            quote(step),
+            method.lstrip("_"),
+        )
