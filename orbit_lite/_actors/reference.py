@@ -25,7 +25,7 @@ from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, fir
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.targets import class_target, launch_of, target_of
+from orbit_lite._actors.workflows.targets import class_target, target_of
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite._values.changes.stamps import doubt_listeners
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     import orbit_lite._actors.runs.query
     import orbit_lite._actors.subscriptions.publishing
     import orbit_lite._actors.workflows.keyed_calls
+    import orbit_lite._actors.workflows.launching
     import orbit_lite._actors.workflows.primitives
     import orbit_lite._actors.workflows.replay.tasks.loop  # noqa: F401
     from orbit_lite._actors.calls.cell import Cell
@@ -299,7 +300,9 @@ class ActorAccess:
             priority: higher goes first.
             keywords: go to the workflow. To give it one of the three names above, use `functools.partial`.
         """
-        start = launch_of(workflow, args, keywords, run_id=id, queue_key=queue_key, priority=priority)
+        start = workflows.launching.launch_of(
+            workflow, args, keywords, run_id=id, queue_key=queue_key, priority=priority
+        )
         if isinstance(self, ActorContext) and workflows.replay.tasks.loop.running_workflow() is not None:
             return await workflows.primitives.launch(self, workflow, args, keywords, start)
         return workflows.handle.WorkflowRun(start.target, await start.save())

@@ -11,7 +11,7 @@ The files here are what callers and the lower floors see:
 
     declaring, catalog      `@workflow`; the queues and schedules that a node's classes declare
     handle, targets, stops  a caller's side of a run
-    keywords                which keyword arguments `step` and `launch` pass on
+    launching, keywords     what `launch` does; which keyword arguments it and `step` pass on
     messages, keyed_calls   the forms of the calls about runs
     guards, deadlocks, deliveries, step_waits       what workflows add to turns, transactions and scheduled calls
     launchers, telemetry    who has launched a run; its metrics and spans

@@ -16,7 +16,7 @@ from orbit_lite._actors.proxy import by_position
 from orbit_lite._actors.queues.declaring import place_of, queue_of
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.runs.links import Placement
-from orbit_lite._actors.runs.rows import RunRow, RunView
+from orbit_lite._actors.runs.rows import RunView
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.declared import Misuse
@@ -41,7 +41,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference
 
-__all__ = ["Launch", "RunStatus", "Target", "WorkflowRun", "failure_of", "start_id"]
+__all__ = ["RunStatus", "Target", "WorkflowRun", "failure_of", "start_id"]
 
 _Result = TypeVar("_Result")
 
@@ -220,32 +220,6 @@ class Target:
             if early_answers > 2:
                 await asyncio.sleep(min(0.01 * early_answers**3, _MAX_PAUSE))
             seconds = min(2 * seconds, _MAX_WAIT)
-
-
-@dataclass(frozen=True, slots=True)
-class Launch:
-    """A run that a caller asks for.
-
-    Attributes:
-        run_id: None for a new id.
-        arguments: as JSON.
-    """
-
-    target: Target
-    run_id: str | None
-    arguments: str
-
-    async def save(self) -> str:
-        """Create the run, unless it exists, and return its id."""
-        target = self.target
-        own_runs = target.own_runs()
-        if own_runs is None:
-            return (await target.start(self.run_id, self.arguments))["id"]
-        key = target.keyed_id(self.run_id, self.arguments)
-        run: RunRow = await own_runs.operations.starter.start(
-            target.method.name, self.run_id, self.arguments, key=key, placement=target.placement
-        )
-        return run.id
 
 
 class WorkflowRun(Generic[_Result]):

@@ -9,10 +9,12 @@ from __future__ import annotations
 import difflib
 import inspect
 import logging
+import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import lru_cache, partial
-from types import MethodType
+from types import FunctionType, MethodType
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from orbit_lite._actors.turns.declared import Misuse
 
@@ -29,6 +31,9 @@ _MIN_LIKENESS: Final = 0.75
 _MAX_WRAPPERS: Final = 20
 
 _BY_NAME: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
+
+#: What `_required_of` has returned. Each replay asks again.
+_required: WeakKeyDictionary[FunctionType, dict[str, float]] = WeakKeyDictionary()
 
 
 def without_partial(function: Any, args: Sequence[Any]) -> tuple[Any, Sequence[Any], dict[str, Any]]:
@@ -79,14 +84,25 @@ def check_option(
         argument_count: how many arguments the function gets by position.
         names: the keywords that it gets.
     """
-    code = getattr(inspect.unwrap(function), "__code__", None)
-    if option in names or code is None or option not in code.co_varnames:  # for speed: few functions have the name
+    is_bound = isinstance(function, MethodType)
+    plain = function.__func__ if isinstance(function, MethodType) else function
+    if option in names or not isinstance(plain, FunctionType):
         return
-    for position, parameter in enumerate(inspect.signature(function).parameters.values()):
-        if parameter.name != option or parameter.default is not parameter.empty:
-            continue
-        if parameter.kind is parameter.KEYWORD_ONLY or (parameter.kind in _BY_NAME and position >= argument_count):
-            raise Misuse(f"{subject}: `{option}=` is an option, and is not passed on: {how_to_pass(option, function)}")
+    if _required_of(plain).get(option, -1) >= argument_count + is_bound:
+        raise Misuse(f"{subject}: `{option}=` is an option, and is not passed on: {how_to_pass(option, function)}")
+
+
+def _required_of(function: FunctionType) -> dict[str, float]:
+    """Return the position of each parameter that has a name and no default. That of a keyword-only one is infinite."""
+    if function not in _required:
+        layers = _parameters_by_layer(function)
+        parameters = layers[-1].values() if layers else ()
+        _required[function] = {
+            parameter.name: math.inf if parameter.kind is parameter.KEYWORD_ONLY else position
+            for position, parameter in enumerate(parameters)
+            if parameter.kind in _BY_NAME and parameter.default is parameter.empty
+        }
+    return _required[function]
 
 
 def how_to_pass(option: str, function: Callable[..., object]) -> str:

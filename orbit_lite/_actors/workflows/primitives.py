@@ -30,7 +30,7 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.guards import current_run_id, current_workflow
-from orbit_lite._actors.workflows.handle import Launch, WorkflowRun
+from orbit_lite._actors.workflows.handle import WorkflowRun
 from orbit_lite._actors.workflows.inferred_types import annotation_of
 from orbit_lite._actors.workflows.keywords import (
     STEP_OPTIONS,
@@ -39,6 +39,7 @@ from orbit_lite._actors.workflows.keywords import (
     how_to_pass,
     without_partial,
 )
+from orbit_lite._actors.workflows.launching import Launch, launch_of
 from orbit_lite._actors.workflows.replay.history import History
 from orbit_lite._actors.workflows.replay.identity.arguments import actor_of, digest_of, may_have_objects, plain_text
 from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
@@ -49,7 +50,7 @@ from orbit_lite._actors.workflows.replay.making import RequestMaker
 from orbit_lite._actors.workflows.replay.replay import StartOver, current_replay, running_replay
 from orbit_lite._actors.workflows.replay.requests import Child, Place, Request, Step
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
-from orbit_lite._actors.workflows.targets import launch_of, target_of
+from orbit_lite._actors.workflows.targets import target_of
 from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.forms import Form, form_of

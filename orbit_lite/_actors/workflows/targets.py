@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
@@ -11,14 +11,12 @@ from orbit_lite._actors import workflows
 from orbit_lite._actors.definition import definition_of
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import MAKE_STUB, Proxy, address_of, by_position, proxy_to
-from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.declared import Misuse
-from orbit_lite._actors.workflows.keywords import LAUNCH_OPTIONS, check_option, without_partial
 from orbit_lite._values.methods import Method
 from orbit_lite.model import AddressableReference
 
 if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.handle import Launch, Target  # `workflows` loads them on first use
+    from orbit_lite._actors.workflows.handle import Target  # `workflows` loads it on first use
 
 #: The attribute of a workflow that has its class.
 OWNER = "__orbit_owner__"
@@ -53,20 +51,6 @@ def target_of(function: Any) -> Target:
     method = getattr(getattr(owner, function.__name__), _METHOD)
     caller, reference, actor_type, timeout, idempotency_key = address_of(owner)
     return workflows.handle.Target(caller, reference, method, actor_type.errors, timeout, idempotency_key)
-
-
-def launch_of(
-    workflow: Any, args: Sequence[Any], named: Mapping[str, Any], *, run_id: object, queue_key: object, priority: object
-) -> Launch:
-    """Return the run that the arguments of `launch` ask for. Raises OrbitError."""
-    workflow, args, keywords = without_partial(workflow, args)
-    keywords.update(named)
-    target = target_of(workflow).placed(queue_key, priority, len(args), keywords)
-    if run_id is not None:
-        check_option("launch", "id", workflow, len(args), keywords)
-    arguments = arguments_for(target.method, target.by_position("launch", args, keywords, LAUNCH_OPTIONS))
-    name = None if run_id is None else workflows.messages.parse_run_id(run_id)
-    return workflows.handle.Launch(target, name, arguments)
 
 
 def class_target(function: Any, caller: ActorCaller) -> Target:

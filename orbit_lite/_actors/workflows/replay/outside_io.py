@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Container
+from pathlib import PurePath
 from typing import Final
 
 from orbit_lite._actors.workflows.replay.tasks.onsets import chain_of
@@ -36,10 +37,10 @@ def advice_for(error: BaseException, module: str, of_steps: Container[int]) -> s
 
 def _may_be_from_io(error: BaseException, package: str) -> bool:
     """Return whether the operating system or a library has raised an error."""
-    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    frames = traceback.extract_tb(error.__traceback__)
     if not frames or not isinstance(error, Exception) or isinstance(error, _NO_IO):
         return False
     if isinstance(error, OSError):
         return True
-    raiser = str(frames[-1].f_globals.get("__name__")).partition(".")[0]
-    return raiser not in (package, "orbit_lite") and not is_own_file(frames[-1].f_code.co_filename)
+    file = PurePath(frames[-1].filename)
+    return not is_own_file(str(file)) and {package, "orbit_lite"}.isdisjoint([*file.parent.parts, file.stem])
