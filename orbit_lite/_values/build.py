@@ -13,7 +13,6 @@ from typing import Annotated, Any, Final, Literal, LiteralString, NewType, TypeV
 
 from orbit_lite._values.base import Converter, Load, Run
 from orbit_lite._values.changes.members import narrowing
-from orbit_lite._values.changes.models import Migration
 from orbit_lite._values.changes.stamps import BLANK, cut, word_for
 from orbit_lite._values.changes.upgrades import Owners, owners_of, upgrading
 from orbit_lite._values.classes import of_class, of_message, of_named_tuple, of_typed_dict
@@ -251,6 +250,8 @@ class Builder:
 
     def migrating(self, cls: type, parts: dict[str, Converter], converter: Converter) -> Converter:
         """Return the converter of a pydantic class, with its aliases and before-validators for saved values."""
+        from orbit_lite._values.changes.models import Migration  # noqa: PLC0415  # only programs with pydantic load it
+
         migration = Migration(cls, parts)
         if migration.is_empty:
             return converter

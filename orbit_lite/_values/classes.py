@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Annotated, Any, NotRequired, Required, get_arg
 
 from orbit_lite._values.base import STATE, Converter, Gap, Run, misfit, placed
 from orbit_lite._values.changes.unknown import UNKNOWN, keep, with_unknown
-from orbit_lite._values.changes.violations import new_problems, problems_in, run_after_validators
 from orbit_lite._values.containers import ANY
 from orbit_lite._values.defaults import computed_fields, has_constant_default, may_generate
 from orbit_lite._values.fields import Field, annotations_of, fields_of, hint_of, hooks_of
+from orbit_lite._values.hints import new_problems, problems_in, run_after_validators
 from orbit_lite._values.messages import MessageCodec
 from orbit_lite._values.plain import Misfit
 from orbit_lite.errors import OrbitError, quote

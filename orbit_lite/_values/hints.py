@@ -8,12 +8,12 @@ from __future__ import annotations
 import math
 import operator
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Annotated, Any, ForwardRef, Literal, get_args, get_origin
 
 from orbit_lite._values.base import ARGUMENT, Converter, Run
-from orbit_lite._values.fields import with_arguments
+from orbit_lite._values.fields import Field, with_arguments
 from orbit_lite._values.plain import Constraints, Misfit, Named, shown
 from orbit_lite.model import Json
 
@@ -100,3 +100,42 @@ def of_constrained(field: str, annotation: Any, remarks: tuple[Any, ...], inner:
         return checked if run.use is ARGUMENT and not run.is_read_back else value
 
     return replace(inner, load=load, as_is=frozenset())
+
+
+def problems_in(error: Exception) -> list[dict[str, Any]]:
+    """Return the problems that pydantic's ValidationError lists; none for any other error."""
+    is_pydantic = type(error).__module__.startswith("pydantic") and hasattr(error, "errors")
+    return error.errors() if is_pydantic else []  # type: ignore[attr-defined]
+
+
+def new_problems(
+    problems: Sequence[dict[str, Any]], cls: type, fields: Sequence[Field], loaded: Container[str], run: Run
+) -> list[dict[str, Any]]:
+    """Record the violations that a saved value may keep, and return the other problems.
+
+    This is the rule of `of_constrained` for a pydantic class. A field's validator counts as a constraint. A validator
+    of the whole class does not, as `__post_init__` does not.
+
+    Args:
+        loaded: the fields that the value has, and that fit their types.
+    """
+    if run.use is ARGUMENT or not run.is_earlier:
+        return list(problems)
+    names = {field.name: field.name for field in fields} | {field.keyword: field.name for field in fields}
+    remaining = []
+    for problem in problems:
+        name = names.get(problem["loc"][0], "") if problem["loc"] else ""
+        violation = f"{cls.__name__}.{name}", repr(problem["input"])
+        if name not in loaded or (run.is_checking and violation not in run.violations):
+            remaining.append(problem)
+        else:
+            run.violations.add(violation)
+    return remaining
+
+
+def run_after_validators(made: Any) -> None:
+    """Run the validators of the whole object, which pydantic skips when a field is invalid. Raises as they do."""
+    pydantic = sys.modules["pydantic"]
+    for decorator in made.__pydantic_decorators__.model_validators.values():
+        if decorator.info.mode == "after":
+            pydantic.TypeAdapter(Annotated[Any, pydantic.AfterValidator(decorator.func)]).validate_python(made)
