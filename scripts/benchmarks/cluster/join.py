@@ -26,6 +26,8 @@ SCENARIO = "join"
 CASE = "a fourth node joins under load"
 #: The size of the store with --quick.
 QUICK_MEGABYTES = 2
+#: From this size on, the nodes have dropped the start of their logs by themselves.
+MIN_COMPACTED_MEGABYTES = 100
 #: The number of the node that joins.
 NEW = len(NODES)
 #: Rows of an actor.
@@ -112,7 +114,8 @@ async def trial(run: Run, megabytes: int) -> None:
         async with OrbitClient([cluster.url(node) for node in NODES]) as client:
             load = Load(client, max(1, megabytes * 1_000_000 // (ROWS * ROW_BYTES)))
             await load.fill()
-            await cluster.cut_logs()
+            if megabytes < MIN_COMPACTED_MEGABYTES:
+                await cluster.cut_logs()
             calling = asyncio.gather(*(load.keep_calling() for _ in range(IN_FLIGHT)))
             try:
                 await asyncio.sleep(settles)
