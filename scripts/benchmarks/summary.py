@@ -15,7 +15,7 @@ from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import containers, etcd, failover, raft
 from benchmarks.network import balancing, drop_in, first_reply, memory, stream, telemetry, tls, unary
 from benchmarks.network import table as echo_table
-from benchmarks.operations import following, listing
+from benchmarks.operations import following
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
 from benchmarks.targets import against, times
@@ -118,7 +118,6 @@ TABLES = {
         *(Figure(case, queues.SCENARIO, case, "figure") for case in (*queues.COST.values(), queues.RATE)),
         *(Figure(f"{case}, MiB", queues.SCENARIO, case, "figure") for case in queues.MEMORY.values()),
     ),
-    "listing": tuple(Figure(case, listing.SCENARIO, case, "figure") for case in listing.CASES.values()),
     "jobs": tuple(
         Figure(f"{case}: {heading}", queued_jobs.SCENARIO, case, metric)
         for case in queued_jobs.CASES

@@ -12,6 +12,7 @@ from benchmarks import works
 from benchmarks.actors.queues_side import for_each
 from benchmarks.side import Command, serve
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
+from orbit_lite._actors.runs.marks import COMPLETE, saved_verdict
 from orbit_lite.rpc import Channel
 from orbit_proto.orbit import lite
 
@@ -55,6 +56,8 @@ class Side:
 
         await for_each(iter(range(self._completed, completed)), fulfil)
         self._completed = completed
+        while (await saved_verdict(self._node._wiring.records)).state != COMPLETE:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)  # until then a listing reads all runs, which would flatter the ratio
         return statistics.median([await self._time_one() for _ in range(LISTINGS)])
 
     async def _time_one(self) -> float:
