@@ -15,7 +15,7 @@ from orbit_lite._backup.file import _VERSION as BACKUP
 from orbit_lite._backup.keys import _FORMAT as KEYS
 from orbit_lite._backup.machine import _FORMAT as RESTORES
 from orbit_lite._store.postgres.schema import VERSION as SCHEMA
-from orbit_lite._store.sqlite.tables import _VERSION as RECORDS
+from orbit_lite._store.sqlite.tables import VERSION as RECORDS
 from orbit_lite._two_phase.machine import _FORMAT as DECISIONS
 from orbit_lite.converters.records import ENTRY_VERSION
 from orbit_lite.directory.etcd.keys import _FORMAT as ETCD
