@@ -10,6 +10,7 @@ from orbit_lite._admin.doctor.checks import Patient
 from orbit_lite._admin.status.diagnosis import DiagnosisClient, Examination
 from orbit_lite._admin.status.service import AdminClient
 from orbit_lite.errors import OrbitError, quote
+from orbit_lite.model import NodeStatus
 from orbit_lite.rpc import Channel, Unimplemented
 from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
@@ -22,13 +23,21 @@ async def visit_all(node: Remote) -> list[Patient]:
     async with node.connect() as channel:
         views = await AdminClient(channel).nodes(timeout=timeout)
         own = nullcontext(channel)  # a new connection could lead to another node
-        patients = (
+        visits = (
             _call(str(view.node.id), node.url, own, timeout)
             if view.is_self
             else _call(str(view.node.id), view.node.url, node.at(view.node.url, min(timeout, 3.0)).connect(), timeout)
             for view in views
         )
-        return await asyncio.gather(*patients)
+        patients = await asyncio.gather(*visits)
+    if patients[0].raft is not None:
+        return patients
+    # Without Raft, a node that has stopped properly has left its cluster: nothing depends on its return.
+    return [
+        patient
+        for patient, view in zip(patients, views, strict=True)
+        if view.is_self or view.node.status is not NodeStatus.STOPPED
+    ]
 
 
 async def _call(name: str, address: str, connection: AbstractAsyncContextManager[Channel], timeout: float) -> Patient:

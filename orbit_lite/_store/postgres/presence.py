@@ -136,6 +136,8 @@ class Presence:
         #: A node whose row has expired by this time of the database is gone.
         self.alive_ms = 0
         self.has_looked = False
+        #: Counts the strangers that have gone.
+        self.departures = 0
         self._place = place
         self._row: _Node | None = None
         self._strangers: dict[int, _Node] = {}
@@ -211,6 +213,7 @@ class Presence:
         strangers = {node.number: node for node in others if node.number not in self.members}
         if is_sure:
             self._report(strangers)
+        self.departures += len(self._strangers.keys() - strangers.keys() - self.members)
         self._strangers = strangers
         candidates = [node for node in [*others, self._row] if node is not None and not node.profile.is_draining]
         self._leads = not candidates or min(node[:2] for node in candidates)[1] in self.members

@@ -183,7 +183,7 @@ class PostgresKeys:
         return True
 
     def _history_lost(self) -> ClusterError:
-        problem = f"the database at {self._address} has another server, was restored, or has dropped old changes"
+        problem = f"the database at {self._address} may have lost changes, as after a restart: the keys are read again"
         return ClusterError(problem, code=Status.UNAVAILABLE)
 
     # ------------------------------------------------------------ the work of `follow`

@@ -65,8 +65,7 @@ class Table:
         if silent := [view.live[life].info for life in self.missing if life in view.live]:
             names = ", ".join(f"{info.id} at {info.url}" for info in silent[:_NAMED])
             others = " and others" if len(silent) > _NAMED else ""
-            advice = "If that lasts, check that nodes can reach each other at the addresses of --bind or --advertise"
-            return f"{names}{others} did not report which actors they run. {advice}"
+            return f"it waits until it reaches {names}{others}, and learns which actors they run"
         if self.missing:
             return "nodes that fell silent may run their actors for one more lease"
         return "the cluster waits one lease after it has found its directory, since nodes that it lacks may still run"

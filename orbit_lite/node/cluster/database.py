@@ -216,17 +216,28 @@ class PostgresStorage(Storage):
         while await self._database.has_new_server.wait():
             self._database.has_new_server.clear()
             _log.warning("%s has a new server, or has restarted: durable actors read their state again", self._database)
-            registry = self._node.actors.registry
-            for actor_type in map(registry.get, registry.types):
-                if actor_type is not None and actor_type.state is not None:
-                    await self._node.actors._read_again(await self._node.actors.references(actor_type.name))
+            await self._read_all_again()
+
+    async def _read_all_again(self) -> None:
+        registry = self._node.actors.registry
+        for actor_type in map(registry.get, registry.types):
+            if actor_type is not None and actor_type.state is not None:
+                await self._node.actors._read_again(await self._node.actors.references(actor_type.name))
 
     async def _follow_strangers(self) -> None:
-        """Let running steps learn that a stranger has stopped their runs, or has taken them over from a silent node."""
+        """Let running steps learn that a stranger has stopped their runs, or has taken them over from a silent node.
+
+        Once the last stranger has gone, all durable actors read their records again. Else old reads would outlast it.
+        """
+        presence = self._store.presence
+        departures = presence.departures
         while True:
             await asyncio.sleep(_CHECK_INTERVAL)
-            if self._store.has_strangers:
+            if presence.has_strangers:
                 await self._node.actors._check_working()
+            elif departures != presence.departures:
+                departures = presence.departures
+                await self._read_all_again()
 
     async def _close(self) -> None:
         self._store.on_ended = lambda _: None

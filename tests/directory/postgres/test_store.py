@@ -36,9 +36,9 @@ def schema(database_url):
 async def assert_ends(store, stream):
     """No read may succeed beside a stream that has missed something. Afterwards the store works again."""
     for _ in range(2):
-        with pytest.raises(ClusterError, match="has another server, was restored"):
+        with pytest.raises(ClusterError, match="may have lost changes"):
             await store.read("k")
-    with pytest.raises(ClusterError, match="has another server, was restored"):
+    with pytest.raises(ClusterError, match="may have lost changes"):
         await anext(stream)
     await store.read("k")
 

@@ -9,6 +9,8 @@ from itertools import pairwise
 import pytest
 
 from orbit_lite import OrbitNode, actor, workflow
+from orbit_lite._admin.doctor.checks import examine
+from orbit_lite.cli._cluster.doctor import see
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.node import NodeConfig
@@ -32,9 +34,11 @@ async def start():
 
 def test_the_password_is_never_shown():
     assert "hunter2" not in repr(NodeConfig(directory="postgres://orbit:hunter2@db/shop"))
-    with pytest.raises(ConfigurationError, match="sslmode") as raised:
-        NodeConfig(directory="postgresql://orbit:hunter2@db/shop?sslmode=maybe")
-    assert "hunter2" not in str(raised.value)
+    for setting in ("directory", "state"):
+        for start in ("postgresql://", "postgresql:/", "postgresql//", "postgres:"):
+            with pytest.raises(ConfigurationError, match="@db/shop") as raised:
+                NodeConfig(**{setting: f"{start}orbit:hunter2@db/shop?sslmode=maybe"})
+            assert "hunter2" not in str(raised.value)
 
 
 async def test_a_node_without_its_database_is_not_ready_and_says_why():
@@ -91,6 +95,14 @@ async def test_a_node_with_the_address_of_a_member_waits_and_harms_nobody(start,
     assert {home for home, _ in await homes(first)} == {"first"}
     await first.stop()
     await ready(second)
+
+
+async def test_the_doctor_misses_no_node_that_has_stopped_properly(start, database_url):
+    staying, leaving = [await start(database_url, node_id=name) for name in ("staying", "leaving")]
+    await staying.wait_for_members(2)
+    await leaving.stop()
+    await until(lambda: not staying.directory.members()[1].reachable)
+    assert [found for found in examine(await see(staying.url, 30)) if "leaving" in found.evidence] == []
 
 
 async def test_a_lone_node_keeps_its_lease_at_a_breakpoint(start, database_url):

@@ -50,6 +50,9 @@ class Errand:
         self.state.count += 1
         return self.state.count
 
+    async def count(self) -> int:
+        return self.state.count
+
     async def work(self, name: str) -> str:
         self.state.count += 1
         return await work(name)
@@ -105,6 +108,18 @@ async def pair(database_url: str, caplog: pytest.LogCaptureFixture) -> AsyncIter
     async with node_with(database_url) as old, node_with(database_url) as new:
         await until(lambda: len(warnings_in(caplog)) == 2)
         yield old, new
+
+
+@pytest.mark.slow
+async def test_old_reads_end_when_the_stranger_has_gone(pair: tuple[OrbitNode, OrbitNode]) -> None:
+    old, new = pair
+    assert await new.actor(Errand, "a").note() == 1
+    assert await old.actor(Errand, "a").note() == 2
+    assert await new.actor(Errand, "a").count() == 1
+    await old.stop()
+    async with asyncio.timeout(45):
+        while await new.actor(Errand, "a").count() != 2:  # noqa: ASYNC110  # no event tells of it
+            await asyncio.sleep(0.05)
 
 
 @pytest.mark.slow
