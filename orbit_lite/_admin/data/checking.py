@@ -59,10 +59,20 @@ class Finding(NamedTuple):
 class Check:
     """Takes the parts of one actor after the other, and tells what does not fit. Raises ConfigurationError.
 
-    types: check only these, and the calls to them; empty: all. counts: of the states, rows, calls and runs.
+    `counts` has the numbers of the states, rows, calls and runs.
+
+    Args:
+        types: check only these, and the calls to them; empty: all.
+        arguments: what setup functions have given to the constructors of classes. Other classes get stand-ins.
     """
 
-    def __init__(self, classes: Iterable[type], types: Collection[str], tell: Callable[[Finding], None]) -> None:
+    def __init__(
+        self,
+        classes: Iterable[type],
+        types: Collection[str],
+        tell: Callable[[Finding], None],
+        arguments: Mapping[type, Mapping[str, object]] | None = None,
+    ) -> None:
         self.counts = Counter[str]()
         self.registry = ActorRegistry()
         self._types = types
@@ -72,8 +82,10 @@ class Check:
         #: The types whose instances get attributes that only a node can give them.
         self._incomplete: set[str] = set()
         for cls in classes:
-            needed = _needed_by(cls)
-            hosted = self.registry.register(cls, **dict.fromkeys(needed, object()))  # opaque, as a client is
+            keywords = (arguments or {}).get(cls, {})
+            needed = [name for name in _needed_by(cls) if name not in keywords]
+            stand_ins = dict.fromkeys(needed, object())  # opaque, as a client is
+            hosted = self.registry.register(cls, **keywords, **stand_ins)
             self._collections[hosted.name] = {one.space: one for one in declare_collections(cls)}
             self._classes[hosted.name] = _classes_near(hosted)
             if needed or hosted.activates:

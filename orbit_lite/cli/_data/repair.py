@@ -20,6 +20,8 @@ from orbit_lite.cli.problems import FAILED, Problem
 from orbit_lite.errors import ConfigurationError, OrbitError, quote
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from orbit_lite._admin.data.checking import Finding
     from orbit_lite.model import AddressableReference
     from orbit_lite.services._remote import Remote
@@ -59,7 +61,14 @@ def largest(*, types: tuple[str, ...], limit: int, node: Remote, as_json: bool) 
 
 
 @click.command(short_help="Check new actor code against the saved data.")
-@click.option("--actors", "modules", metavar="MODULE", multiple=True, required=True, help="The code, as for `serve`.")
+@click.option(
+    "--actors",
+    "modules",
+    metavar="MODULE[:FUNCTION]",
+    multiple=True,
+    required=True,
+    help="The code, as for `serve`. A setup function is run, and cleans up after the check.",
+)
 @click.option("--type", "types", metavar="TYPE", multiple=True, help="Only this type, and the calls to it.")
 @click.option("--limit", type=WholeNumber(1, 1 << 30), default=50, show_default=True, help="Show this many findings.")
 @asks_node
@@ -69,9 +78,11 @@ def check(*, modules: tuple[str, ...], types: tuple[str, ...], limit: int, node:
     The code runs in this process, and nothing changes in the cluster. The exit status is 1 if there is a problem;
     warnings do not count. --actors and --type may be repeated.
     """
+    import asyncio
+
     from orbit_lite._admin.data.checking import Check
     from orbit_lite._admin.data.client import check_saved
-    from orbit_lite.node._setup import load_actors
+    from orbit_lite.node._setup import Setup, load_actors, names_function
 
     found: dict[bool, list[Finding]] = {False: [], True: []}
     by_type: dict[bool, Counter[str]] = {False: Counter(), True: Counter()}
@@ -82,11 +93,19 @@ def check(*, modules: tuple[str, ...], types: tuple[str, ...], limit: int, node:
             found[finding.is_warning].append(finding)
 
     sys.path.insert(0, str(Path.cwd()))
-    checker = Check([cls for module in modules for cls in load_actors(module)], types, note)
-    if unknown := [name for name in types if name not in checker.registry]:
-        raise click.UsageError(f"the modules have no type {quote(unknown[0])}")
-    with Meter(as_json=as_json) as meter:
-        run(check_saved(node, checker, meter))
+    arguments: dict[type, Mapping[str, object]] = {}
+    setup = Setup(modules, arguments.__setitem__)
+    with asyncio.Runner() as runner:  # one loop for what a setup function opens, and for its clean-up
+        try:
+            runner.run(setup.run())
+            classes = [cls for module in modules if not names_function(module) for cls in load_actors(module)]
+            checker = Check([*arguments, *classes], types, note, arguments)
+            if unknown := [name for name in types if name not in checker.registry]:
+                raise click.UsageError(f"the modules have no type {quote(unknown[0])}")
+            with Meter(as_json=as_json) as meter:
+                runner.run(check_saved(node, checker, meter))
+        finally:
+            runner.run(setup.close())
     shown, problems, warnings = [*found[False], *found[True]][:limit], by_type[False].total(), by_type[True].total()
     counts = {name: checker.counts[name] for name in ("states", "rows", "calls", "runs")}
     if as_json:

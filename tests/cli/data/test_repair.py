@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from dataclasses import dataclass, field
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Annotated
 
 import pytest
@@ -392,6 +392,40 @@ async def test_check_names_what_new_code_would_not_load(orbit, store, monkeypatc
         assert "no class has the type Helper" in (await check(Purse)).out
         assert (await check(Purse, options=["--type", "Purse"])).status == 0
         assert await node.actor(Purse, "ann").look() == [3, "ann", 2, 2]
+
+
+async def test_check_runs_a_setup_function_and_replays_with_what_it_registers(orbit, monkeypatch):
+    events = []
+
+    @actor("Purse")
+    class Configured(Methods):
+        def __init__(self, settings):
+            self.settings = settings
+
+        @workflow
+        async def order(self, count: int) -> str:
+            events.append(self.settings.currency)
+            return await super().order(count)
+
+    async def setup(registry):
+        registry.register(Configured, settings=SimpleNamespace(currency="EUR"))
+        yield
+        events.append("closed")
+
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setitem(sys.modules, "new_code", module := ModuleType("new_code"))
+    vars(module).update(setup=setup, broken=lambda registry: registry.register(Broken), Helper=Helper)
+    async with OrbitNode(port=0, actors=[Purse, Helper]) as node:
+        ask = asker(orbit, node)
+        await start_order(node, Purse, "ann")
+        fitting = await ask("check", "--actors", "new_code:setup", "--actors", "new_code")
+        broken = await ask("check", "--actors", "new_code:broken", "--type", "Purse")
+        missing = await ask("check", "--actors", "new_code:set_up")
+    assert fitting.out.endswith("2 open runs: no problem\n")
+    assert (events[0], events[-1]) == ("EUR", "closed")
+    assert broken.status == 1
+    assert "Purse:ann, run 'o1'" in broken.out
+    assert "has no function 'set_up'" in missing.err
 
 
 @actor("Purse")
