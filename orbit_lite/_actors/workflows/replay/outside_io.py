@@ -1,8 +1,8 @@
 """Advises a step when a run fails with what may be an error of I/O in the workflow's own code.
 
-The workflow's loop refuses new connections, and says why. But a client with a pool needs no new connection: it writes
-to one of the node's loop, and then fails in a way of its own. So the advice goes by where an exception was raised.
-It changes only the text of a failure.
+The workflow's loop refuses new connections, and says why, but a library may wrap that refusal. And a client with a pool
+needs no new connection: it writes to one of the node's loop, and then fails in a way of its own. For that, the advice
+goes by where an exception was raised. It changes only the text of a failure.
 """
 
 from __future__ import annotations
@@ -12,13 +12,17 @@ from collections.abc import Container
 from pathlib import PurePath
 from typing import Final
 
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.replay.tasks.onsets import chain_of
 from orbit_lite._runtime.program import is_own_file
+from orbit_lite.errors import quote
 
 _ADVICE: Final = (
     "; it was raised outside a step, where a workflow must do no I/O: put each use of the network or a database into "
     "`await self.context.step(name, function, *arguments)`"
 )
+#: Characters of a wrapped refusal that a problem repeats.
+_MAX_REFUSAL: Final = 500
 #: What libraries raise about values, time limits and other tasks.
 _NO_IO: Final = (ValueError, LookupError, ArithmeticError, StopIteration, TimeoutError, ExceptionGroup)
 
@@ -32,6 +36,9 @@ def advice_for(error: BaseException, module: str, of_steps: Container[int]) -> s
     """
     package = module.partition(".")[0]
     links = [link for link in chain_of(error) if id(link) not in of_steps]
+    refusals = [link for link in links if isinstance(link, Misuse)]
+    if refusals and not isinstance(error, Misuse):  # else the problem has its text already
+        return f"; {quote(str(refusals[0]), _MAX_REFUSAL)}"
     return _ADVICE if any(_may_be_from_io(link, package) for link in links) else ""
 
 

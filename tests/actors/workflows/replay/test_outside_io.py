@@ -53,6 +53,29 @@ async def test_a_connection_that_was_open_before_the_run_advises_a_step(node, us
         await writer.wait_closed()
 
 
+@pytest.mark.parametrize("wrapping", ["none", "group", "cause", "cause in a group"])
+@virtual_time
+async def test_a_refused_connection_advises_a_step_once_however_it_is_wrapped(node, wrapping):
+    async def connect():
+        try:
+            await asyncio.open_connection("127.0.0.1", 0)
+        except TypeError as error:
+            if "cause" in wrapping:
+                raise LookupError("no server") from error
+            raise
+
+    async def flow(_):
+        if "group" in wrapping:
+            async with asyncio.TaskGroup() as tasks:  # as anyio connects, and so httpx
+                tasks.create_task(connect())
+        else:
+            await connect()
+
+    with pytest.raises(InvocationFailed) as failed:
+        await node.run(flow)
+    assert str(failed.value).count(ADVICE) == 1
+
+
 @pytest.mark.parametrize("failure", ["own", "value", "step", "gathered step", "time limit"])
 @virtual_time
 async def test_other_failures_advise_no_step(node, failure):
