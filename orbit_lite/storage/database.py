@@ -103,9 +103,9 @@ _INSERT_MANY: Final = f"INSERT INTO entries SELECT * FROM (VALUES {_PLACES}) WHE
 _WRITE_BYTES: Final = 16 << 10  # what a write adds to it besides its data, because it writes whole pages
 
 ADVICE: Final = (
-    "nothing in it may be trusted: keep the directory aside, remove the node from the cluster and add it again as a "
-    "learner with an empty one; if no other node is left, restore a backup, or save what is intact with "
-    "`orbit-lite actors export FILE --data-dir DIR`"
+    "keep the directory aside. If the node is alone, restore a backup, or save what is intact with "
+    "`orbit-lite actors export FILE --data-dir DIR`. Otherwise remove the node from the cluster and add it again as a "
+    "learner with an empty directory"
 )
 
 #: SQLite's primary result codes for faults of the system, not of the file.

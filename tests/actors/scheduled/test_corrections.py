@@ -125,7 +125,8 @@ def world(request, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("wrong", [8 * HOUR, 2 * PERIOD, -8 * HOUR])
-def test_intervals_and_rates_go_on_within_one_period(world, wrong):
+def test_intervals_and_rates_go_on_within_one_period(world, wrong, caplog):
+    caplog.set_level("INFO", "orbit_lite")
     cls = world.cluster.register(jobs(world.events, every=f"{PERIOD}s"))
 
     async def scene():
@@ -149,6 +150,7 @@ def test_intervals_and_rates_go_on_within_one_period(world, wrong):
         assert len(times) >= 3, name
         assert max(pauses) <= PERIOD + NOTICE, name
         assert min(pauses[2:]) >= PERIOD - 1, name
+    assert "the clock was set back, so Jobs." in caplog.text
 
 
 def test_retries_go_on_and_given_times_stay(world):

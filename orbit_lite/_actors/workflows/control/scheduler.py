@@ -200,6 +200,8 @@ class Scheduler:
                 last_look = self._now() - int(1000 * (loop.time() - looked))
                 corrected = Plan(due).corrected(schedule.rule, last_look, schedule.zone).time
                 if corrected < due:
+                    moment = moment_of(corrected, schedule.zone)
+                    _log.info("the clock was set back, so %s is next due at %s", schedule.method.label, moment)
                     return await self._propose(schedule, saved, corrected)
                 looked = loop.time()
                 await asyncio.sleep(min(time_left / 1000, _MAX_SLEEP))
