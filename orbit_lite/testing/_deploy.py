@@ -11,13 +11,16 @@ from orbit_lite._actors.registry import ActorRegistry, actor_type_of
 from orbit_lite._runtime.program import next_program
 
 
-def deployed(before: ActorRegistry, actors: Iterable[type], *, without: Container[str] = ()) -> ActorRegistry:
+def deployed(
+    before: ActorRegistry, actors: Iterable[type], *, without: Container[str] = (), has_new_setup: bool = False
+) -> ActorRegistry:
     """Return a registry in which these classes replace those of the same types. Raises ConfigurationError.
 
     Each gets those constructor arguments of the old class that it takes. For open runs, any class makes it a deploy.
 
     Args:
         without: the names of old types to leave out.
+        has_new_setup: it is a deploy even without a class.
     """
     after = ActorRegistry()
     types = {hosted.name: hosted for hosted in map(before.get, before.types) if hosted is not None}
@@ -25,7 +28,7 @@ def deployed(before: ActorRegistry, actors: Iterable[type], *, without: Containe
     for cls in actors:
         old = given.get(getattr(actor_type_of(cls), "name", ""), {})
         after.register(cls, **taken_by(cls, old))
-    is_deploy = bool(after.types)
+    is_deploy = has_new_setup or bool(after.types)
     for name, program in before._workflows.programs.items():
         after._workflows.programs[name] = next_program(program) if is_deploy else program
     for name, hosted in types.items():

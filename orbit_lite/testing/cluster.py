@@ -187,7 +187,7 @@ class MemoryCluster(ActorAccess):
             self._cluster.kill(self._member(name))
 
     def restart(self, name: str, *, actors: Iterable[type] = ()) -> None:
-        """Restart a node, killing it first if it is running. actors: see `MemoryNode.restart`."""
+        """Restart a node, killing it first if it is running. actors: classes, as for `MemoryNode.restart`."""
         with self._lock:
             self._cluster.deploy(self._member(name).node_id, actors)
 

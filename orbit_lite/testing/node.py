@@ -45,7 +45,7 @@ from orbit_lite.testing.clock import run
 
 __all__ = ["MemoryNode"]
 
-_ActorClass = TypeVar("_ActorClass", bound=type)
+_Entry = TypeVar("_Entry", bound=type | SetupFunction)
 _Result = TypeVar("_Result")
 
 _ID = NodeId("memory")
@@ -113,21 +113,42 @@ class MemoryNode(ActorAccess):
         self._unhook: Callable[[], object] = lambda: None
         self._lock = threading.Lock()
         self._blocking: BlockingClient | None = None
-        actors = list(actors)
-        self._setup = Setup(filter(is_setup, actors), self._register_for_setup)
+        #: The functions that the next start runs.
+        self._setup_functions: list[SetupFunction] = []
+        self._setup = Setup((), self._register_for_setup)
+        #: Whether `restart` has deployed the setup functions, so that their classes replace those of the same types.
+        self._is_setup_deployed = False
         #: The types that the setup functions have registered at the last start.
         self._set_up: set[str] = set()
         #: The classes that `restart` has deployed, by their types.
         self._deployed: dict[str, type] = {}
-        for cls in itertools.filterfalse(is_setup, actors):
-            self.register(cast(type, cls))
+        for entry in actors:
+            self.register(entry)
 
-    def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
-        """Host an actor class. given: constructor arguments, as in `register(Account, mailer=mailer)`."""
-        self._registry.register(cls, **given)
+    def register(self, cls: _Entry, /, **given: Any) -> _Entry:
+        """Host an actor class, or add a setup function to a node that has not started. Raises ConfigurationError.
+
+        Args:
+            given: constructor arguments, as in `register(Account, mailer=mailer)`.
+        """
+        if is_setup(cls):
+            self._add_setup(cls, given)
+            return cls
+        self._registry.register(cast(type, cls), **given)
         if self._wiring is not None:
             self._wiring.membership.tell()
         return cls
+
+    def _add_setup(self, function: SetupFunction, arguments: Mapping[str, Any]) -> None:
+        if arguments:
+            raise ConfigurationError("`register` takes no arguments for a setup function: use functools.partial")
+        if self._wiring is not None or self._starting is not None:
+            raise ConfigurationError(
+                "the node has started already, and a setup function runs at its start: register the function in a "
+                "fixture, or write `await node.restart(actors=[setup])`"
+            )
+        if function not in self._setup_functions:
+            self._setup_functions.append(function)
 
     def _register_for_setup(self, cls: type, arguments: Mapping[str, Any]) -> None:
         """Host a class that a setup function registers, or the class that a deploy has put in its place."""
@@ -135,6 +156,8 @@ class MemoryNode(ActorAccess):
         if name in self._deployed:
             cls = self._deployed[name]
             arguments = taken_by(cls, arguments)
+        if self._is_setup_deployed and name in self._registry and name not in self._set_up:
+            self._registry = deployed(self._registry, (), without={name})
         if name not in self._registry:
             self._set_up.add(name)
         self._registry.register(cls, **arguments)
@@ -210,23 +233,34 @@ class MemoryNode(ActorAccess):
 
         return run(scene())
 
-    async def restart(self, *, actors: Iterable[type] = ()) -> None:
+    async def restart(self, *, actors: Iterable[type | SetupFunction] = ()) -> None:
         """Stop all actors and restart the node. Only saved state survives.
 
-        actors: classes to deploy. Each replaces the class of its type, and gets that one's constructor arguments.
+        Args:
+            actors: what to deploy. A class replaces the class of its type, and gets that one's constructor arguments.
+                Setup functions replace all earlier ones, and their classes replace those of the same types.
         """
         actors = list(actors)
-        registry = deployed(self._registry, actors)
-        await self._start_on_demand()
+        functions = [entry for entry in actors if is_setup(entry)]
+        classes = [cast(type, entry) for entry in actors if not is_setup(entry)]
+        await self._start_on_demand()  # first, since the setup functions add to the registry
+        registry = deployed(self._registry, classes, has_new_setup=bool(functions))
         async with self._restarting:
             await self._stop()
             self._registry = registry
-            self._deployed |= {_type_name(cls): cls for cls in actors}
+            if functions:
+                self._setup_functions = functions
+                self._is_setup_deployed = True
+                self._deployed.clear()
+                self._set_up -= set(map(_type_name, classes))  # they stay, even if no function registers them now
+            self._deployed |= {_type_name(cls): cls for cls in classes}
             await self._start()
 
     async def _start(self) -> None:
         if self._set_up:  # their constructors' arguments have been cleaned up
             self._registry = deployed(self._registry, (), without=self._set_up)
+            self._set_up.clear()
+        self._setup = Setup(self._setup_functions, self._register_for_setup)
         try:
             await self._setup.run()
             await self._start_parts()

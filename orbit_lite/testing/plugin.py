@@ -19,7 +19,7 @@ __all__ = ["free_port", "orbit_cluster", "orbit_node"]
 
 @pytest.fixture
 def orbit_node() -> Iterator[MemoryNode]:
-    """A node in memory: `register` your actors, then call them. It runs in real time, or under `@virtual_time`."""
+    """A node in memory: `register` actors or a setup function, then call. It runs in real or `@virtual_time`."""
     from orbit_lite.testing import MemoryNode  # noqa: PLC0415
 
     with (node := MemoryNode())._on_demand():

@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from orbit_lite import ConfigurationError, OrbitNode, actor
-from orbit_lite.testing import MemoryCluster, MemoryNode
+from orbit_lite import ConfigurationError, OrbitNode, actor, workflow
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 either_node = pytest.mark.parametrize("make_node", [MemoryNode, partial(OrbitNode, port=0)], ids=["memory", "real"])
 
@@ -83,6 +83,66 @@ async def test_a_restart_runs_the_setup_again_and_keeps_a_deployed_class():
     assert [pool[-1] for pool in pools] == ["closed"] * 4
 
 
+@pytest.mark.parametrize("earlier", ["nothing", "a class", "a setup", "a deployed class"])
+async def test_a_restart_deploys_a_setup(orbit_node, earlier):
+    @actor("Greeter")
+    class Older(Greeter):
+        async def greet(self) -> str:
+            return "older"
+
+    old_pools = []
+    pools = []
+    orbit_node.register(Plain)
+    if earlier == "a class":
+        orbit_node.register(Greeter, pool=["old"])
+    elif earlier != "nothing":
+        orbit_node.register(setup_with(old_pools))
+    if earlier == "a deployed class":
+        await orbit_node.restart(actors=[Older])
+    await orbit_node.restart(actors=[setup_with(pools)])
+    old_starts = len(old_pools)
+    assert await orbit_node.actor(Greeter, "1").greet() == "pool 0"
+    await orbit_node.restart()
+    assert await orbit_node.actor(Greeter, "1").greet() == "pool 1"
+    await orbit_node.actor(Plain, "1").ping()
+    assert [pool[-1] for pool in old_pools] == ["closed"] * old_starts
+
+
+async def test_a_restart_with_a_setup_counts_as_a_deploy():
+    @actor("Flow")
+    class Flow:
+        @workflow
+        async def run(self) -> None:
+            pass
+
+    def setup(registry):
+        registry.register(Flow)
+
+    async with MemoryNode(actors=[setup]) as node:
+        programs = []
+        for actors in ([], [], [setup]):
+            await node.restart(actors=actors)
+            programs.append(node._registry._workflows.programs["Flow"])
+    assert programs[0] == programs[1] != programs[2]
+
+
+@pytest.fixture
+def set_up_node(orbit_node):
+    orbit_node.register(setup_with([]))
+    return orbit_node
+
+
+def test_the_fixture_takes_a_setup_in_a_synchronous_test(set_up_node):
+    assert set_up_node.blocking().actor(Greeter, "1").greet() == "pool 0"
+
+
+@virtual_time
+async def test_the_fixture_takes_a_setup_in_virtual_time_but_only_before_it_starts(set_up_node):
+    assert await set_up_node.actor(Greeter, "1").greet() == "pool 0"
+    with pytest.raises(ConfigurationError, match=r"in a fixture, or .*restart"):
+        set_up_node.register(setup_by_process)
+
+
 @pytest.mark.slow
 async def test_each_shard_runs_the_setup():
     async with OrbitNode(port=0, shards=2, shard_carrier="process", actors=[setup_by_process]) as node:
@@ -92,5 +152,7 @@ async def test_each_shard_runs_the_setup():
 def test_a_setup_that_cannot_be_taken_is_refused():
     with pytest.raises(ConfigurationError, match="a setup function"):
         OrbitNode(port=0, shards=2, actors=[setup_with([])])
+    with pytest.raises(ConfigurationError, match="takes no arguments"):
+        MemoryNode().register(setup_by_process, pool=[])
     with pytest.raises(ConfigurationError, match=r"as actors=\[setup_by_process\]"):
         MemoryCluster(actors=[setup_by_process])
