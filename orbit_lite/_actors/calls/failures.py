@@ -46,12 +46,22 @@ _ADVICE = (
 
 
 def method_failed(
-    actor_type: ActorDefinition, reference: AddressableReference, method: str, cause: BaseException, doing: str = ""
+    actor_type: ActorDefinition,
+    reference: AddressableReference,
+    method: str,
+    cause: BaseException,
+    doing: str = "",
+    *,
+    run_id: str = "",
 ) -> InvocationFailed:
-    """Return the caller's error for what a method or hook raised. doing: put before an unexpected error's class.
+    """Return the caller's error for what a method or hook raised.
 
     It has the text of an InvocationFailed, of a registered exception, and of the library's advice. It has only the
     class of any other error; the log has the rest.
+
+    Args:
+        doing: put before an unexpected error's class.
+        run_id: for the log, if the method is a workflow.
     """
     name = actor_type.name
     if (registered := registered_class(cause, actor_type.errors)) is not None:
@@ -65,10 +75,11 @@ def method_failed(
         cause.add_note(f"The class has to annotate it, such as `state: {name}State`. Then the cluster keeps it.")
     mark = secrets.token_hex(4)
     _log.error(
-        "%s of %s raised %s (reference %s)",
+        "%s of %s raised %s%s (reference %s)",
         method,
         quote(str(reference)),
         type(cause).__name__,
+        f" in run {quote(run_id)}" if run_id else "",
         mark,
         exc_info=cause,
         extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code, "reference": mark},

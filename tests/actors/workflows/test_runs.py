@@ -27,6 +27,18 @@ async def note_once(me):
 
 
 @virtual_time
+async def test_the_log_names_the_run_that_has_raised(node, caplog):
+    async def flow(_):
+        raise KeyError
+
+    run = await node.start(flow)
+    with pytest.raises(InvocationFailed):
+        await run.result()
+    [line] = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
+    assert f" raised KeyError in run {run.id} (reference " in line
+
+
+@virtual_time
 async def test_a_result_without_time_to_wait_is_given_if_the_run_has_ended(cluster):
     async def flow(me):
         return await me.context.wait("go")

@@ -172,7 +172,7 @@ class Ending:
         replay.mark_failure(run, error)
         advice = advice_for(error, replay.method.function.__module__, replay.results.raised)
         replay.results.reveal_causes()
-        failed = method_failed(self._host.cell.actor_type, self._host.reference, run.method, error)
+        failed = method_failed(self._host.cell.actor_type, self._host.reference, run.method, error, run_id=run.id)
         run.advance(RunEvent.FAIL)
         run.problem = quote(failed.message, _MAX_FAILURE_PROBLEM - len(advice)) + advice
         run.raised = failed.raised
