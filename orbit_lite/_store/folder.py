@@ -51,7 +51,8 @@ def check_data_dir(data_dir: Path, *, is_joining: bool) -> str:
     with as_store_failure(data_dir):
         if not exists(log):
             if not is_joining and had_log(data_dir):
-                raise _refusal(data_dir, f"its log {log} is gone", "put the log back if you have it")
+                remedy = "put the log back if you have it, or --join a running member of its cluster"
+                raise _refusal(data_dir, f"its log {log} is gone", remedy)
             return ""
     with reading(log) as (stored, snapshot):
         configuration = latest_configuration(stored.snapshot, stored.entries)

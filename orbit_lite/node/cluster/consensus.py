@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from orbit_lite._admin.status.disks import DiskWatch, folder_bytes
@@ -31,7 +32,15 @@ from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
-from orbit_lite.raft import FollowerStatus, FoundedApart, JoinRefused, RaftConsensus, StateMachines, StoreFailed
+from orbit_lite.raft import (
+    FollowerStatus,
+    FoundedApart,
+    JoinRefused,
+    RaftConsensus,
+    StateMachines,
+    StoreCorrupt,
+    StoreFailed,
+)
 from orbit_lite.raft.core.progress import ProgressState
 from orbit_lite.raft.machines import machines_in, version_name
 from orbit_lite.raft.replica import parts_of
@@ -119,6 +128,16 @@ class ReplicatedState:
         return ConsensusFacts()
 
 
+def _check_folder(folder: Path, config: NodeConfig) -> str:
+    """See `check_data_dir`. Raises ConfigurationError if the log is gone, and no setting names a cluster."""
+    try:
+        return check_data_dir(folder, is_joining=bool(config.join))
+    except StoreCorrupt as error:
+        if config.new_cluster or config.join or config.seed_nodes or raft_directory(folder).exists():
+            raise
+        raise ConfigurationError(error.message) from error
+
+
 class NodeConsensus(ReplicatedState):
     """Runs Raft on one node. `part` starts and stops it."""
 
@@ -134,7 +153,7 @@ class NodeConsensus(ReplicatedState):
         self._certificates = certificates
         self._folder = config.data_dir
         self._is_last = False  # no other node took over as leader
-        damage = check_data_dir(self._folder, is_joining=bool(config.join))
+        damage = _check_folder(self._folder, config)
         self.store = SqliteLogStore.open(raft_directory(self._folder))
         try:
             if self.store.is_empty:
