@@ -290,10 +290,13 @@ class _Client:
         attempt = subscribe_at_any(self._network, self, self._nodes, self._relays, topic)
         return self._from_inside(attempt) if self._is_outside() else attempt
 
-    async def _from_inside(self, values: AsyncGenerator[_Result, None]) -> AsyncGenerator[_Result, None]:
+    async def _from_inside(
+        self, batches: AsyncGenerator[Sequence[Update], None]
+    ) -> AsyncGenerator[Sequence[Update], None]:
         """Iterate in the test's process, whose loop closes the generator once it is dropped."""
-        while (value := await self._inside(lambda: anext(values, None))) is not None:
-            yield value
+        while (updates := await self._inside(lambda: anext(batches, None))) is not None:
+            # Not the `Batch` itself: through its inbox, the cluster's thread would set a future of the caller's loop.
+            yield list(updates)
 
     async def run_transaction(
         self,

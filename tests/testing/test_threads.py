@@ -96,6 +96,17 @@ async def test_an_async_test_runs_in_real_time(stage):
         assert await anext(values) == 3
 
 
+async def test_an_update_wakes_a_subscriber_whose_loop_is_idle(stage):
+    tally = stage.blocking().actor(Tally, "a")
+    async with stage.watch(stage.actor(Tally, "a").value) as values:
+        assert await anext(values) == 0
+        for number in (1, 2, 3):
+            adding = threading.Timer(0.05, tally.add, [1])  # its end does not wake the loop
+            adding.start()
+            assert await anext(values) == number
+            await asyncio.to_thread(adding.join)
+
+
 def test_a_plain_test_loses_a_node_in_real_time(orbit_cluster):
     orbit_cluster.register(Tally)
     tally = orbit_cluster.blocking().actor(Tally, "a", idempotency_key="k")
