@@ -76,7 +76,9 @@ async def test_all_nodes_are_replaced_behind_pgbouncer_with_tls_and_no_transfer_
         paying = asyncio.create_task(pay())
         for name in ("new-1", "new-2"):
             await deploy(name)
-            await nodes.pop(0).stop()
+            old = nodes.pop(0)
+            await old.drain()  # as at SIGTERM
+            await old.stop()
         is_deployed.set()
         paid = await paying
         assert sum([await nodes[0].actor(Account, f"customer-{number}").balance() for number in range(8)]) == paid
