@@ -144,7 +144,8 @@ async def test_the_fixture_takes_a_setup_in_virtual_time_but_only_before_it_star
 
 
 @pytest.mark.slow
-async def test_each_shard_runs_the_setup():
+async def test_each_shard_runs_the_setup(monkeypatch, pytestconfig):
+    monkeypatch.syspath_prepend(pytestconfig.rootpath)  # the other shard imports this module
     async with OrbitNode(port=0, shards=2, shard_carrier="process", actors=[setup_by_process]) as node:
         assert len({await node.actor(Greeter, key).greet() for key in range(40)}) == 2
 

@@ -102,6 +102,7 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     run(None, today, "writing", "bank")
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
+    wanted["head of the records"]["checkpointed"] = "int"  # the last release passes over it
     assert found == wanted, ADVICE
 
 

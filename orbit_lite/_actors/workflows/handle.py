@@ -6,6 +6,7 @@ import asyncio
 import builtins
 import json
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
@@ -20,6 +21,7 @@ from orbit_lite._actors.runs.rows import RunView
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite._actors.workflows.keywords import check_keywords, how_to_pass
 from orbit_lite._actors.workflows.messages import Action, RunRequest, caller_form, start_arguments
@@ -30,6 +32,7 @@ from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import (
+    CommitRefused,
     Executed,
     InvocationFailed,
     OrbitError,
@@ -53,6 +56,8 @@ _MAX_WAIT: Final = 3_600.0
 _EARLY: Final = 0.5
 #: Seconds of the pause after many early answers, at most.
 _MAX_PAUSE: Final = 10.0
+#: How often a request that may come twice is repeated after a refused commit.
+_MAX_REPEATS: Final = 4
 
 
 def start_id(call_id: str, method: str, run_id: str | None, arguments: str) -> str:
@@ -166,7 +171,12 @@ class Target:
         if own_runs is not None:
             return cast(RunView, await own_runs.operations.serve_caller(operation, self.method.name, *args))
         name = f"{self.method.name}${operation}"
-        return cast(RunView, await self.caller.invoke(self.reference, name, args, timeout=timeout or self.timeout))
+        send = partial(self.caller.invoke, self.reference, name, args, timeout=timeout or self.timeout)
+        if (action is Action.STATUS or action.is_stop) and current_scope.get() is None:
+            for _ in range(_MAX_REPEATS):
+                with suppress(CommitRefused):  # the activation has ended, and the next one can answer
+                    return cast(RunView, await send())
+        return cast(RunView, await send())
 
     async def call(self, args: Sequence[object]) -> Any:
         """Start a run, and return its result."""

@@ -6,13 +6,16 @@ passes the metadata of an error on, also not one of an earlier release, so no cl
 
 from __future__ import annotations
 
-import zlib
 from typing import Final
 
 from orbit_lite._actors.idempotency import origin_of
 from orbit_lite.errors import InvocationFailed, OrbitError
+from orbit_lite.rpc.wire.compression import HAS_GZIP
 from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.telemetry._tracebacks import MAX_TRACEBACK, traceback_text
+
+if HAS_GZIP:  # without it, tracebacks stay on their nodes
+    import zlib
 
 #: The name of the metadata, whose value is compressed UTF-8.
 _METADATA: Final = "orbit-traceback-bin"
@@ -30,7 +33,7 @@ class RemoteTraceback(BaseException):
 
 def add_traceback(error: OrbitError, call_id: str) -> None:
     """Put a traceback into the metadata of an error for another node, if a step has caused the call."""
-    if not isinstance(error, InvocationFailed) or error.__cause__ is None or not origin_of(call_id):
+    if not (HAS_GZIP and isinstance(error, InvocationFailed)) or error.__cause__ is None or not origin_of(call_id):
         return
     packed = zlib.compress(traceback_text(error.__cause__, _MAX_TEXT).encode())
     details = sum(len(detail.value) for detail in error.details if isinstance(detail, StatusDetail))
@@ -46,6 +49,8 @@ def take_traceback(error: OrbitError) -> None:
     if not isinstance(packed, bytes):
         return
     error.metadata = tuple(pair for pair in error.metadata if pair[0] != _METADATA)
+    if not HAS_GZIP:
+        return
     try:
         text = zlib.decompressobj().decompress(packed, 4 * _MAX_TEXT).decode(errors="replace")
     except zlib.error:

@@ -45,7 +45,9 @@ def node_in(folder, **settings):
 async def fill(node, letter):
     for key in range(SIZE // 500_000):
         await node.actor(Shelf, str(key)).fill(letter)
-    await node.consensus.take_snapshot()
+    filled = node.consensus.applied_index
+    while node.consensus.core.first_index <= filled:  # a snapshot that was under way leaves the later entries
+        await node.consensus.take_snapshot()
 
 
 async def letters_in(folder):
