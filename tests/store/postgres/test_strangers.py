@@ -26,6 +26,9 @@ line = Queue("line", concurrency=1)
 @pytest.fixture(autouse=True)
 def _new_world(monkeypatch: pytest.MonkeyPatch) -> None:
     hurry(monkeypatch)
+    # A node connects again after the other one has upgraded the schema, and its read or commit must outlast that.
+    monkeypatch.setattr("orbit_lite._store.postgres.store._READ_PATIENCE", 10)
+    monkeypatch.setattr("orbit_lite._store.journal._PATIENCE", 10)
     begun.clear()
     ended.clear()
 
