@@ -88,7 +88,7 @@ def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standin
     if config.directory is not None and not config.raft:
         raise ConfigurationError(
             f"bind={config.bind!r}: this node needs certificates, and without Raft the cluster makes none. Name your "
-            "own files in [security], see docs/guides/certificates.md. On a network that you trust, use --insecure"
+            "own files in [security], see docs/cluster/certificates.md. On a network that you trust, use --insecure"
         )
     raise ConfigurationError(
         f"bind={config.bind!r}: others can reach this node, so it needs certificates. Join with the token that "

@@ -147,7 +147,7 @@ CODES: dict[str, Explanation] = {
         "The message says which, and `retryable` whether repeating can help.",
         "After a move, repeat the call: proxies do that by themselves where it is safe. Upgrade a member that the "
         "message names, or remove its `compatible_with`. A task must call its actor to change it: see "
-        "[Start a task](guides/actors.md#start-a-task).",
+        "[Start a task](app/actors.md#start-a-task).",
     ),
     "ORB-1309": Explanation(
         "StateUnknown",
@@ -250,7 +250,7 @@ CODES: dict[str, Explanation] = {
         "SerializationError",
         "A value cannot be written as JSON or protobuf, or bytes cannot be read.",
         "The message names the value or its type.",
-        "Use the types that [Actors](guides/actors.md#say-what-goes-in-and-out) lists.",
+        "Use the types that [Actors](app/actors.md#say-what-goes-in-and-out) lists.",
     ),
     "ORB-1501": Explanation(
         "ConversionError",
@@ -319,7 +319,7 @@ CODES: dict[str, Explanation] = {
         "The peer did not prove who it is, or may not do this.",
         "By default, a node accepts commands that change something only from its own machine.",
         "Run the command there, or with the credentials of an operator: "
-        "[Certificates and access](guides/certificates.md).",
+        "[Certificates and access](cluster/certificates.md).",
     ),
     "ORB-1800": Explanation(
         "IoError",
@@ -331,7 +331,7 @@ CODES: dict[str, Explanation] = {
         "StorageError",
         "Stored data is damaged, or there is no room for it.",
         "`orbit-lite raft inspect --data-dir DIR` checks every byte of a stopped node's store.",
-        "Make room on the disk. For damaged data see [Nodes or disks are lost](guides/recover.md).",
+        "Make room on the disk. For damaged data see [Nodes or disks are lost](cluster/recover.md).",
     ),
     "ORB-1900": Explanation(
         "InternalError",
@@ -366,7 +366,7 @@ CODES: dict[str, Explanation] = {
         "The server knows the caller, and does not allow it this call.",
         "By default, a node accepts commands that change something only from its own machine.",
         "Run the command there, or with the credentials of an operator: "
-        "[Certificates and access](guides/certificates.md).",
+        "[Certificates and access](cluster/certificates.md).",
     ),
     "ORB-2008": Explanation(
         "ResourceExhausted",
@@ -408,7 +408,7 @@ CODES: dict[str, Explanation] = {
         "The caller sent no valid proof of who it is.",
         "",
         "Check the certificate or the token that the caller uses, and whether it has expired: "
-        "[Certificates and access](guides/certificates.md).",
+        "[Certificates and access](cluster/certificates.md).",
     ),
     # ------------------------------------------------------------ consensus
     "ORB-3001": Explanation(
@@ -461,14 +461,14 @@ CODES: dict[str, Explanation] = {
         "The files of a node do not hold what was written to them: a broken disk, an old copy, or another program.",
         "`orbit-lite raft inspect --data-dir DIR` says what is damaged.",
         "For a backup, use another one. Remove a member, and let it join with an empty directory; from a lone node, "
-        "export what is intact: [Nodes or disks are lost](guides/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
+        "export what is intact: [Nodes or disks are lost](cluster/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
     ),
     "ORB-3009": Explanation(
         "StoreFailed",
         "A write did not reach the disk: it is full or broken. The node takes no part in consensus until it restarts.",
         "`df -h DIR`, and the system's log.",
         "Make room: `orbit-lite serve` then exits, so that its supervisor restarts it. Restart an embedded node "
-        "yourself. See [A disk is full](guides/recover.md#a-disk-is-full).",
+        "yourself. See [A disk is full](cluster/recover.md#a-disk-is-full).",
     ),
     "ORB-3010": Explanation(
         "StoreLocked",

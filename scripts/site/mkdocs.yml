@@ -39,56 +39,56 @@ extra:
 
 nav:
   - Home: README.md
-  - Tutorial: tutorial.md
+  - Tutorial: app/tutorial.md
   - Examples: examples/README.md
   - How-to guides:
       - Write actors:
-          - Actors: guides/actors.md
-          - Transactions: guides/transactions.md
-          - Collections: guides/collections.md
-          - Find actors by their state: guides/queries.md
-          - Queues and schedules: guides/queues.md
-          - Push live updates: guides/live-updates.md
-          - Workflows: guides/workflows.md
-          - Web applications: guides/web-frameworks.md
-          - Synchronous code: guides/synchronous-code.md
-          - Restricted hosts: guides/hosts.md
-          - Idempotency keys: guides/idempotency-keys.md
-          - Test your actors: guides/testing.md
-          - Databases and other clusters: guides/two-phase-commit.md
-          - Simulated faults: guides/simulation.md
+          - Actors: app/actors.md
+          - Transactions: app/transactions.md
+          - Collections: app/collections.md
+          - Find actors by their state: app/queries.md
+          - Queues and schedules: app/queues.md
+          - Push live updates: app/live-updates.md
+          - Workflows: app/workflows.md
+          - Web applications: app/web-frameworks.md
+          - Synchronous code: app/synchronous-code.md
+          - Restricted hosts: grpc/hosts.md
+          - Idempotency keys: app/idempotency-keys.md
+          - Test your actors: app/testing.md
+          - Databases and other clusters: app/two-phase-commit.md
+          - Simulated faults: app/simulation.md
       - Use the network layer:
-          - The network layer: guides/network-layer.md
-          - gRPC calls: guides/transport.md
-          - Programs written for grpcio: guides/grpcio.md
-          - Balancing and overload: guides/balancing.md
-          - State machines: guides/state-machines.md
-          - The etcd client: guides/etcd-client.md
-          - Protobuf messages: guides/codec.md
+          - The network layer: grpc/network-layer.md
+          - gRPC calls: grpc/transport.md
+          - Programs written for grpcio: grpc/grpcio.md
+          - Balancing and overload: grpc/balancing.md
+          - State machines: grpc/state-machines.md
+          - The etcd client: grpc/etcd-client.md
+          - Protobuf messages: grpc/codec.md
       - Run a cluster:
-          - Form a cluster: guides/form-a-cluster.md
+          - Form a cluster: cluster/form-a-cluster.md
           - systemd, Docker, Kubernetes: operations/README.md
-          - Add, remove and move nodes: guides/change-a-cluster.md
-          - Scale a cluster: scaling.md
-          - Run a cluster on PostgreSQL alone: guides/postgresql-cluster.md
-          - Keep the state in PostgreSQL: guides/postgresql.md
-          - Rebalance actors: guides/rebalancing.md
-          - The directory in etcd: guides/etcd-directory.md
-          - Use all cores: guides/shards.md
-          - Upgrade: guides/upgrade.md
-          - Back up and restore: guides/back-up.md
-          - Export and import actors: guides/export.md
-          - Go back to any moment: guides/point-in-time.md
-          - Certificates and access: guides/certificates.md
+          - Add, remove and move nodes: cluster/change-a-cluster.md
+          - Scale a cluster: cluster/scaling.md
+          - Run a cluster on PostgreSQL alone: cluster/postgresql-cluster.md
+          - Keep the state in PostgreSQL: cluster/postgresql.md
+          - Rebalance actors: cluster/rebalancing.md
+          - The directory in etcd: cluster/etcd-directory.md
+          - Use all cores: cluster/shards.md
+          - Upgrade: cluster/upgrade.md
+          - Back up and restore: cluster/back-up.md
+          - Export and import actors: cluster/export.md
+          - Go back to any moment: cluster/point-in-time.md
+          - Certificates and access: cluster/certificates.md
       - Look after it:
-          - Watch a cluster: guides/watch-a-cluster.md
-          - The admin page: guides/admin-page.md
-          - Metrics, traces and logs: guides/telemetry.md
-          - Alerts: guides/alerts.md
-          - Something is stuck: guides/stuck.md
-          - See and repair data: guides/repair-data.md
-          - Operate workflows: guides/operate-workflows.md
-          - Nodes or disks are lost: guides/recover.md
+          - Watch a cluster: cluster/watch-a-cluster.md
+          - The admin page: cluster/admin-page.md
+          - Metrics, traces and logs: cluster/telemetry.md
+          - Alerts: cluster/alerts.md
+          - Something is stuck: cluster/stuck.md
+          - See and repair data: cluster/repair-data.md
+          - Operate workflows: app/operate-workflows.md
+          - Nodes or disks are lost: cluster/recover.md
   - Reference:
       - Glossary: glossary.md
       - Command line: reference/cli.md
@@ -145,6 +145,9 @@ nav:
       - Performance: contributing/performance.md
       - Release a version: contributing/releasing.md
       - Changes: CHANGELOG.md
+
+# These pages only forward the links that released messages and alerts print.
+not_in_nav: /guides/
 
 validation:
   omitted_files: warn

@@ -1,4 +1,4 @@
-"""The numbers in docs/guides/actors.md are those of the code."""
+"""The numbers in docs/app/actors.md are those of the code."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from orbit_lite.actors import ActorConfig
 
-DOCUMENT = (Path(__file__).parents[2] / "docs" / "guides" / "actors.md").read_text(encoding="utf-8")
+DOCUMENT = (Path(__file__).parents[2] / "docs" / "app" / "actors.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize(

@@ -87,7 +87,7 @@ def test_an_untrusted_certificate_is_not_reported_as_a_missing_server() -> None:
 
 
 def test_a_hint_names_files_and_has_no_links() -> None:
-    assert "docs/guides/certificates.md. `orbit-lite explain" in Problem.of(Unauthenticated("x")).hint
+    assert "docs/cluster/certificates.md. `orbit-lite explain" in Problem.of(Unauthenticated("x")).hint
 
 
 def test_a_node_without_raft_is_distinguished_from_a_server_without_the_method() -> None:

@@ -226,7 +226,8 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
 def test_the_first_page_of_the_manual_links_to_all_others():
     first = ROOT / "docs/README.md"
     linked = {first.parent / name for name in re.findall(r"\]\(([^)#]+)", first.read_text(encoding="utf-8"))}
-    assert set(first.parent.rglob("*.md")) - linked == {first}
+    moved = set(first.parent.glob("guides/*.md"))
+    assert set(first.parent.rglob("*.md")) - linked - moved == {first}
 
 
 def test_files_and_folders_that_the_pages_name_exist():
@@ -259,9 +260,20 @@ def test_commands_in_the_text_exist(page: Path) -> None:
 def test_links_lead_to_files_and_headings_that_exist(page: Path) -> None:
     for link in re.findall(r"\]\((?!https?:)([^)\s]+)\)", page.read_text(encoding="utf-8")):
         name, _, anchor = link.partition("#")
-        target = page.parent / name if name else page
-        assert target.exists(), link
-        if anchor:
-            headings = re.findall(r"^#+ (.+)$", _BLOCK.sub("", target.read_text(encoding="utf-8")), re.MULTILINE)
-            anchors = [re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings]
-            assert anchor in anchors, link
+        assert leads_somewhere(page.parent / name if name else page, anchor), link
+
+
+def test_links_that_released_messages_and_alerts_print_still_lead_somewhere() -> None:
+    links = Path(__file__).with_name("released_links.txt").read_text(encoding="utf-8").split()
+    assert links
+    for link in links:
+        name, _, anchor = link.partition("#")
+        assert leads_somewhere(ROOT / name, anchor), link
+
+
+def leads_somewhere(target: Path, anchor: str) -> bool:
+    """Return whether the file exists, and has a heading with this anchor unless the anchor is empty."""
+    if not anchor or not target.exists():
+        return target.exists()
+    headings = re.findall(r"^#+ (.+)$", _BLOCK.sub("", target.read_text(encoding="utf-8")), re.MULTILINE)
+    return anchor in [re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings]

@@ -1,4 +1,4 @@
-"""The commands for PostgreSQL in docs/guides/point-in-time.md take a bank back to a moment."""
+"""The commands for PostgreSQL in docs/cluster/point-in-time.md take a bank back to a moment."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from orbit_lite import OrbitNode
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
-PAGE = Path(__file__).parents[2] / "docs" / "guides" / "point-in-time.md"
+PAGE = Path(__file__).parents[2] / "docs" / "cluster" / "point-in-time.md"
 
 
 def shell(server, script):

@@ -1,4 +1,4 @@
-"""The limits in docs/guides/transport.md are the defaults of the code."""
+"""The limits in docs/grpc/transport.md are the defaults of the code."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from orbit_lite.http2 import Http2Config
 from orbit_lite.rpc import ServerConfig, TransportConfig
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "guides" / "transport.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "grpc" / "transport.md").read_text(encoding="utf-8")
 #: Rows of the table that says which limit ended a connection: the word in GOAWAY, and the settings.
 ROWS = re.findall(r"^\| (`\w+`.*) \| .* \| (.*) \|$", PAGE.partition("| word |")[2], re.MULTILINE)
 

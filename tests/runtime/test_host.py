@@ -1,4 +1,4 @@
-"""The table of docs/guides/hosts.md is true, cell by cell."""
+"""The table of docs/grpc/hosts.md is true, cell by cell."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ from orbit_lite.rpc import ServerConfig
 
 ROOT = Path(__file__).parents[2]
 PROGRAM, PEM = Path(__file__).with_name("host_parts.py"), ROOT / "tests" / "rpc" / "localhost.pem"
-TABLE = (ROOT / "docs" / "guides" / "hosts.md").read_text(encoding="utf-8").split("\n\n")[2]
+TABLE = (ROOT / "docs" / "grpc" / "hosts.md").read_text(encoding="utf-8").split("\n\n")[2]
 HEAD, _, *ROWS = ([cell.strip(" `") for cell in line.split("|")[1:-1]] for line in TABLE.splitlines())
 
 

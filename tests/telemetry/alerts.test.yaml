@@ -19,7 +19,7 @@ tests:
           - exp_labels: { severity: warning, job: orbit }
             exp_annotations:
               summary: "orbit: 2 nodes answer, and the cluster cannot lose another one."
-              runbook: docs/guides/alerts.md#orbitquorumatrisk
+              runbook: docs/cluster/alerts.md#orbitquorumatrisk
       - { eval_time: 30m, alertname: OrbitNoQuorum, exp_alerts: [] }
       - eval_time: 50m
         alertname: OrbitNoQuorum
@@ -27,7 +27,7 @@ tests:
           - exp_labels: { severity: critical, job: orbit }
             exp_annotations:
               summary: "orbit: only 1 nodes answer, too few to save anything."
-              runbook: docs/guides/alerts.md#orbitnoquorum
+              runbook: docs/cluster/alerts.md#orbitnoquorum
               code: ORB-3001
 
   - name: A store outgrows the free space
@@ -45,7 +45,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, folder: raft }
             exp_annotations:
               summary: a has only 4GiB free on the disk of its store.
-              runbook: docs/guides/alerts.md#orbitdiskfills
+              runbook: docs/cluster/alerts.md#orbitdiskfills
 
   - name: One of five nodes may be lost
     interval: 1m
@@ -85,14 +85,14 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: "a takes 995ms to write to its disk (99th percentile)."
-              runbook: docs/guides/alerts.md#orbitslowdisk
+              runbook: docs/cluster/alerts.md#orbitslowdisk
       - eval_time: 30m
         alertname: OrbitApplyLag
         exp_alerts:
           - exp_labels: { severity: warning, job: orbit, instance: b }
             exp_annotations:
               summary: "b is 30k entries behind."
-              runbook: docs/guides/alerts.md#orbitapplylag
+              runbook: docs/cluster/alerts.md#orbitapplylag
 
   - name: One call in ten fails through the server's fault, and many by the caller's
     interval: 1m
@@ -112,7 +112,7 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations:
               summary: "10% of the calls to a fail."
-              runbook: docs/guides/alerts.md#orbiterrors
+              runbook: docs/cluster/alerts.md#orbiterrors
 
   - name: Two members know of one stall
     interval: 1m
@@ -128,7 +128,7 @@ tests:
           - exp_labels: { severity: warning, job: orbit, member: c, method: Account.report }
             exp_annotations:
               summary: Account.report has blocked the event loop of c.
-              runbook: docs/guides/alerts.md#orbitloopblocked
+              runbook: docs/cluster/alerts.md#orbitloopblocked
 
   - name: Paused runs have their own alert, although they are parked calls
     interval: 1m
@@ -146,14 +146,14 @@ tests:
           - exp_labels: { severity: warning, job: orbit }
             exp_annotations:
               summary: "orbit: 3 runs of workflows have failed."
-              runbook: docs/guides/alerts.md#orbitrunsfailed
+              runbook: docs/cluster/alerts.md#orbitrunsfailed
       - eval_time: 8m
         alertname: OrbitRunsPaused
         exp_alerts:
           - exp_labels: { severity: warning, job: orbit }
             exp_annotations:
               summary: "orbit: 2 runs of workflows are paused."
-              runbook: docs/guides/alerts.md#orbitrunspaused
+              runbook: docs/cluster/alerts.md#orbitrunspaused
       - eval_time: 8m
         alertname: OrbitCallsParked
       - eval_time: 18m
@@ -162,7 +162,7 @@ tests:
           - exp_labels: { severity: warning, job: orbit }
             exp_annotations:
               summary: "orbit: 1 scheduled calls have failed too often."
-              runbook: docs/guides/alerts.md#orbitcallsparked
+              runbook: docs/cluster/alerts.md#orbitcallsparked
 
   - name: Only the node that makes a repeating call knows that it keeps failing
     interval: 1m
@@ -178,7 +178,7 @@ tests:
           - exp_labels: { severity: warning, job: orbit }
             exp_annotations:
               summary: "orbit: 2 repeating calls keep failing."
-              runbook: docs/guides/alerts.md#orbitcallsfailing
+              runbook: docs/cluster/alerts.md#orbitcallsfailing
 
   - name: A backup that has stopped stays noticed when the nodes restart, and beside one that goes on
     interval: 1m
@@ -196,4 +196,4 @@ tests:
           - exp_labels: { severity: warning, job: orbit, folder: /stopped }
             exp_annotations:
               summary: "orbit: the backup in /stopped is 30m 0s behind."
-              runbook: docs/guides/alerts.md#orbitbackupbehind
+              runbook: docs/cluster/alerts.md#orbitbackupbehind

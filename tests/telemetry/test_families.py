@@ -80,8 +80,8 @@ def test_alerts_fire_when_they_should() -> None:
 def test_each_alert_watches_metrics_that_exist_and_has_its_section() -> None:
     text = ALERTS.read_text(encoding="utf-8")
     names = re.findall(r"alert: (\w+)", text)
-    assert re.findall(r"runbook: docs/guides/alerts.md#(\w+)", text) == [name.lower() for name in names]
-    page = (ROOT / "docs" / "guides" / "alerts.md").read_text(encoding="utf-8")
+    assert re.findall(r"runbook: docs/cluster/alerts.md#(\w+)", text) == [name.lower() for name in names]
+    page = (ROOT / "docs" / "cluster" / "alerts.md").read_text(encoding="utf-8")
     assert re.findall("^### (.*)", page, re.MULTILINE) == names
     assert set(re.findall("code: (.*)", text)) <= CODES.keys()
     watched = metrics(text)

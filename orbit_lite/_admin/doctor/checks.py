@@ -173,7 +173,7 @@ def _quorum(cluster: _Cluster) -> _Found:
             Verdict.BAD,
             f"{count}: nothing can be saved",
             f"start {' or '.join(away)} again, with the same command and data directory; if its data is lost for good, "
-            "see docs/guides/recover.md",
+            "see docs/cluster/recover.md",
         )
     elif cluster.raft.leader is None:
         yield Verdict.BAD, f"{count}, but nobody leads", "`orbit-lite timeline` shows the last elections"

@@ -121,7 +121,7 @@ class Database:
                 return
             problem = f"{self} needs tables for collections and indexes, and this node cannot add them: {error.message}"
             if isinstance(error, ConfigurationError):
-                problem += '. Their owner can: see "Use collections and indexes" in docs/guides/postgresql.md'
+                problem += '. Their owner can: see "Use collections and indexes" in docs/cluster/postgresql.md'
             self._refused_upgrade = time.monotonic() + _UPGRADE_PAUSE, type(error)(problem)
             raise type(error)(problem) from error
         self.version = VERSION

@@ -20,7 +20,7 @@ from orbit_lite.model import AddressableReference, Change, ChangeSet
 from orbit_lite.model._rows import GetActors, GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from releases import EARLIER
 
-GUIDE = Path(__file__).parents[3] / "docs/guides/postgresql.md"
+GUIDE = Path(__file__).parents[3] / "docs/cluster/postgresql.md"
 A_ROW = {"map": SpaceChange({b"k": b"v"})}
 CITY = [IndexKey("city", b"Oslo")]
 
