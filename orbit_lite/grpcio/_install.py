@@ -13,6 +13,8 @@ from orbit_lite.errors import ConfigurationError
 
 #: The release of grpcio whose API this is.
 VERSION = "1.86.1"
+#: The local label in the version of the wheel that stands in for grpcio.
+STAND_IN_LABEL = "orbit.lite"
 _PACKAGE = "orbit_lite.grpcio"
 
 
@@ -63,6 +65,9 @@ class _Finder:
         """Answer those who ask for grpcio by name: OpenTelemetry instruments nothing otherwise."""
         if getattr(context, "name", None) == "grpcio":
             library = sys.modules[type(context).__module__]  # importlib.metadata, or its backport
+            installed = next(iter(library.MetadataPathFinder().find_distributions(context)), None)
+            if installed is not None and str(installed.version).endswith(f"+{STAND_IN_LABEL}"):
+                return  # the stand-in answers for itself
             files = {"METADATA": f"Metadata-Version: 2.1\nName: grpcio\nVersion: {VERSION}\n"}
             yield type("Grpcio", (library.Distribution,), {"read_text": files.get, "locate_file": str})()
 

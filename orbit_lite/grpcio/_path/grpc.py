@@ -1,4 +1,4 @@
-"""What `import grpc` finds under `python -m orbit_lite.grpcio`. It replaces itself."""
+"""What `import grpc` finds under `python -m orbit_lite.grpcio`, and in the stand-in for grpcio. It replaces itself."""
 
 import sys
 
