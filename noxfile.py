@@ -24,92 +24,18 @@ PYTHONS = nox.project.python_versions(PROJECT)
 PYPY_UNAVAILABLE = 3  # exit status of scripts/pypy.py when it finds no PyPy
 NO_TESTS = 5  # exit status of pytest when it collects none
 #: Markers with a session of their own.
-OWN = "crash or released or upgrade"
-#: The markers of the sessions `tests` and `slow`. Each test without a marker in OWN belongs to one of them.
-QUICK, SLOW = (f"({kind}) and not ({OWN})" for kind in ("smoke or not slow", "slow and not smoke"))
-RELEASED = ("tests/release/test_surface.py", "tests/compat")
-NOT_RELEASED = [f"--ignore={name}" for name in RELEASED]
-#: These tests run whole scenarios of scripts/bench, and belong to the session `bench`.
-BENCH_RUNS = "test_a_quick_run_of"
+OWN = "bench or compat or crash or released or upgrade"
+#: The tests of `./scripts/test`. The session `exhaustive` runs all others, except those of OWN.
+QUICK = "smoke or (quick and not slow)"
+#: pytest's arguments for them.
+QUICK_TESTS = ("--files-with=quick,smoke", "-m", f"({QUICK}) and not ({OWN})")
+#: The tests that take about a second at most, and need no other program.
+SHORT = f"(smoke or not slow) and not ({OWN})"
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
-#: The path of a call to an actor.
-CALLS = [f"actors/{path.name}" for path in sorted(ROOT.glob("tests/actors/test_*.py"))]
-CALLS += ["actors/calls", "actors/scheduled", "actors/stalls", "actors/transactions", "actors/turns"]
-CALLS += ["runtime", "values"]
-#: What can differ on PyPy: generated code, buffers, asyncio, weak references, SQLite; and a node, to see the whole run.
-PYPY = (
-    *CALLS,
-    "actors/collections/test_values.py",
-    "store",
-    "two_phase/test_holds.py",
-    "codec",
-    "generator/test_plugin.py",
-    "grpcio",
-    "http2",
-    "rpc",
-    "storage",
-    "backup/test_archive.py",
-    "backup/test_file.py",
-    "services/actors/test_service.py",
-    "actors/workflows/test_bytecode.py",
-    "actors/workflows/test_late_cancels.py",
-    "actors/workflows/replay/identity/test_objects.py",
-    "actors/workflows/test_pythons.py",
-    "actors/workflows/test_replay.py",
-    "actors/workflows/test_spellings.py::test_a_retry_loop_does_not_delay_it",
-    "actors/workflows/test_waiting.py",
-    "release/test_shop.py::test_runs_go_on_under_pypy",
-    "node/test_node.py",
-)
-#: Files and tests that take PyPy long, and check logic that is the same everywhere. `pypy_full` runs them, too.
-NOT_PYPY = (
-    "actors/scheduled/test_scheduler.py",
-    "actors/test_cost.py",
-    "actors/test_system.py::test_a_flood_of_new_actors",
-    "actors/turns/test_random_schedules.py",
-    "actors/transactions/test_driver.py::test_the_sum_is_constant",
-    "actors/turns/test_idempotency_keys.py",
-    "codec/test_declarations.py",
-    "codec/test_descriptors.py::test_both_kinds_of_class",
-    "codec/test_message.py::test_betterprotos_dict_and_json",
-    "codec/test_message.py::test_both_bases",
-    "codec/test_message.py::test_it_does_what_betterprotos_does",
-    "http2/test_abuse.py",
-    "store/postgres/test_rows.py",
-    "store/postgres/test_store.py",
-    "store/sqlite/test_rows.py",
-    "store/test_keys.py",
-    "store/test_contract.py::test_a_commit_and_an_abort_that_race",
-    "store/test_contract.py::test_of_two_commits_that_race",
-    "store/test_machine.py::test_replicas_agree",
-    "rpc/client/balance",
-    "rpc/client/test_assignment.py",
-    "rpc/server/test_upkeep.py",
-    "rpc/server/test_workers.py",
-    "storage/test_crashes.py::test_nothing_acknowledged_is_lost_when_the_process_is_killed",
-    "storage/test_damage.py",
-    "storage/test_histories.py",
-)
 #: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
-#: The packages that have fast paths, or choose between them and the plain ones.
-PLAIN = [f"tests/{name}" for name in ("http2", "rpc", "grpcio", "converters", *CALLS, "services", "etcd", "client")]
-PLAIN += ["tests/actors/workflows/test_steps.py"]
-PLAIN += ["tests/admin/status/test_activity.py", "tests/admin/status/test_service.py"]
-#: Where the tasks of users meet ours, for `asyncio.eager_task_factory`.
-EAGER = [f"tests/actors/{name}" for name in ("calls", "subscriptions", "transactions", "workflows/test_steps.py")]
-EAGER += [f"tests/rpc/{name}.py" for name in ("client/test_call", "server/test_serving", "server/test_shortcut")]
-EAGER += ["tests/services/actors", "tests/services/transactions", "tests/node/test_node.py", "tests/node/test_tasks.py"]
-#: Clients and nodes, for uvloop; and the tests that replace Python's resolver, or measure asyncio's own loop.
-UVLOOP = [f"tests/{name}" for name in ("rpc/client", "rpc/link", "rpc/server", "runtime", "services", "node")]
-UVLOOP += ["tests/admin", "tests/client", "tests/backup", "tests/two_phase/test_cluster.py"]
-NOT_UVLOOP = (
-    "rpc/client/balance/test_channel.py::test_tls_verifies_the_dns_name",
-    "rpc/client/test_pool.py::test_many_calls_at_once_on_a_cold_pool",
-    "rpc/link/test_connection.py::test_an_idle_connection_of_a_server_takes_little_memory",
-)
-#: The dependencies whose insides we subclass, and the tests that notice when those change.
-SUBCLASSED = {"pg8000": "tests/store/postgres", "uvicorn": "tests/admin/page"}
+#: The dependencies whose insides we subclass. The tests marked `subclassed` notice when those change.
+SUBCLASSED = ("pg8000", "uvicorn")
 LOCK = ROOT / "requirements-dev.txt"
 RUNNING = f"{sys.version_info.major}.{sys.version_info.minor}"
 
@@ -119,7 +45,8 @@ nox.options.download_python = "never"
 nox.options.reuse_venv = "yes"
 nox.options.error_on_missing_interpreters = False
 # uv installs the versions of the lock, and checks their hashes. pip takes the newest that pyproject.toml allows.
-os.environ.setdefault("UV_CONSTRAINT", str(LOCK))
+# The variable is a list of files that blanks separate, so it gets a URL.
+os.environ.setdefault("UV_CONSTRAINT", LOCK.as_uri())
 # The seed of all draws in tests, see tests/conftest.py. Only `explore` and `fuzz` take a fresh one.
 os.environ.setdefault("PYTHONHASHSEED", "0")
 # What scripts/test runs, side by side. .ci/run names the others that a change must pass.
@@ -152,65 +79,67 @@ def tests(session: nox.Session) -> None:
     session.install(".[testing,generate]", *groups("test", "peers"))
     if not session.posargs:  # `newest` runs the same tests with all examples
         session.env["HYPOTHESIS_PROFILE"] = os.environ.get("HYPOTHESIS_PROFILE", "quick")
-    workers = str((os.cpu_count() or 1) + 2)  # tests also wait; but each worker takes seconds to collect them all
-    run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED], workers)
+    run_in_workers(session, *(session.posargs or QUICK_TESTS))
 
 
 @nox.session
-def slow(session: nox.Session) -> None:
-    """Run the tests that `tests` leaves out: all pages, other implementations, etcd, PostgreSQL, and the long ones."""
+def exhaustive(session: nox.Session) -> None:
+    """Run the tests that `tests` leaves out: all variants, all pages, other implementations, etcd and PostgreSQL."""
     session.install(".[testing,generate]", *groups("test", "peers", "types"))
     install_grpc_js(session)
-    run_in_workers(session, ["-m", SLOW, *NOT_RELEASED, "-k", f"not {BENCH_RUNS}", *session.posargs])
+    run_in_workers(session, "-m", f"not ({QUICK}) and not ({OWN})", *session.posargs)
 
 
 @nox.session(python=PYTHONS[-1])
 def newest(session: nox.Session) -> None:
-    """Run the quick tests on the newest CPython, and those of pg8000 and uvicorn with their newest allowed versions."""
+    """Run the quick tests and what may differ on the newest CPython, with the newest allowed pg8000 and uvicorn."""
     session.install(".[testing,generate]", *groups("test", "peers"))
     required = [*PROJECT["project"]["dependencies"], *PROJECT["project"]["optional-dependencies"]["postgres"]]
     subclassed = [text for text in required if Requirement(text).name in SUBCLASSED]
     session.install("--upgrade", *subclassed, env={"UV_CONSTRAINT": ""}, silent=False)
     session.env["ORBIT_FIRST_PYTHON"] = sys.executable
-    run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
-    if not session.posargs:
-        session.run("pytest", "-n", "auto", "-m", SLOW, *SUBCLASSED.values())
-        session.run("pytest", "--eager-tasks", "-n", "auto", "-m", f"{QUICK} and not hypothesis", *EAGER)
+    if session.posargs:
+        run_in_workers(session, *session.posargs)
+        return
+    may_differ = f"(newest or pypy) and not same_everywhere and ({SHORT})"
+    chosen = f"(({QUICK}) or ({may_differ}) or subclassed) and not ({OWN})"
+    run_in_workers(session, "--files-with=quick,smoke,newest,pypy,subclassed", "-m", chosen)
+    run_in_workers(session, "--eager-tasks", "--files-with=eager", "-m", f"eager and ({SHORT}) and not hypothesis")
 
 
 @nox.session
 def explore(session: nox.Session) -> None:
-    """Run the quick tests with a fresh seed, and print how to repeat each failure; `-- tests/raft` runs others."""
+    """Run the short tests with a fresh seed, and print how to repeat each failure; `-- tests/raft` runs others."""
     session.install(".[testing,generate]", *groups("test", "peers"))
     draw_seed(session)
-    run_in_workers(session, session.posargs or ["-m", QUICK, *NOT_RELEASED])
+    run_in_workers(session, *(session.posargs or ["-m", SHORT]))
 
 
 def draw_seed(session: nox.Session) -> None:
     session.env["PYTHONHASHSEED"] = str(secrets.randbelow(2**32))
 
 
-def run_in_workers(session: nox.Session, arguments: list[str], workers: str = "auto") -> None:
+def run_in_workers(session: nox.Session, *arguments: str) -> None:
     if not session.posargs:
         # Import the test files once and collect nothing. Else all workers rewrite the same assertions at the same time.
         nothing = ("-o", "python_functions=", "-o", "python_classes=")
-        session.run("pytest", "--collect-only", *nothing, silent=True, success_codes=[0, NO_TESTS])
-    session.run("pytest", "-n", workers, "--dist", "worksteal", *arguments)
+        session.run("pytest", "--collect-only", *nothing, *arguments, silent=True, success_codes=[0, NO_TESTS])
+    session.run("pytest", "-n", "auto", "--dist", "worksteal", *arguments)
 
 
 @nox.session(python=False)
 def pypy(session: nox.Session) -> None:
     """Run the tests that may differ on PyPy 3.11, from PATH or from scripts/pypy.py; `-- tests` runs all."""
-    left_out = [f"--{'deselect' if '::' in name else 'ignore'}=tests/{name}" for name in NOT_PYPY]
+    chosen = ["--files-with=pypy", "-m", f"pypy and not same_everywhere and not ({OWN})"]
     # PyPy takes long to rewrite assertions, so a failure shows the local variables instead.
-    chosen = [*(f"tests/{name}" for name in PYPY if name not in NOT_PYPY), *left_out, "--assert=plain", "--showlocals"]
+    chosen += ["--assert=plain", "--showlocals"]
     run_on_pypy(session, PYPY_JIT, session.posargs or chosen)
 
 
 @nox.session(python=False)
 def pypy_full(session: nox.Session) -> None:
-    """Run all tests of the packages that `pypy` tests, with the default settings of PyPy's compiler."""
-    run_on_pypy(session, "default", [*(f"tests/{name}" for name in PYPY), *session.posargs])
+    """Run the tests of `pypy` and those marked `same_everywhere`, with the default settings of PyPy's compiler."""
+    run_on_pypy(session, "default", ["--files-with=pypy", "-m", f"pypy and not ({OWN})", *session.posargs])
 
 
 def run_on_pypy(session: nox.Session, jit: str, arguments: list[str]) -> None:
@@ -247,10 +176,11 @@ def runs(python: str) -> bool:
 
 @nox.session
 def plain(session: nox.Session) -> None:
-    """Run the quick tests of calls and actors with all fast paths off; `-- tests/node` runs others."""
+    """Run the short tests of calls and actors with all fast paths off; `-- tests/node` runs others."""
     session.install(".[testing]", *groups("test", "peers"))
+    chosen = session.posargs or ["--files-with=plain", "-m", f"plain and ({SHORT})"]
     # One process: the workers of pytest-xdist would not inherit -X.
-    session.run("python", "-X", "orbit-plain", "-m", "pytest", *(session.posargs or [*PLAIN, "-m", QUICK]))
+    session.run("python", "-X", "orbit-plain", "-m", "pytest", *chosen)
 
 
 @nox.session
@@ -259,8 +189,8 @@ def uvloop(session: nox.Session) -> None:
     if sys.platform == "win32" or sys.implementation.name != "cpython":
         session.skip("uvloop does not run here")
     session.install(".[testing]", *groups("test"))
-    left_out = [f"--deselect=tests/{name}" for name in NOT_UVLOOP]
-    chosen = session.posargs or [*UVLOOP, *left_out, "-m", "asyncio and not slow and not crash"]
+    markers = f"uvloop and asyncio and not (no_uvloop or slow or {OWN})"
+    chosen = session.posargs or ["--files-with=uvloop", "-m", markers]
     # The signal of pytest-timeout does not end a test that hangs in uvloop.
     session.run("pytest", "--uvloop", "--timeout-method=thread", "-n", "auto", "--dist", "worksteal", *chosen)
 
@@ -311,16 +241,14 @@ def frozen(session: nox.Session) -> None:
 def released(session: nox.Session) -> None:
     """Check that the programs of every release still work, and that every new public name has a page."""
     session.install(".[testing,generate]", *groups("test", "peers"))
-    session.run("pytest", *RELEASED, *session.posargs)
-    session.run("pytest", "-n", "2", "-m", "released", "tests/docs/test_pages.py")
+    session.run("pytest", "-n", "2", "--files-with=compat,released", "-m", "compat or released", *session.posargs)
 
 
 @nox.session
 def upgrade(session: nox.Session) -> None:
     """Roll clusters of every release up and back under load, and finish its programs' runs. Needs git's history."""
     session.install(".[testing]", *groups("test", "peers", "releases"))
-    files = ("tests/release/test_upgrade.py", "tests/release/test_libraries.py")
-    session.run("pytest", "-m", "upgrade", *files, *session.posargs)
+    session.run("pytest", "--files-with=upgrade", "-m", "upgrade", *session.posargs)
 
 
 @nox.session
@@ -409,7 +337,7 @@ def coverage(session: nox.Session) -> None:
 def bench(session: nox.Session) -> None:
     """Test the scenarios of scripts/bench, and run it with all its peers: `nox -s bench -- --quick`."""
     session.install(".[testing]", *groups("test", "peers", "bench"))
-    session.run("pytest", "tests/scripts/test_bench.py", "-k", BENCH_RUNS)
+    session.run("pytest", "--files-with=bench", "-m", "bench")
     session.run("python", "scripts/bench", *session.posargs)
 
 

@@ -56,6 +56,13 @@ settings.register_profile("quick", _COMMON, max_examples=10)
 settings.register_profile("thorough", _COMMON, max_examples=100 * _EXAMPLES)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 
+_TESTS = Path(__file__).parent
+#: The markers that noxfile.py gives to `--files-with`.
+_SESSION_MARKERS = {
+    *("quick", "smoke", "bench", "compat", "released", "upgrade"),
+    *("pypy", "newest", "subclassed", "plain", "eager", "uvloop"),
+}
+
 _FUZZ_UNTIL = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "inf"))
 
 
@@ -63,6 +70,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--all-seeds", action="store_true", help="run the tests marked `seeds` with all their seeds")
     parser.addoption("--uvloop", action="store_true", help="run async tests under uvloop, unless they choose a loop")
     parser.addoption("--eager-tasks", action="store_true", help="give new event loops asyncio.eager_task_factory")
+    parser.addoption(
+        "--files-with",
+        metavar="MARKER,...",
+        help="save time for -m: import only the test files that name one of these markers, or whose folders do",
+    )
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -84,12 +96,44 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if not config.option.files_with or not collection_path.match("test_*.py"):
+        return None
+    if _named_markers(collection_path).isdisjoint(config.option.files_with.split(",")):
+        return True
+    return None
+
+
+@cache
+def _named_markers(path: Path) -> frozenset[str]:
+    """Return the markers that a file names, and the conftest.py of each folder above it."""
+    if path == _TESTS or not path.is_relative_to(_TESTS):
+        return frozenset()
+    file = path / "conftest.py" if path.is_dir() else path
+    text = file.read_text(encoding="utf-8") if file.exists() else ""
+    return _named_markers(path.parent).union(re.findall(r"pytest\.mark\.(\w+)", text))
+
+
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Count the tests with PostgreSQL or another implementation as slow."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Give each folder the `pytestmark` of its conftest.py. Count tests with PostgreSQL or a real peer as slow."""
+    for folder in {node for item in items for node in item.listchain() if isinstance(node, pytest.Directory)}:
+        conftest = config.pluginmanager.get_plugin(str(folder.path / "conftest.py"))
+        markers = getattr(conftest, "pytestmark", [])
+        for marker in markers if isinstance(markers, list) else [markers]:
+            folder.add_marker(marker)
     for item in items:
         if item.get_closest_marker("interop") or "postgres" in getattr(item, "fixturenames", ()):
             item.add_marker("slow")
+        _check_markers_are_named(item)
+
+
+def _check_markers_are_named(item: pytest.Item) -> None:
+    """Stop if `--files-with` would lose the test, such as one that has its marker from an imported list of cases."""
+    markers = {marker.name for marker in item.iter_markers()} & _SESSION_MARKERS
+    hidden = markers - _named_markers(item.path)
+    if hidden:
+        raise pytest.UsageError(f"{item.nodeid}: write `pytest.mark.{min(hidden)}` in its own file, for --files-with")
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -5,6 +5,8 @@ import pytest
 from orbit_lite.actors import ActorConfig
 from orbit_lite.errors import ConfigurationError
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+
 
 def test_defaults_are_those_of_orbit_rs_where_it_has_them() -> None:
     config = ActorConfig()

@@ -24,6 +24,8 @@ from orbit_lite.converters.records import change_from_proto
 from orbit_lite.testing import MemoryNode
 from orbit_lite.testing.clock import run
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+
 REFUSED = "refused"
 RUNS = ("argument", "step", "taken", "untaken", "child")
 #: Each place, with its subject in the findings of a check.

@@ -14,6 +14,8 @@ from orbit_lite._actors.workflows.handle import WorkflowRun
 from orbit_lite.testing import MemoryNode, virtual_time
 from tests.actors.collections.test_cost import counted_lines
 
+pytestmark = [pytest.mark.pypy, pytest.mark.same_everywhere, pytest.mark.plain]
+
 SIZE = 15 if settings().max_examples < 100 else 90
 
 #: Each runs for a size n: in a program, in a method, or in a workflow. c is the node or the context, and a an actor.

@@ -9,6 +9,8 @@ import pytest
 
 from orbit_lite.actors import ActorConfig
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+
 DOCUMENT = (Path(__file__).parents[2] / "docs" / "app" / "actors.md").read_text(encoding="utf-8")
 
 

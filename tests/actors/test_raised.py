@@ -20,6 +20,8 @@ from orbit_lite.errors import TransactionAborted
 from orbit_lite.rpc import Metadata
 from orbit_lite.testing import MemoryNode
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+
 
 class Refused(Exception):
     def __init__(self, missing: int, *, note: str) -> None:

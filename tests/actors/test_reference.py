@@ -3,8 +3,12 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from typing import TypeVar
 
+import pytest
+
 from orbit_lite.actors import ActorContext, ActorRef
 from orbit_lite.model import AddressableReference, Int64Key, Json, NodeId, NoKey, Outcome
+
+pytestmark = [pytest.mark.pypy, pytest.mark.plain]
 
 _Result = TypeVar("_Result")
 

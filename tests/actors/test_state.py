@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
     from tests.actors.conftest import MemoryRecords
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.quick]
+
 
 @dataclass
 class Old:

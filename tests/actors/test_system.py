@@ -42,6 +42,8 @@ from orbit_lite.model import (
 )
 from orbit_lite.telemetry import OTHER_METHOD
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.quick]
+
 Host = Callable[..., ActorSystem]
 
 ME, OTHER, THIRD = NodeId("node-1"), NodeId("node-2"), NodeId("node-3")
@@ -621,6 +623,7 @@ async def test_a_node_hosts_no_more_actors_than_its_limit(host: Host) -> None:
     assert await system.ref("Counter", "c").invoke("add") == 1
 
 
+@pytest.mark.same_everywhere
 async def test_a_flood_of_new_actors_is_slowed_and_those_in_use_stay(host: Host) -> None:
     """2,000 actors have places; of the second half 100 come at once, then 100 a second, and idle ones make room."""
     system = host(Plain, config=ActorConfig(max_addressables=2_000, idle_timeout=1e6))

@@ -10,7 +10,7 @@ import pytest
 
 from orbit_lite import OrbitNode, actor, workflow
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy, pytest.mark.plain]
 
 THREADS = 16
 STEPS = 40

@@ -10,6 +10,8 @@ import pytest
 from orbit_lite.background import Tasks, spawn
 from orbit_lite.rpc import Deadline, current_deadline, deadline_scope
 
+pytestmark = pytest.mark.quick
+
 
 async def test_a_task_does_not_inherit_the_deadline_of_its_creator() -> None:
     async def check() -> None:

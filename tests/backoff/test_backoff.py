@@ -8,6 +8,8 @@ from hypothesis import strategies as st
 
 from orbit_lite.backoff import Backoff, Redial
 
+pytestmark = pytest.mark.quick
+
 
 def test_the_distance_grows_with_each_failure_up_to_its_largest() -> None:
     """grpc/doc/connection-backoff.md: times 1.6, from 1 s to 120 s, varied by a fifth."""

@@ -17,6 +17,8 @@ from orbit_lite.model import LiteCommand, LogEntry
 from orbit_lite.raft import StoreCorrupt
 from orbit_lite.storage.rows import _dump_entries
 
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
+
 
 def begun(folder):
     """Return an archive with a base through entry 10, at time 1000."""

@@ -38,6 +38,8 @@ from orbit_lite.storage import (
 )
 from orbit_lite.testing.log_store_contract import CONFIGURATION, entries_of, meta_of, put_snapshot, snapshot_of
 
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
+
 OLD = Configuration("old", (Member(NodeId("a")), Member(NodeId("b")), Member(NodeId("c"))))
 NEW = Configuration("new", (Member(NodeId("x"), "http://x:1"), Member(NodeId("y"), voter=False)))
 NOOP = LiteCommand(LiteKind.NOOP, "", 0, b"")

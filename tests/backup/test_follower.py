@@ -27,6 +27,8 @@ from orbit_lite.rpc import Channel
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.services._remote import Remote
 
+pytestmark = pytest.mark.quick
+
 QUIET = Meter(as_json=True)
 
 

@@ -14,6 +14,8 @@ from orbit_lite.node import NodeConfig, OrbitNode
 from orbit_lite.raft import NotLeader, RaftConfig
 from orbit_lite.storage import read_backup
 
+pytestmark = pytest.mark.quick
+
 
 class Text:
     """Joins all proposals to one text."""

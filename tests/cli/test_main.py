@@ -17,6 +17,8 @@ import pytest
 import orbit_lite
 from orbit_lite.cli.main import cli, main
 
+pytestmark = pytest.mark.quick
+
 VERBS = sorted(cli.commands)
 
 

@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 from orbit_lite.cli.output import console, json_text, print_json, print_pairs, print_table
 
+pytestmark = pytest.mark.quick
+
 
 class Terminal(io.StringIO):
     """A stream that is a terminal."""

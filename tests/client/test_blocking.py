@@ -40,6 +40,8 @@ from orbit_lite import (
 )
 from orbit_lite.rpc.client._loop_thread import LoopThread
 
+pytestmark = pytest.mark.quick
+
 PATIENCE = 60
 needs_posix = pytest.mark.skipif(os.name != "posix", reason="needs fork and signals")
 #: What the actors have begun and ended.

@@ -41,6 +41,8 @@ from orbit_lite.rpc import (
 from orbit_lite.services import ActorsService, OrbitConnectionService
 from orbit_lite.services.actors.shards import ShardsService
 
+pytestmark = pytest.mark.quick
+
 
 class Node:
     """Answers every call with its name, raises `error`, or passes calls on to `home`.

@@ -18,6 +18,8 @@ from hypothesis import strategies as st
 
 from orbit_lite.codec.descriptors import DescriptorPool
 
+pytestmark = pytest.mark.pypy
+
 HERE = Path(__file__).parent
 
 MESSAGES = (

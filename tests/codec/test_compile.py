@@ -21,6 +21,8 @@ from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.codec.encoder import encoder_source
 from orbit_lite.codec.plan import READ_DURATION, READ_TIMESTAMP, Label, plan_of
 
+pytestmark = pytest.mark.quick
+
 
 def fresh() -> Any:
     """Return a class that no test has used before."""

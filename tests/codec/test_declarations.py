@@ -16,6 +16,8 @@ from orbit_lite.codec.declarations import given as set_on_wire
 from orbit_lite.codec.descriptors import DescriptorError, DescriptorPool, SymbolNotFound
 from orbit_lite.errors import SerializationError, Status
 
+pytestmark = pytest.mark.same_everywhere
+
 T = pb.FieldDescriptorProtoType
 
 

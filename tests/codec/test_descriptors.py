@@ -42,6 +42,7 @@ def class_of(*fields: pb.FieldDescriptorProto, name: str = "M", **more: Any) -> 
 # ---------------------------------------------------------------- the same bytes
 
 
+@pytest.mark.same_everywhere
 @pytest.mark.slow
 @given(st.data())
 def test_both_kinds_of_class_write_the_bytes_that_google_does(

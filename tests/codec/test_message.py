@@ -28,6 +28,8 @@ from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.codec.plan import FieldPlan, Label, plan_of
 from orbit_lite.codec.scalars import SCALARS
 
+pytestmark = pytest.mark.quick
+
 GENERATED = Path(__file__).resolve().parent / "gen" / "features.py"
 CLASSES = ("Scalars", "Optionals", "Repeated", "Maps", "Choice", "Tree", "WellKnown", "Edges", "Nothing")
 
@@ -189,6 +191,7 @@ def looks(message: Any) -> dict[str, object]:
     return seen
 
 
+@pytest.mark.same_everywhere
 @pytest.mark.parametrize("name", CLASSES)
 @settings(max_examples=2 * settings().max_examples)
 @given(data=st.data())
@@ -211,6 +214,7 @@ def test_it_does_what_betterprotos_does(features: ModuleType, lean: ModuleType, 
     assert from_json(lean_class, json.loads(json.dumps(to_json(ours)))) == ours
 
 
+@pytest.mark.same_everywhere
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in CLASSES if name not in ("Maps", "WellKnown")])
 @settings(max_examples=2 * settings().max_examples)
@@ -435,6 +439,7 @@ def test_streams_hold_messages_with_and_without_their_size(lean: ModuleType) -> 
         lean.Scalars().load(io.BytesIO(b"\x08"), 5)
 
 
+@pytest.mark.same_everywhere
 @pytest.mark.slow
 @settings(max_examples=2 * settings().max_examples)
 @given(data=st.data())

@@ -9,11 +9,14 @@ from typing import Any
 
 import betterproto
 import betterproto.lib.google.protobuf as pb
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.plan import FieldPlan, Label, plan_of
+
+pytestmark = pytest.mark.quick
 
 
 def _constructed(cls: type[betterproto.Message], message: Any) -> betterproto.Message:

@@ -5,6 +5,8 @@ from contextlib import contextmanager
 
 import pytest
 
+pytestmark = pytest.mark.compat
+
 
 @pytest.fixture
 def deprecated(request):

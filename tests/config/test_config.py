@@ -13,6 +13,8 @@ from orbit_lite import config
 from orbit_lite.config import Config, Kind, choice, flag, optional, seconds, section, size, suggestion, whole
 from orbit_lite.errors import ConfigurationError, Status
 
+pytestmark = pytest.mark.quick
+
 OFF = optional(config.DURATION)
 LEVEL = choice({"info": "info", "warning": "warning", "warn": "warning"})
 

@@ -23,6 +23,8 @@ from orbit_lite.model import AddressableReference, Attempt, Int32Key, Invocation
 from orbit_lite.testing import strategies
 from orbit_proto.orbit.lite import ActorHome, InvokeRequest, InvokeResponse
 
+pytestmark = pytest.mark.quick
+
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]))
 
 

@@ -26,6 +26,8 @@ from orbit_proto.orbit.consensus import (
 if TYPE_CHECKING:
     from tests.converters.conftest import Wire
 
+pytestmark = pytest.mark.quick
+
 BEAT = '"HeartBeat"'
 
 

@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 from orbit_lite._demo.money import MAX_CENTS, format_cents, parse_cents
 from orbit_lite.errors import ParseError
 
+pytestmark = pytest.mark.quick
+
 
 @given(st.integers(1, MAX_CENTS))
 def test_printed_amounts_can_be_parsed_again(cents: int) -> None:

@@ -17,6 +17,8 @@ from orbit_lite._demo.rows import NAME_LIMIT, NOTE_LIMIT, Rejection, Sheet, Tran
 from orbit_lite._text import trim
 from orbit_lite.errors import ParseError
 
+pytestmark = pytest.mark.quick
+
 HEADER = b"from,to,amount,note\n"
 
 

@@ -22,6 +22,8 @@ from orbit_lite.testing.network import MemoryNetwork
 from orbit_lite.testing.simulation.directory.network import Network
 from orbit_lite.testing.simulation.directory.node import Node
 
+pytestmark = pytest.mark.quick
+
 A, B, C = NAMES = tuple(NodeId(name) for name in "abc")
 ACTORS = [AddressableReference.of("Account", number) for number in range(12)]
 LEASE = 5.0

@@ -3,11 +3,14 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from orbit_lite.directory import Placement
 from orbit_lite.model import AddressableReference, Int64Key, NodeId, StringKey
+
+pytestmark = pytest.mark.quick
 
 NODES = [NodeId(f"node-{number}") for number in range(1, 6)]
 

@@ -51,6 +51,8 @@ from orbit_lite.errors import (
     quote,
 )
 
+pytestmark = pytest.mark.quick
+
 KINDS: list[type[OrbitError]] = [
     value for value in vars(errors).values() if inspect.isclass(value) and issubclass(value, OrbitError)
 ]

@@ -11,6 +11,8 @@ from orbit_lite.etcd import cursor as module
 from orbit_lite.etcd.cursor import Cursor, has_watch_fixes
 from orbit_proto import etcdserverpb as pb
 
+pytestmark = pytest.mark.quick
+
 FAR_AHEAD = pb.ResponseHeader(revision=1000)
 
 

@@ -15,6 +15,8 @@ from orbit_lite._generator import names
 from orbit_lite.codec.json import from_json, to_json
 from orbit_lite.rpc import Channel, Server
 
+pytestmark = pytest.mark.quick
+
 AWKWARD = Path(__file__).with_name("awkward.proto")
 WORDS = """a_b aB AB a__b A_b _1 x1 x_1 from from_ None self cls list dict int str datetime parse to_dict is_set load
 name value real annotations Order OrderItem Item order_item __x d unset len attr0 _orbit Optional Message""".split()  # noqa: SIM905

@@ -16,6 +16,8 @@ from orbit_lite.codec.descriptors import FileSet
 from orbit_lite.codec.json import from_json
 from orbit_lite.errors import OrbitError
 
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
+
 CODEC = Path(__file__).parents[1] / "codec"
 SET = CODEC / "features.binpb"
 MODULE = Path("orbit/test/features/__init__.py")

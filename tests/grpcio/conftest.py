@@ -7,6 +7,8 @@ import pytest
 
 import orbit_lite.grpcio
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+
 
 class Sides:
     """Serves one function as /test.Any/Do, and calls it. Its messages are bytes."""

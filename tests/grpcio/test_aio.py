@@ -5,6 +5,8 @@ import copy
 
 import pytest
 
+pytestmark = pytest.mark.quick
+
 
 async def echo(request, context):
     return request

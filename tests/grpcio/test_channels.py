@@ -11,6 +11,8 @@ from queue import Queue
 
 import pytest
 
+pytestmark = pytest.mark.quick
+
 
 def echo(request, context):
     return request

@@ -14,6 +14,8 @@ from orbit_lite.http2.http2_config import Http2Config
 if TYPE_CHECKING:
     from tests.http2.conftest import Wire
 
+pytestmark = pytest.mark.same_everywhere
+
 Round = Callable[["Wire", int], bytes]
 
 DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)

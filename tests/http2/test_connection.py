@@ -36,6 +36,8 @@ from tests.http2.runs import one_by_one, open_streams
 if TYPE_CHECKING:
     from tests.http2.conftest import Wire
 
+pytestmark = pytest.mark.quick
+
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 REQUEST = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"), (":authority", "host"), ("te", "trailers"))
 RESPONSE = ((":status", "200"), ("content-type", "application/grpc"))

@@ -6,6 +6,8 @@ import pytest
 
 from orbit_lite.http2.hpack import Fields, HpackFault, ListTooLarge, Reader, ReadTable, Writer, WriteTable
 
+pytestmark = pytest.mark.quick
+
 LARGEST = 1 << 16
 FIRST: Fields = ((":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "www.example.com"))
 SECOND: Fields = (*FIRST, ("cache-control", "no-cache"))

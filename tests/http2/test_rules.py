@@ -14,6 +14,8 @@ from orbit_lite.http2.http2_config import Http2Config
 if TYPE_CHECKING:
     from tests.http2.conftest import Wire
 
+pytestmark = pytest.mark.quick
+
 Attack = Callable[["Wire"], bytes]
 
 PROTOCOL = ErrorCode.PROTOCOL_ERROR

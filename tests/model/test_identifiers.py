@@ -27,6 +27,8 @@ from orbit_lite.model import (
 )
 from orbit_lite.testing.strategies import addressable_references, keys, node_ids, transaction_ids
 
+pytestmark = pytest.mark.quick
+
 NODE = NodeId("node-1")
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 

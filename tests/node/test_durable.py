@@ -14,6 +14,8 @@ from orbit_lite.actors import ActorContext, actor
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.node import OrbitNode
 
+pytestmark = pytest.mark.quick
+
 
 @dataclass
 class Balance:

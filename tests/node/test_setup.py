@@ -7,6 +7,8 @@ import pytest
 
 from orbit_lite import ConfigurationError, OrbitNode
 
+pytestmark = pytest.mark.quick
+
 SHOP = """
 import asyncio, contextlib, pathlib
 from orbit_lite import actor

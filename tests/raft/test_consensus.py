@@ -31,6 +31,8 @@ from orbit_lite.raft import (
 from orbit_lite.raft.trust import check_founding
 from orbit_lite.storage import MemoryLogStore
 
+pytestmark = pytest.mark.quick
+
 CONFIG = RaftConfig(
     election_timeout_min=0.1,
     election_timeout_max=0.2,

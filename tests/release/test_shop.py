@@ -134,6 +134,7 @@ async def check_all(caller, commit):
     await check_runs(caller, commit)
 
 
+@pytest.mark.pypy
 @pytest.mark.skipif(sys.implementation.name == "cpython", reason="the next test includes it")
 async def test_runs_go_on_under_pypy(commit, files):
     async with shop_node(commit, data_dir=files / "lone") as node:

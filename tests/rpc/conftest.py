@@ -21,6 +21,8 @@ from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import Stream
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain]
+
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 PATH = "/test.Echo/Call"
 

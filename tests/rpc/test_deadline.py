@@ -7,6 +7,8 @@ from grpclib.metadata import Deadline as GrpclibDeadline
 
 from orbit_lite.rpc.deadline import Deadline
 
+pytestmark = pytest.mark.quick
+
 
 def test_remaining_time_shrinks_to_zero_and_stays_there() -> None:
     deadline = Deadline.after(5.0, now=100.0)

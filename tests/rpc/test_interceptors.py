@@ -12,6 +12,8 @@ from grpclib.const import Cardinality, Handler
 
 from orbit_lite.rpc import Channel, ConnectionPool, NotFound, PermissionDenied, Server
 
+pytestmark = pytest.mark.quick
+
 Handle = Callable[[Any], Awaitable[None]]
 
 

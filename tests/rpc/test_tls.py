@@ -7,6 +7,8 @@ import pytest
 
 from orbit_lite.rpc.tls import FixedCredentials, Sessions, tls_credentials
 
+pytestmark = pytest.mark.quick
+
 
 def test_a_context_of_the_users_own_is_taken_as_it_is() -> None:
     context = ssl.create_default_context()

@@ -7,6 +7,8 @@ import zipapp
 
 import pytest
 
+pytestmark = pytest.mark.quick
+
 MAIN = """\
 import os, sys
 sys.path.append(os.path.join(sys.path[0], "site-packages"))

@@ -10,6 +10,8 @@ import pytest
 
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
 
+pytestmark = pytest.mark.quick
+
 Heard = list[str]
 
 variable: contextvars.ContextVar[str] = contextvars.ContextVar("variable", default="outside")

@@ -11,6 +11,8 @@ import pytest
 
 import orbit_proto
 
+pytestmark = pytest.mark.quick
+
 CONTRACT = Path(__file__).with_name("wire.txt")
 PACKAGES = {"orbit.shared", "orbit.consensus", "orbit.transactions"}
 

@@ -224,6 +224,7 @@ def test_without_postgres_transactions_are_measured_alone_with_a_note(monkeypatc
     assert "no program postgres" in run.results.notes["transactions", OURS]
 
 
+@pytest.mark.bench
 @pytest.mark.slow
 def test_a_quick_run_of_rows_measures_all_its_targets() -> None:
     run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
@@ -254,6 +255,7 @@ def test_the_work_of_a_lone_durable_call_is_bounded() -> None:
     assert found["python_calls"] <= 2_000 or sys.implementation.name != "cpython"
 
 
+@pytest.mark.bench
 @pytest.mark.slow
 def test_a_quick_run_of_release_measures_all_its_targets() -> None:
     run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
@@ -268,6 +270,7 @@ def test_a_quick_run_of_release_measures_all_its_targets() -> None:
     assert measured == [f"{case}, against 0.2.0" for case in commit.WORKS]
 
 
+@pytest.mark.bench
 @pytest.mark.slow
 def test_a_quick_run_of_live_updates_measures_all_its_targets() -> None:
     run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
@@ -277,6 +280,7 @@ def test_a_quick_run_of_live_updates_measures_all_its_targets() -> None:
     assert measured == [live.WAY, *live.DELIVERIES.values()]
 
 
+@pytest.mark.bench
 @pytest.mark.slow
 @pytest.mark.timeout(400)  # it starts about 30 processes, one after the other
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells the peak memory of a process")
@@ -292,6 +296,7 @@ def test_a_quick_run_of_data_measures_each_command(monkeypatch: pytest.MonkeyPat
     assert len(measured) == len(data.COMMANDS) * len(data.RATIOS)
 
 
+@pytest.mark.bench
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.usefixtures("postgres")

@@ -18,6 +18,8 @@ from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.certificates import Pair
 from orbit_lite.security.cluster_file import ClusterFile
 
+pytestmark = [pytest.mark.newest, pytest.mark.quick]
+
 DAY = 86_400
 NODE = Identity("shop", "nödé 1", frozenset({Role.NODE, Role.VOTER}))
 CLIENT = Identity("shop", "web", frozenset({Role.CLIENT}))

@@ -17,6 +17,8 @@ from orbit_lite.model import Identity, Role
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile, blocks, read_private
 
+pytestmark = pytest.mark.quick
+
 NOW = 1_800_000_000
 
 

@@ -19,6 +19,8 @@ from orbit_lite.model import Identity, Role
 from orbit_lite.security._signing.tools import BACKDATED
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
 
+pytestmark = pytest.mark.quick
+
 NODE = Identity("bank", "node-1", frozenset({Role.NODE}))
 CLIENT = Identity("bank", "shop", frozenset({Role.CLIENT}))
 

@@ -14,7 +14,7 @@ from orbit_lite.security.authority import Authority
 from orbit_lite.security.enrolment import join
 from orbit_lite.security.tokens import JoinToken
 
-pytestmark = pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography")
+pytestmark = [pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography"), pytest.mark.quick]
 
 
 @pytest.fixture

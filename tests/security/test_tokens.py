@@ -9,6 +9,8 @@ import pytest
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.security.tokens import SECRET_BYTES, JoinToken, fingerprint
 
+pytestmark = pytest.mark.quick
+
 CERTIFICATE = f"-----BEGIN CERTIFICATE-----\n{base64.b64encode(b'some DER').decode()}\n-----END CERTIFICATE-----"
 TOKEN = JoinToken.of(CERTIFICATE, b"\x07" * SECRET_BYTES)
 

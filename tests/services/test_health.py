@@ -18,6 +18,8 @@ from orbit_lite.services import GrpcHealthService, HealthState, HealthWatch, Orb
 from orbit_proto.grpc.health import v1
 from orbit_proto.orbit import shared
 
+pytestmark = pytest.mark.quick
+
 SERVING, NOT_SERVING = ServingStatus.SERVING, ServingStatus.NOT_SERVING
 SERVICE_UNKNOWN = ServingStatus.SERVICE_UNKNOWN
 

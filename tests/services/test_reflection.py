@@ -17,6 +17,8 @@ from orbit_lite.services import GrpcHealthService, reflection_services
 from orbit_lite.services.reflection import shipped_descriptors
 from orbit_proto.grpc.reflection import v1, v1alpha
 
+pytestmark = pytest.mark.quick
+
 SERVED = ["orbit.shared.ConnectionService", "grpc.health.v1.Health"]
 LISTED = [
     "grpc.health.v1.Health",

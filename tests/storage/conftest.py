@@ -10,6 +10,8 @@ import pytest
 from orbit_lite.raft import LogStore
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 
+pytestmark = pytest.mark.pypy
+
 
 class OnDisk:
     def __init__(self, directory: Path, has_tail: bool) -> None:

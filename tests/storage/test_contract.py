@@ -10,6 +10,8 @@ from orbit_lite.errors import InternalError
 from orbit_lite.raft import StoreFailed
 from orbit_lite.testing.log_store_contract import CONTRACT, Shelf, entries_of, meta_of, put_snapshot
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("check", CONTRACT, ids=lambda check: str(check.__name__))
 def test_every_store_keeps_the_contract(check: Callable[[Shelf], None], shelf: Shelf) -> None:

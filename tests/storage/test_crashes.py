@@ -151,6 +151,7 @@ while True:
 """
 
 
+@pytest.mark.same_everywhere
 @pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "SIGKILL"), reason="the system has no SIGKILL")
 @pytest.mark.timeout(180)  # it starts six processes

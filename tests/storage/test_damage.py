@@ -16,6 +16,8 @@ from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage.database import Database, lock_folder
 from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
 
+pytestmark = pytest.mark.same_everywhere
+
 FILES = ("raft.db", "raft.db-wal", "mark")
 
 

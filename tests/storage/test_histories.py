@@ -7,6 +7,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -16,6 +17,8 @@ from orbit_lite.raft import HardState, LogStore, SnapshotChunk
 from orbit_lite.storage import MemoryLogStore, SqliteLogStore
 from orbit_lite.storage._inspection import reading
 from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
+
+pytestmark = pytest.mark.same_everywhere
 
 
 def entry(index: int, term: int = 1, text: bytes = b"x" * 50) -> LogEntry:

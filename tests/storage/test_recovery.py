@@ -24,6 +24,8 @@ from orbit_lite.raft.core.configurations import configuration_command
 from orbit_lite.storage import SqliteLogStore, describe, recover_unsafe
 from orbit_lite.testing.log_store_contract import entries_of, meta_of, put_snapshot
 
+pytestmark = pytest.mark.quick
+
 ME = Member(NodeId("a"), "http://a:1")
 OLD = Configuration("old", (ME, Member(NodeId("b")), Member(NodeId("c"))))
 NEW = Configuration("new", (ME,))

@@ -13,6 +13,8 @@ from orbit_lite._store.postgres.moving import open_store
 from orbit_lite._store.postgres.store import PostgresStore
 from orbit_lite.records import Journal
 
+pytestmark = pytest.mark.pypy
+
 Connect: TypeAlias = Callable[..., Awaitable[tuple[Journal, PostgresStore]]]
 
 

@@ -58,6 +58,8 @@ from orbit_lite.records import ACTORS, Journal, LoneLog, RecordsAdministration, 
 from orbit_lite.services._fallback import HealthyMembers
 from orbit_proto.orbit import lite
 
+pytestmark = pytest.mark.quick
+
 
 def account(key: str) -> AddressableReference:
     return AddressableReference("Account", StringKey(key))
@@ -315,6 +317,7 @@ async def test_a_result_that_does_not_fit_into_an_entry_commits_but_is_not_kept(
     assert not await place.other.recorded(ALICE)
 
 
+@pytest.mark.same_everywhere
 async def test_a_commit_and_an_abort_that_race_agree(place: Place) -> None:
     for name in map(str, range(20)):
         changes = ChangeSet([await place.change(account(name))], name, "5", place.one.index)
@@ -325,6 +328,7 @@ async def test_a_commit_and_an_abort_that_race_agree(place: Place) -> None:
         assert (await settling).is_committed == (refusal is None) == (await place.state(account(name)) == b"1")
 
 
+@pytest.mark.same_everywhere
 async def test_of_two_commits_that_race_for_a_version_one_wins(place: Place) -> None:
     for _ in range(20):
         changes = [await place.change(ALICE), await place.change(BOB)]

@@ -24,6 +24,8 @@ from orbit_lite.records import Journal, LoneLog, RecordsMachine
 from orbit_lite.testing import virtual_time
 from orbit_proto.orbit import lite
 
+pytestmark = pytest.mark.quick
+
 ALICE = AddressableReference.of("Account", "alice")
 BOB = AddressableReference.of("Account", 7)
 

@@ -14,6 +14,8 @@ from orbit_lite._store.keys import after, keys_of
 from orbit_lite._values.plain import Misfit
 from orbit_lite.errors import ConfigurationError
 
+pytestmark = pytest.mark.same_everywhere
+
 
 class Colour(Enum):
     RED = "red"

@@ -96,6 +96,7 @@ def folder() -> Iterator[Path]:
         yield Path(name)
 
 
+@pytest.mark.same_everywhere
 @pytest.mark.slow
 @given(histories(), st.data())
 def test_replicas_agree_wherever_they_wrote_restarted_or_took_over(entries: list[bytes], data: st.DataObject) -> None:

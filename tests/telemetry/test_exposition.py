@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 from orbit_lite.telemetry import Sample, expose
 from orbit_lite.telemetry.metrics import CALLS, Histogram
 
+pytestmark = pytest.mark.quick
+
 OPENMETRICS = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.4"
 
 

@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 
 from orbit_lite.telemetry.metrics import OTHER_METHOD, CallStats, Histogram, Sample
 
+pytestmark = pytest.mark.quick
+
 FACTOR = 2 ** (1 / 8)
 
 

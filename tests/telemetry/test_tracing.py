@@ -10,6 +10,8 @@ import pytest
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.telemetry import tracing
 
+pytestmark = pytest.mark.quick
+
 
 def test_without_opentelemetry_the_error_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tracing, "_api", None)

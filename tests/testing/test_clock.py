@@ -8,6 +8,8 @@ import pytest
 
 from orbit_lite.testing.clock import Deadlock, VirtualTimeLoop, run
 
+pytestmark = [pytest.mark.newest, pytest.mark.quick]
+
 
 def loop() -> VirtualTimeLoop:
     running = asyncio.get_running_loop()

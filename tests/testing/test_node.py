@@ -11,6 +11,8 @@ from orbit_lite import ActorContext, InvocationFailed, actor
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.testing import MemoryNode, virtual_time
 
+pytestmark = pytest.mark.quick
+
 DAY = 86_400
 
 

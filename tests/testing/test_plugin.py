@@ -7,6 +7,10 @@ import sys
 import textwrap
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.newest
+
 PROJECT = """
     import asyncio, socket
     from dataclasses import dataclass

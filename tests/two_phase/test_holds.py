@@ -17,6 +17,8 @@ from orbit_lite.errors import InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, Json, NodeId, TransactionOperation
 from orbit_lite.records import LoneLog, RecordsMachine
 
+pytestmark = pytest.mark.pypy
+
 ALICE = AddressableReference.of("Account", "alice")
 
 

@@ -27,6 +27,8 @@ from orbit_lite.model import (
 )
 from orbit_lite.testing import strategies as orbit
 
+pytestmark = pytest.mark.quick
+
 HERE, THERE = NodeId("n1"), NodeId("far")
 A, B = AddressableReference("Account", Int64Key(1)), AddressableReference("Ledger", NoKey())
 START = datetime(2026, 1, 1, tzinfo=UTC)

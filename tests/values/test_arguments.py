@@ -13,6 +13,8 @@ from orbit_lite.actors import parse_arguments, parse_result, render_arguments
 from orbit_lite.errors import Executed, SerializationError
 from orbit_lite.model import Json, JsonText
 
+pytestmark = pytest.mark.quick
+
 text = st.text(max_size=10)
 wrapper_like: st.SearchStrategy[Json] = st.fixed_dictionaries({"value": st.integers(), "type_name": text})
 scalars: st.SearchStrategy[Json] = st.one_of(

@@ -13,6 +13,8 @@ import pytest
 from orbit_lite._values.plain import ANYTHING, plain_of, shown
 from orbit_lite.model import Json
 
+pytestmark = pytest.mark.quick
+
 Cents = NewType("Cents", int)
 
 

@@ -9,6 +9,8 @@ from orbit_lite import actor, workflow
 from orbit_lite.errors import RunNotFound
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
+pytestmark = pytest.mark.quick
+
 notes = []
 
 

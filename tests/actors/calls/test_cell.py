@@ -22,6 +22,8 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import Json
 
+pytestmark = pytest.mark.quick
+
 Host = Callable[..., ActorSystem]
 
 

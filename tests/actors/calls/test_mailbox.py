@@ -8,6 +8,8 @@ from orbit_lite._actors.mailbox import Mailbox, MailboxState
 from orbit_lite.errors import Executed, InternalError, OverloadedError
 from orbit_lite.model import AddressableReference, NodeId, TransactionContext
 
+pytestmark = pytest.mark.quick
+
 CAPACITY = 3
 
 

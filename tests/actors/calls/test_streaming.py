@@ -12,6 +12,8 @@ from orbit_lite.actors import ActorSystem, actor
 from orbit_lite.errors import ConnectionLost, DrainingError, Executed, InvocationFailed, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText, NodeId
 
+pytestmark = pytest.mark.quick
+
 Host = Callable[..., ActorSystem]
 OTHER = NodeId("n2")
 

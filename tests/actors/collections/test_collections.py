@@ -20,7 +20,7 @@ from orbit_lite.raft import Configuration, Member
 from orbit_lite.storage import import_snapshot
 from orbit_lite.testing import MemoryNode, virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
 T = TypeVar("T")
 

@@ -22,7 +22,7 @@ from orbit_lite import DurableDict, DurableList, InvocationFailed
 from orbit_lite._actors.turns import tracking
 from orbit_lite.testing import virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 
 has_counts = pytest.mark.skipif(not hasattr(sys, "getrefcount"), reason="PyPy has no reference counts")
 TOO_LATE = re.escape("self.drafts['a'] was changed in place")

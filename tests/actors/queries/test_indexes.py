@@ -31,7 +31,7 @@ from orbit_lite.model import TransactionOperation
 from orbit_lite.model._rows import ScanIndex
 from orbit_lite.testing import MemoryCluster, virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
 RUNS = []
 

@@ -10,6 +10,8 @@ from orbit_lite.errors import InvocationFailed, WorkflowCancelled
 from orbit_lite.testing import MemoryCluster, MemoryNode
 from tests.actors.queues.test_queues import Seen, finish, jobs, launch, left_in
 
+pytestmark = pytest.mark.quick
+
 
 def family(queue, seen, name="first"):
     @actor("Family")

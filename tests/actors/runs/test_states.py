@@ -14,6 +14,8 @@ from orbit_lite._actors.runs.states import (
     StepState,
 )
 
+pytestmark = pytest.mark.quick
+
 
 def reachable(table, start):
     states = [start]

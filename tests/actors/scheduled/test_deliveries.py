@@ -18,7 +18,7 @@ from orbit_lite.model._retries import SCHEDULED_ATTEMPTS as ATTEMPTS
 from orbit_lite.raft import StoreFailed
 from orbit_lite.records import Deliveries, Journal, LoneLog, RecordsAdministration, RecordsMachine
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
 ALICE = AddressableReference.of("Account", "alice")
 BOB = AddressableReference.of("Account", "bob")

@@ -13,6 +13,8 @@ from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import KeyKind
 from orbit_lite.testing import MemoryNode, virtual_time
 
+pytestmark = pytest.mark.quick
+
 
 @dataclass
 class Line:

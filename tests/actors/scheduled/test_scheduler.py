@@ -14,7 +14,7 @@ from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import KeyKind
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.same_everywhere]
 
 
 def reports(fired, *, takes=0, fails=False, key=None, **schedule):

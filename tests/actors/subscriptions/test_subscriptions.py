@@ -28,7 +28,7 @@ from orbit_lite.errors import CommitRefused
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
 
 @dataclass

@@ -31,6 +31,8 @@ from orbit_lite.model import (
 )
 from orbit_lite.testing.simulation._kernel.process import repeatable
 
+pytestmark = [pytest.mark.pypy, pytest.mark.plain, pytest.mark.eager]
+
 _Result = TypeVar("_Result")
 
 

@@ -12,6 +12,8 @@ from orbit_lite.errors import Executed, InternalError, Status, TransactionAborte
 from orbit_lite.model import AddressableReference, Change, Held, NodeId, TransactionContext
 from orbit_lite.rpc import DeadlineExceeded, rpc_error
 
+pytestmark = pytest.mark.quick
+
 HERE, THERE = NodeId("node-1"), NodeId("node-2")
 
 

@@ -452,6 +452,7 @@ class Bank:
                 self.ends["cancelled"] += 1
 
 
+@pytest.mark.same_everywhere
 @pytest.mark.seeds(8, of=500)
 async def test_the_sum_is_constant_for_all_who_look_whatever_happens(cluster: Cluster, seed: int) -> None:
     world = cluster(Account, seed=seed)

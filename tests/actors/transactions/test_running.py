@@ -13,6 +13,8 @@ from orbit_lite._actors.transactions.running import run_transaction
 from orbit_lite.errors import ConnectError, InvocationFailed, TransactionAborted, TransactionInDoubt
 from orbit_lite.model import AddressableReference, Json, Outcome
 
+pytestmark = pytest.mark.quick
+
 
 class Attempt:
     """An attempt that can always commit, or be undone. Implements Run."""

@@ -23,7 +23,7 @@ from orbit_lite.model import ANSWERS_KEPT
 from orbit_lite.model.records import is_scheduled
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.same_everywhere, pytest.mark.quick]
 
 
 class TooPoor(Exception):

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, cast
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -21,6 +22,8 @@ from orbit_lite.actors import ActorSystem, actor
 from orbit_lite.errors import Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest
 from orbit_lite.testing.clock import run
+
+pytestmark = pytest.mark.same_everywhere
 
 LOG = AddressableReference.of("Log", "a")
 

@@ -27,6 +27,8 @@ from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, J
 if TYPE_CHECKING:
     from tests.actors.conftest import MemoryRecords
 
+pytestmark = pytest.mark.quick
+
 Host = Callable[..., ActorSystem]
 
 ALICE = AddressableReference.of("Account", "alice")

@@ -5,10 +5,13 @@ import warnings
 from itertools import cycle
 from textwrap import indent
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
 from orbit_lite._actors.workflows.replay.tasks.bytecode import cleanup_lines
+
+pytestmark = pytest.mark.pypy
 
 CLAUSES = ["except KeyError", "except (OSError, asyncio.CancelledError) as e", "except BaseException"]
 FORMS = [["try", "finally"], ["try", CLAUSES[0], "except"], ["try", *CLAUSES, "else", "finally"], ["if a", "else"]]

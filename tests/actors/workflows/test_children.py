@@ -9,7 +9,7 @@ from orbit_lite.model import Change, ChangeSet
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
 from orbit_lite.testing import virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
 
 def child_of(me, script, *args, key="2", **options):

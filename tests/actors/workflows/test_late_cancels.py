@@ -16,7 +16,7 @@ from tests.actors.workflows.test_children import child_of
 from tests.actors.workflows.test_oracle import replaying
 from tests.actors.workflows.test_stopping import cancel, hold
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 
 CLEANUPS = ["finally", "class", "generator", "stack", "parallel"]
 # Before that, asyncio itself raises no TimeoutError in a task that was cancelled.

@@ -11,9 +11,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import orbit_lite
 import orbit_proto
 from orbit_lite import OrbitNode, actor, step_key, workflow
+
+pytestmark = pytest.mark.pypy
 
 DAY = 86_400
 seen = {}

@@ -14,7 +14,7 @@ import pytest
 from orbit_lite import InvocationFailed, WorkflowCancelled, actor, workflow
 from orbit_lite.testing import MemoryNode, virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy, pytest.mark.quick]
 
 
 def shop(fee, day):

@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite.testing import virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
 T = TypeVar("T")
 DAY = date(2030, 1, 1)

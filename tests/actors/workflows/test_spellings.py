@@ -165,6 +165,7 @@ def test_after_a_step_that_returns_a_handler_is_cleanup_if_it_raises(cause, endi
         assert on_engine(handling(clause, ending), cause, returns_nothing) == expected, clause
 
 
+@pytest.mark.pypy
 @pytest.mark.parametrize("reserve", [fails, returns_nothing])
 @pytest.mark.parametrize("cause", CAUSES)
 def test_a_retry_loop_does_not_delay_it(cause, reserve):

@@ -14,7 +14,7 @@ from orbit_lite._actors.workflows.activation import inbox
 from orbit_lite._actors.workflows.execution import executions
 from orbit_lite.testing import virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 
 
 def now():

@@ -6,6 +6,7 @@ import json
 import re
 from contextlib import suppress
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -18,6 +19,8 @@ from orbit_lite.errors import ParseError
 from orbit_lite.model import AddressableReference, Int32Key, LaterCall
 from orbit_lite.model._rows import SpaceChange
 from orbit_lite.model.json import write_json
+
+pytestmark = pytest.mark.quick
 
 scalars = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text()
 names = st.sampled_from(sorted({*_ACTOR, *_CALL, *_PART, *_ROW, *_SPACE}))

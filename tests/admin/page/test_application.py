@@ -13,6 +13,8 @@ import pytest
 from orbit_lite.telemetry import Sample
 from orbit_lite.web import Application
 
+pytestmark = pytest.mark.quick
+
 
 @dataclass
 class Health:

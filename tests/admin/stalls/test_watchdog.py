@@ -16,6 +16,8 @@ from orbit_lite._admin.stalls import watchdog
 from orbit_lite.cli._cluster.doctor import see
 from orbit_lite.services import DiagnosisClient
 
+pytestmark = pytest.mark.quick
+
 #: Is set when the log has a stall.
 named = threading.Event()
 

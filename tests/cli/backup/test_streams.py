@@ -20,6 +20,8 @@ from orbit_lite._store.sqlite import receiving
 from orbit_lite.raft import RaftConfig, StoreCorrupt, _streams
 from orbit_lite.storage import read_backup
 
+pytestmark = pytest.mark.quick
+
 #: Bytes of the rows in the tests' store.
 SIZE = 4_000_000
 COMMAND = (sys.executable, "-m", "orbit_lite")

@@ -6,7 +6,11 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 import orbit_lite
+
+pytestmark = pytest.mark.quick
 
 Orbit = Callable[..., Any]
 

@@ -21,6 +21,8 @@ from orbit_lite.security.permissions import METHODS
 from orbit_lite.telemetry import tracing
 from orbit_proto.orbit import lite
 
+pytestmark = pytest.mark.quick
+
 ODD = "[red]\x1b[2J\nid"
 #: Stands for a deployment: the name of the first step.
 FIRST_STEP = "FIRST_STEP_OF_PARCELS"

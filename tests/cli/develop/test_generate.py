@@ -19,6 +19,8 @@ from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.rpc import Channel, Server
 
+pytestmark = pytest.mark.quick
+
 SHOP = """\
 syntax = "proto3";
 package shop.v1;

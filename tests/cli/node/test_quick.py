@@ -10,6 +10,8 @@ import pytest
 
 from orbit_lite.cli._node.quick import is_serving
 
+pytestmark = pytest.mark.quick
+
 
 def test_a_node_that_serves_is_recognised(node: dict[str, Any]) -> None:
     assert is_serving(node["url"], "")

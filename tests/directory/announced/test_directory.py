@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from orbit_lite.directory import AnnouncedDirectory, Placement
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo, NodeStatus
+
+pytestmark = pytest.mark.quick
 
 ME, OTHER, RUST = NodeId("me"), NodeId("other"), NodeId("rust")
 ALICE, BOB = AddressableReference.of("Account", "alice"), AddressableReference.of("Account", "bob")

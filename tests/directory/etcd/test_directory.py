@@ -16,6 +16,8 @@ from orbit_lite.testing.simulation._kernel.network import between
 from orbit_lite.testing.simulation.directory.network import ETCD, Network
 from orbit_lite.testing.simulation.directory.node import Node
 
+pytestmark = pytest.mark.quick
+
 LEASE = 12.0
 ACTORS = [AddressableReference.of("Account", number) for number in range(24)]
 

@@ -43,6 +43,8 @@ from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, Nod
 from orbit_lite.raft import NotLeader, ProposalLost
 from orbit_lite.testing.clock import VirtualTimeLoop, run
 
+pytestmark = pytest.mark.quick
+
 A, B = NodeId("a"), NodeId("b")
 ALICE, BOB = AddressableReference.of("Account", "alice"), AddressableReference.of("Account", "bob")
 ACTORS = tuple(AddressableReference.of("Account", number) for number in range(8))

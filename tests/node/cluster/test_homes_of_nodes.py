@@ -28,6 +28,8 @@ from orbit_lite.model import AddressableReference, Json, NodeId
 from orbit_lite.node import NodeConfig, OrbitClient, OrbitNode
 from orbit_lite.raft import RaftConfig
 
+pytestmark = pytest.mark.quick
+
 KEYS = [f"k{number}" for number in range(12)]
 
 ACTIVE: dict[Json, list[str]] = {}

@@ -19,6 +19,8 @@ from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.raft import RaftConfig
 from orbit_lite.rpc import ServerConfig, TransportConfig
 
+pytestmark = pytest.mark.quick
+
 Write = Callable[[str], Path]
 
 

@@ -18,6 +18,8 @@ from orbit_lite.node.shards.proxy import Proxy
 from orbit_lite.node.shards.remote import RemoteDirectory, RemoteRecords
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
 
+pytestmark = pytest.mark.quick
+
 NODE, ACTOR = NodeId("a"), AddressableReference.of("Account", "x")
 
 

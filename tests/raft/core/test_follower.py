@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     Append = Callable[..., AppendEntriesRequest]
     Vote = Callable[..., VoteRequest]
 
+pytestmark = pytest.mark.quick
+
 N1, N2, N3, STRANGER = NodeId("n1"), NodeId("n2"), NodeId("n3"), NodeId("stranger")
 LARGEST = (1 << 64) - 1
 

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     Append = Callable[..., AppendEntriesRequest]
     Vote = Callable[..., VoteRequest]
 
+pytestmark = pytest.mark.quick
+
 N1, N2, N3, N4, N5 = (NodeId(f"n{number}") for number in range(1, 6))
 
 

@@ -13,6 +13,8 @@ from orbit_lite.errors import OverloadedError
 from orbit_lite.rpc.client.assignment import Assignment, Postponed, Slot, Waiter
 from orbit_lite.rpc.rpc_config import PoolConfig
 
+pytestmark = pytest.mark.same_everywhere
+
 
 @dataclass(eq=False)
 class Line:

@@ -45,6 +45,8 @@ from orbit_lite.rpc.link.stream import BURST
 if TYPE_CHECKING:
     from tests.rpc.conftest import RawPeer, Served
 
+pytestmark = [pytest.mark.eager, pytest.mark.quick]
+
 Serve = Callable[..., Awaitable["Served"]]
 Script = Callable[["RawPeer"], Awaitable[None]]
 RawServer = Callable[..., Awaitable[Channel]]

@@ -454,6 +454,7 @@ async def test_a_saturated_connection_is_joined_by_others_up_to_the_maximum_and_
     assert ends.pool.stats.endpoints[0].dials == 3
 
 
+@pytest.mark.no_uvloop
 async def test_many_calls_at_once_on_a_cold_pool_use_all_connections(loop: Any) -> None:
     served: dict[int, int] = {}
 

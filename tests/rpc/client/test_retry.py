@@ -13,6 +13,8 @@ from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted, Unavailable, rpc_error
 from orbit_lite.rpc.wire.framing import frame_message
 
+pytestmark = pytest.mark.quick
+
 NEVER = [
     Status.INVALID_ARGUMENT,
     Status.NOT_FOUND,

@@ -369,6 +369,7 @@ class Nowhere(asyncio.Transport):
     abort = close
 
 
+@pytest.mark.no_uvloop
 @pytest.mark.fast_path
 async def test_an_idle_connection_of_a_server_takes_little_memory(give: Give) -> None:
     """Besides its transport it took 2.8 KB when this was written, since it shares tables and timers with others."""

@@ -14,6 +14,8 @@ import pytest
 from orbit_lite.rpc.link.keepalive import DOUBT, EARLY, KeepAlive
 from orbit_lite.testing.clock import run
 
+pytestmark = pytest.mark.quick
+
 
 class Watched:
     """A connection that records the calls of KeepAlive. answers: how many PINGs its peer answers, at once."""

@@ -13,6 +13,8 @@ from orbit_lite.errors import ConnectError
 from orbit_lite.rpc import Channel, Server
 from orbit_lite.rpc.tls import FixedCredentials
 
+pytestmark = pytest.mark.quick
+
 PATH = "/test.Echo/Call"
 
 

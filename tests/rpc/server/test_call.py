@@ -33,6 +33,8 @@ from orbit_lite.telemetry.metrics import BATCH
 if TYPE_CHECKING:
     from tests.rpc.conftest import Served
 
+pytestmark = pytest.mark.quick
+
 Serve = Callable[..., Awaitable["Served"]]
 PATH = "/test.Echo/Call"
 

@@ -11,6 +11,8 @@ import pytest
 
 from orbit_lite.rpc.server.listening import Listeners, most_files
 
+pytestmark = pytest.mark.quick
+
 
 async def test_connections_are_accepted_a_few_at_a_time_and_the_system_keeps_the_rest() -> None:
     """Each connection takes a file before the server can count it."""

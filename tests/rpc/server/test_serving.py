@@ -47,6 +47,8 @@ from orbit_lite.rpc import (
 if TYPE_CHECKING:
     from tests.rpc.conftest import RawPeer, Served
 
+pytestmark = [pytest.mark.eager, pytest.mark.quick]
+
 Serve = Callable[..., Awaitable["Served"]]
 RawClient = Callable[..., Awaitable["RawPeer"]]
 

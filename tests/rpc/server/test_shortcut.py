@@ -31,7 +31,7 @@ from tests.rpc.conftest import RawPeer, close
 if TYPE_CHECKING:
     from orbit_lite.rpc import Deadline
 
-pytestmark = pytest.mark.fast_path
+pytestmark = [pytest.mark.fast_path, pytest.mark.eager]
 
 PATH = "/test.Wishes/Grant"
 LIMIT = 30_000

@@ -16,6 +16,8 @@ from orbit_lite.rpc.server.upkeep import Upkeep, affordable_connections
 if TYPE_CHECKING:
     from tests.rpc.conftest import Served
 
+pytestmark = pytest.mark.same_everywhere
+
 Serve = Callable[..., Awaitable["Served"]]
 PATH = "/test.Echo/Call"
 

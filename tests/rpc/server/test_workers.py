@@ -23,7 +23,7 @@ from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 PATIENCE = 30.0  # seconds that a test waits for what must happen; never reached
 ROOT = Path(__file__).parents[3]
 
-pytestmark = pytest.mark.skipif(os.name != "posix", reason="signals to processes")
+pytestmark = [pytest.mark.skipif(os.name != "posix", reason="signals to processes"), pytest.mark.same_everywhere]
 
 # A worker that is asked "who" answers with an error, whose text has its number and process.
 PROGRAM = """

@@ -10,6 +10,8 @@ from orbit_lite.errors import Executed
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted
 from orbit_lite.rpc.wire.framing import MessageReader, frame_message
 
+pytestmark = pytest.mark.quick
+
 LIMIT = 1000
 
 

@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataError, decode_message, encode_message
 
+pytestmark = pytest.mark.quick
+
 names = st.from_regex(r"x-[0-9a-z_.-]{0,12}", fullmatch=True).filter(lambda name: not name.endswith("-bin"))
 binary_names = names.map(lambda name: name + "-bin")
 texts = st.text(st.characters(min_codepoint=0x20, max_codepoint=0x7E)).map(str.strip)

@@ -35,6 +35,8 @@ from orbit_lite.services import ActorsService
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_proto.orbit import lite
 
+pytestmark = [pytest.mark.pypy, pytest.mark.quick]
+
 HERE, THERE = NodeId("n1"), NodeId("n2")
 
 

@@ -26,6 +26,8 @@ from orbit_lite.storage import MemoryLogStore
 from orbit_lite.testing.network import MemoryNetwork
 from orbit_proto.orbit import lite
 
+pytestmark = pytest.mark.quick
+
 A, B, NEW = NodeId("a"), NodeId("b"), NodeId("new")
 ADDRESS = "http://new:1"
 CONFIG = RaftConfig(election_timeout_min=0.2, election_timeout_max=0.4, heartbeat_interval=0.03)

@@ -42,6 +42,8 @@ from orbit_proto.orbit import lite
 if TYPE_CHECKING:
     from tests.services.conftest import Serve
 
+pytestmark = pytest.mark.quick
+
 
 @dataclass
 class Balance:

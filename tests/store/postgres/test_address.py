@@ -15,6 +15,8 @@ from orbit_lite._store.postgres.address import Address
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.node import NodeConfig
 
+pytestmark = pytest.mark.quick
+
 
 def test_a_url_counts_more_than_the_variables() -> None:
     found = Address.parse("postgres://a%40b@[::1],h:7/shop?sslmode=require", {"PGUSER": "x", "PGPASSWORD": "p"})

@@ -20,6 +20,8 @@ from orbit_lite.model import AddressableReference, Change, ChangeSet
 from orbit_lite.model._rows import GetActors, GetRows, IndexKey, ScanActors, ScanIndex, ScanRows, SpaceChange
 from releases import EARLIER
 
+pytestmark = pytest.mark.same_everywhere
+
 GUIDE = Path(__file__).parents[3] / "docs/cluster/postgresql.md"
 A_ROW = {"map": SpaceChange({b"k": b"v"})}
 CITY = [IndexKey("city", b"Oslo")]

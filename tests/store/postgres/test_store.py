@@ -20,6 +20,8 @@ from orbit_proto.orbit import lite
 if TYPE_CHECKING:
     from tests.store.conftest import Connect
 
+pytestmark = pytest.mark.same_everywhere
+
 ALICE = AddressableReference.of("Account", "alice")
 
 

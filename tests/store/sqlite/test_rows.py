@@ -16,6 +16,8 @@ from orbit_lite.model._rows import GetRows, IndexKey, ScanActors, ScanIndex, Sca
 from orbit_lite.raft import StoreCorrupt
 from orbit_lite.records import Journal, LoneLog, RecordsMachine
 
+pytestmark = [pytest.mark.same_everywhere, pytest.mark.quick]
+
 
 def chat(key):
     return AddressableReference("Chat", StringKey(str(key)))

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from orbit_lite.testing.simulation._kernel.world import World
+
+pytestmark = pytest.mark.quick
 
 
 def test_events_happen_in_the_order_of_their_times_and_then_of_their_calls() -> None:

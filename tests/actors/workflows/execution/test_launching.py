@@ -9,7 +9,7 @@ from orbit_lite import InvocationFailed, WorkflowCancelled, actor, workflow
 from orbit_lite.testing import virtual_time
 from tests.actors.workflows.conftest import Cluster, findings_for
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.quick]
 
 either_actor = pytest.mark.parametrize("key", ["1", "2"], ids=["own actor", "other actor"])
 

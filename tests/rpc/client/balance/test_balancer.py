@@ -18,6 +18,8 @@ from orbit_lite.rpc.client.balance.outliers import eject_outliers
 from orbit_lite.rpc.client.balance.rules import Balancing, Criterion, Outliers, Weighting
 from orbit_lite.rpc.rpc_config import POLICIES
 
+pytestmark = pytest.mark.quick
+
 
 @dataclass
 class Link:

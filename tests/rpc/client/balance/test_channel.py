@@ -244,6 +244,7 @@ async def test_a_resolver_may_be_a_plain_function_and_give_one_address(start: An
         assert await who(channel) == "a"
 
 
+@pytest.mark.no_uvloop
 async def test_tls_verifies_the_dns_name_not_its_address(start: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     look_up = socket.getaddrinfo
     monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest: look_up("127.0.0.1", *rest))

@@ -22,7 +22,7 @@ from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
 from orbit_lite._actors.workflows.replay.identity.data import data_digests, function_digest
 from orbit_lite.testing import virtual_time
 
-pytestmark = pytest.mark.real_loop
+pytestmark = [pytest.mark.real_loop, pytest.mark.pypy]
 
 
 @dataclass
