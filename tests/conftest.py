@@ -28,9 +28,9 @@ from hypothesis.internal.conjecture import providers
 from orbit_lite.fast import FAST
 from orbit_lite.security._signing.tools import can_sign, sign
 from orbit_lite.security.certificates import Subject
+from orbit_lite.testing._ports import reserve
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
-from orbit_lite.testing.processes.cluster import reserve
 
 #: The one seed of a run: for Hypothesis, for `random`, and for the order of sets. Python reads the variable when it
 #: starts, so noxfile.py sets it, too. The default here reaches workers and other child processes.
@@ -361,4 +361,4 @@ async def etcd_url(tmp_path):
 def reserve_port() -> Iterator[Callable[[], int]]:
     """Return a free port for a node. The system gives it to nobody else, also while the node is down."""
     with ExitStack() as held:
-        yield lambda: held.enter_context(reserve()).getsockname()[1]
+        yield lambda: held.enter_context(reserve()).port

@@ -10,7 +10,6 @@ import asyncio
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import time
 from collections.abc import Sequence
@@ -20,7 +19,8 @@ from pathlib import Path
 from typing import Self
 
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.testing.processes.cluster import HOST, ClusterFailed, reserve
+from orbit_lite.testing._ports import HOST, Reservation, reserve
+from orbit_lite.testing.processes.cluster import ClusterFailed
 
 __all__ = ["LocalEtcd", "find_etcd"]
 
@@ -61,7 +61,7 @@ class LocalEtcd:
         self._tls = tls
         timing = f"--election-timeout={election_timeout * 1000:.0f} --heartbeat-interval={election_timeout * 100:.0f}"
         self._command = [program, "--logger=zap", "--log-level=error", *timing.split(), *options]
-        self._held: dict[tuple[str, int], socket.socket] = {}
+        self._held: dict[tuple[str, int], Reservation] = {}
         self._children: dict[int, subprocess.Popen[bytes]] = {}
         self._guards: dict[int, subprocess.Popen[bytes]] = {}
         self._paused: set[int] = set()
@@ -155,7 +155,7 @@ class LocalEtcd:
         """Return a port that stays reserved while its member is down."""
         if (purpose, member) not in self._held:
             self._held[purpose, member] = reserve()
-        return int(self._held[purpose, member].getsockname()[1])
+        return self._held[purpose, member].port
 
     def _spawn(self, member: int) -> None:
         name = f"etcd-{member}"

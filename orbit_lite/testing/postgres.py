@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 import time
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import Self
 
 from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.testing._ports import reserve
 
 __all__ = ["LocalPostgres", "find_postgres"]
 
@@ -44,10 +44,8 @@ class LocalPostgres:
         self._programs = programs
         self._user = _USER if os.geteuid() == 0 else None
         self._child: subprocess.Popen[bytes] | None = None
-        self._reserved = socket.socket()  # keeps the port while the server is down
-        self._reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        self._reserved.bind(("0.0.0.0", 0))  # noqa: S104  # it never listens
-        self.port: int = self._reserved.getsockname()[1]
+        self._reserved = reserve()  # keeps the port while the server is down
+        self.port: int = self._reserved.port
         self.url = f"postgresql://{_USER}@127.0.0.1:{self.port}/postgres"
         self.folder = Path(tempfile.mkdtemp(prefix="postgres-"))
         self._settings = {"listen_addresses": "127.0.0.1", "port": str(self.port), **settings}

@@ -18,8 +18,8 @@ from benchmarks.relays import HOST, Relays
 from orbit_lite import OrbitClient
 from orbit_lite.model import NodeId
 from orbit_lite.node.settings.node_config import CLUSTER_FILE
+from orbit_lite.testing._ports import reserve
 from orbit_lite.testing.etcd import LocalEtcd
-from orbit_lite.testing.processes.cluster import reserve
 
 NODES = range(3)
 #: Seconds for a node to start, and for the cluster to agree on its members.
@@ -150,7 +150,7 @@ async def serving(
     """
     async with contextlib.AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-failover-")))
-        ports = [stack.enter_context(reserve()).getsockname()[1] for _ in range(count + spares)]
+        ports = [stack.enter_context(reserve()).port for _ in range(count + spares)]
         directory = ""
         if etcd is not None:
             server = await stack.enter_async_context(LocalEtcd(folder / "etcd", program=str(etcd), election_timeout=1))

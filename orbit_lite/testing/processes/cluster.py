@@ -7,7 +7,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -20,12 +19,12 @@ import orbit_lite
 import orbit_proto
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import Channel
+from orbit_lite.testing._ports import HOST, reserve
 from orbit_lite.testing.processes.node import LEADERSHIPS
 from orbit_lite.testing.processes.service import DIGEST, STATUS
 
 __all__ = ["ClusterFailed", "NodeProcess", "ProcessCluster"]
 
-HOST = "127.0.0.1"
 STATUS_TIMEOUT = 0.5  # seconds
 PAUSE = 0.02  # seconds between two queries of the nodes
 LAST_WORDS = 500  # characters of a node's log in an error
@@ -200,7 +199,7 @@ class ProcessCluster:
         addresses: the nodes' addresses, if they are not on loopback. prefixes: programs that run the nodes' commands.
         """
         self._reserved = [] if addresses else [reserve() for _ in range(nodes)]
-        found = addresses or [f"{HOST}:{held.getsockname()[1]}" for held in self._reserved]
+        found = addresses or [f"{HOST}:{held.port}" for held in self._reserved]
         names = [f"n{number + 1}" for number in range(nodes)]
         members = [f"--member={name}={address}" for name, address in zip(names, found, strict=True)]
         options = [*members, "--config", json.dumps(dict(config or {}))]
@@ -311,11 +310,3 @@ class ProcessCluster:
 
 def is_leader(status: Mapping[str, Any] | None, beyond: int) -> bool:
     return status is not None and bool(status["is_leader"]) and int(status["term"]) > beyond
-
-
-def reserve() -> socket.socket:
-    """Reserve a free port of loopback while the socket is open; a node may still listen on it."""
-    held = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    held.bind((HOST, 0))
-    return held

@@ -25,7 +25,7 @@ from benchmarks.actors import STEPS
 from benchmarks.relays import HOST
 from benchmarks.served import PATIENCE
 from benchmarks.side import serve
-from orbit_lite.testing.processes.cluster import reserve
+from orbit_lite.testing._ports import reserve
 
 job = restate.Workflow("Job")
 
@@ -64,7 +64,7 @@ class Side:
     async def start(self, server: str) -> None:
         stack = self._stack
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-restate-")))
-        own, admin, self._ingress, handler = (stack.enter_context(reserve()).getsockname()[1] for _ in range(4))
+        own, admin, self._ingress, handler = (stack.enter_context(reserve()).port for _ in range(4))
         settings = {
             "disable-telemetry": "true",
             "listen-mode": '"tcp"',

@@ -28,9 +28,9 @@ from benchmarks.run import OURS, Run, Step
 from benchmarks.served import PATIENCE
 from orbit_lite import Channel, OrbitClient
 from orbit_lite._demo.cluster import NodeProcess
+from orbit_lite.testing._ports import reserve
 from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
-from orbit_lite.testing.processes.cluster import reserve
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthCheckResponseServingStatus, HealthStub
 
 SCENARIO = "containers"
@@ -102,7 +102,7 @@ async def _is_ready(node: NodeProcess) -> bool:
 async def running(state: str, directory: str, count: int = NODES) -> AsyncIterator[Fleet]:
     async with contextlib.AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-containers-")))
-        ports = [stack.enter_context(reserve()).getsockname()[1] for _ in range(count + 1)]
+        ports = [stack.enter_context(reserve()).port for _ in range(count + 1)]
         fleet = Fleet(folder, ports, state, directory)
         try:
             await asyncio.gather(*(fleet.add() for _ in range(count)))

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import InvocationFailed, OrbitClient
-from orbit_lite.testing.processes.cluster import reserve
+from orbit_lite.testing._ports import reserve
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]
 
@@ -82,7 +82,7 @@ class Cluster:
         (folder / "jobs.py").write_text(ACTORS, encoding="utf-8")
 
     def url(self, name="n0"):
-        return f"http://127.0.0.1:{self._ports[name].getsockname()[1]}"
+        return f"http://127.0.0.1:{self._ports[name].port}"
 
     async def form(self, count, *options, settings=""):
         (self.folder / "node.toml").write_text(f"[server]\n{settings}", encoding="utf-8")
@@ -91,7 +91,7 @@ class Cluster:
             place = ("--join", self.url().removeprefix("http://")) if self.processes else ("--new-cluster",)
             self._commands[name] = (
                 *("serve", "-c", self.folder / "node.toml", "--json", "--die-with-parent", "--insecure", "-n", name),
-                *("-p", self._ports[name].getsockname()[1], "--data-dir", self.folder / name, "--actors", "jobs"),
+                *("-p", self._ports[name].port, "--data-dir", self.folder / name, "--actors", "jobs"),
                 *("--http-port", "off", *place, *options),
             )
             await self._run(name)

@@ -25,6 +25,7 @@ from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_lite.model import AddressableReference, Change, ChangeSet
 from orbit_lite.model._rows import ScanRows, SpaceChange
+from orbit_lite.testing._ports import reserve
 from orbit_lite.testing.postgres import LocalPostgres
 
 CONFIG = """
@@ -77,10 +78,8 @@ def pooling(postgres: LocalPostgres, *, keeps: bool = False) -> Iterator[Pooler]
     can_keep = tuple(map(int, re.findall(r"\d+", version)[:2])) >= (1, 21)
     if keeps and not can_keep:
         pytest.skip("needs PgBouncer 1.21")
-    with socket.socket() as reserved:
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("0.0.0.0", 0))  # noqa: S104  # it never listens
-        port, users, config = reserved.getsockname()[1], postgres.folder / "users", postgres.folder / "pooler.ini"
+    with reserve() as reserved:
+        port, users, config = reserved.port, postgres.folder / "users", postgres.folder / "pooler.ini"
         users.write_text('"postgres" "right"\n')
         further = f"max_prepared_statements = {200 * keeps}\n" if can_keep else ""
         config.write_text(CONFIG.format(server=postgres.port, port=port, users=users) + further)
