@@ -39,67 +39,74 @@ extra:
 
 nav:
   - Home: README.md
-  - Tutorial: app/tutorial.md
-  - Examples: examples/README.md
-  - How-to guides:
-      - Write actors:
-          - Actors: app/actors.md
-          - Transactions: app/transactions.md
-          - Collections: app/collections.md
-          - Find actors by their state: app/queries.md
-          - Queues and schedules: app/queues.md
-          - Push live updates: app/live-updates.md
-          - Workflows: app/workflows.md
-          - Web applications: app/web-frameworks.md
-          - Synchronous code: app/synchronous-code.md
-          - Restricted hosts: grpc/hosts.md
-          - Idempotency keys: app/idempotency-keys.md
-          - Test your actors: app/testing.md
-          - Databases and other clusters: app/two-phase-commit.md
-          - Simulated faults: app/simulation.md
-      - Use the network layer:
-          - The network layer: grpc/network-layer.md
-          - gRPC calls: grpc/transport.md
-          - Programs written for grpcio: grpc/grpcio.md
-          - Balancing and overload: grpc/balancing.md
-          - State machines: grpc/state-machines.md
-          - The etcd client: grpc/etcd-client.md
-          - Protobuf messages: grpc/codec.md
-      - Run a cluster:
-          - Form a cluster: cluster/form-a-cluster.md
-          - systemd, Docker, Kubernetes: operations/README.md
-          - Add, remove and move nodes: cluster/change-a-cluster.md
+  - gRPC:
+      - The network layer: grpc/network-layer.md
+      - gRPC calls: grpc/transport.md
+      - Protobuf messages: grpc/codec.md
+      - Programs written for grpcio: grpc/grpcio.md
+      - Load balancing and overload: grpc/balancing.md
+      - Serve Orbit-RS's actor stream: grpc/connection-service.md
+      - Run three Raft nodes: grpc/three-raft-nodes.md
+      - Write a state machine: grpc/state-machines.md
+      - Property-test your converters: grpc/test-converters.md
+      - The etcd client: grpc/etcd-client.md
+      - PyPy and restricted hosts: grpc/hosts.md
+      - Troubleshooting: grpc/troubleshooting.md
+  - Applications:
+      - Tutorial: app/tutorial.md
+      - Actors: app/actors.md
+      - Transactions: app/transactions.md
+      - Collections: app/collections.md
+      - Queries: app/queries.md
+      - Workflows: app/workflows.md
+      - Queues and schedules: app/queues.md
+      - Web applications: app/web-frameworks.md
+      - Synchronous code: app/synchronous-code.md
+      - Idempotency keys: app/idempotency-keys.md
+      - Live updates: app/live-updates.md
+      - Testing: app/testing.md
+      - Simulation: app/simulation.md
+      - Recipes:
+          - Operate workflows: app/operate-workflows.md
+          - Two-phase commit: app/two-phase-commit.md
+          - Longer examples: examples/README.md
+  - Clusters:
+      - Form a cluster: cluster/form-a-cluster.md
+      - Certificates and access: cluster/certificates.md
+      - systemd, Docker and Kubernetes: operations/README.md
+      - Watch a cluster: cluster/watch-a-cluster.md
+      - The admin page: cluster/admin-page.md
+      - Metrics, traces and logs: cluster/telemetry.md
+      - Alerts: cluster/alerts.md
+      - Back up and restore: cluster/back-up.md
+      - Point-in-time recovery: cluster/point-in-time.md
+      - Upgrade: cluster/upgrade.md
+      - Add, remove and move nodes: cluster/change-a-cluster.md
+      - Scale:
           - Scale a cluster: cluster/scaling.md
-          - Run a cluster on PostgreSQL alone: cluster/postgresql-cluster.md
-          - Keep the state in PostgreSQL: cluster/postgresql.md
-          - Rebalance actors: cluster/rebalancing.md
-          - The directory in etcd: cluster/etcd-directory.md
           - Use all cores: cluster/shards.md
-          - Upgrade: cluster/upgrade.md
-          - Back up and restore: cluster/back-up.md
-          - Export and import actors: cluster/export.md
-          - Go back to any moment: cluster/point-in-time.md
-          - Certificates and access: cluster/certificates.md
-      - Look after it:
-          - Watch a cluster: cluster/watch-a-cluster.md
-          - The admin page: cluster/admin-page.md
-          - Metrics, traces and logs: cluster/telemetry.md
-          - Alerts: cluster/alerts.md
+          - Keep the state in PostgreSQL: cluster/postgresql.md
+          - A cluster on PostgreSQL alone: cluster/postgresql-cluster.md
+          - The directory in etcd: cluster/etcd-directory.md
+          - Rebalance actors: cluster/rebalancing.md
+      - Repair:
           - Something is stuck: cluster/stuck.md
           - See and repair data: cluster/repair-data.md
-          - Operate workflows: app/operate-workflows.md
+          - Export and import actors: cluster/export.md
           - Nodes or disks are lost: cluster/recover.md
   - Reference:
       - Glossary: glossary.md
+      - gRPC: reference/grpc.md
+      - Generated messages: reference/messages.md
+      - Converters: reference/converters.md
+      - gRPC services: reference/services.md
+      - Actors: reference/actors.md
+      - Keys of the directory: reference/etcd-keys.md
       - Command line: reference/cli.md
       - Configuration: reference/configuration.md
       - Errors: reference/errors.md
       - Limits: reference/limits.md
-      - Generated messages: reference/messages.md
       - Metrics: reference/metrics.md
-      - gRPC services: reference/services.md
-      - Keys of the directory: reference/etcd-keys.md
-      - Orbit-RS's messages: reference/converters.md
   - Python:
       - Actors and nodes:
           - Nodes, clients, actors: reference/python/orbit_lite.md

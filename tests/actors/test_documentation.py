@@ -1,4 +1,4 @@
-"""The numbers in docs/app/actors.md are those of the code."""
+"""The numbers in the guide and the reference on actors are those of the code."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from orbit_lite.actors import ActorConfig
 
 pytestmark = [pytest.mark.pypy, pytest.mark.plain]
 
-DOCUMENT = (Path(__file__).parents[2] / "docs" / "app" / "actors.md").read_text(encoding="utf-8")
+DOCS = Path(__file__).parents[2] / "docs"
+DOCUMENT = "".join((DOCS / folder / "actors.md").read_text(encoding="utf-8") for folder in ("app", "reference"))
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""docs/grpc/codec.md agrees with the code."""
+"""docs/reference/messages.md agrees with the code."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 from orbit_lite.codec import CodecLimits, DecodeError, EncodeError
 from orbit_lite.codec.json import JsonError
 
-PAGE = (Path(__file__).parents[2] / "docs" / "grpc" / "codec.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "reference" / "messages.md").read_text(encoding="utf-8")
 
 
 def test_the_limit_in_the_text_is_the_default() -> None:

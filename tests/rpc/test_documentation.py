@@ -1,4 +1,4 @@
-"""The limits in docs/grpc/transport.md are the defaults of the code."""
+"""The limits in the pages on gRPC are the defaults of the code."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ from orbit_lite.rpc import ServerConfig, TransportConfig
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "grpc" / "transport.md").read_text(encoding="utf-8")
+REFERENCE = (ROOT / "docs" / "reference" / "grpc.md").read_text(encoding="utf-8")
+TABLE = REFERENCE.partition("| word |")[2].partition("\n\n")[0]
 #: Rows of the table that says which limit ended a connection: the word in GOAWAY, and the settings.
-ROWS = re.findall(r"^\| (`\w+`.*) \| .* \| (.*) \|$", PAGE.partition("| word |")[2], re.MULTILINE)
+ROWS = re.findall(r"^\| (`\w+`.*) \| .* \| (.*) \|$", TABLE, re.MULTILINE)
 
 
 def test_the_time_limit_in_the_text_is_the_default() -> None:

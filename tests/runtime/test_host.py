@@ -24,7 +24,8 @@ from orbit_lite.rpc import ServerConfig
 
 ROOT = Path(__file__).parents[2]
 PROGRAM, PEM = Path(__file__).with_name("host_parts.py"), ROOT / "tests" / "rpc" / "localhost.pem"
-TABLE = (ROOT / "docs" / "grpc" / "hosts.md").read_text(encoding="utf-8").split("\n\n")[2]
+PAGE = (ROOT / "docs" / "grpc" / "hosts.md").read_text(encoding="utf-8")
+TABLE = next(paragraph for paragraph in PAGE.split("\n\n") if paragraph.startswith("| part |"))
 HEAD, _, *ROWS = ([cell.strip(" `") for cell in line.split("|")[1:-1]] for line in TABLE.splitlines())
 
 
