@@ -4,6 +4,7 @@ grpcio's documentation describes all other names.
 """
 
 from orbit_lite.grpcio import _install
+from orbit_lite.grpcio import _private as _private
 from orbit_lite.grpcio import aio as aio
 from orbit_lite.grpcio._channel import channel_ready_future as channel_ready_future
 from orbit_lite.grpcio._channel import insecure_channel as insecure_channel

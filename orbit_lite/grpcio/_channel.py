@@ -7,17 +7,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 
 from orbit_lite.background import start_thread
 from orbit_lite.grpcio import _interfaces as api
+from orbit_lite.grpcio import _stubs
 from orbit_lite.grpcio._credentials import ChannelCredentials
+from orbit_lite.grpcio._failures import _InactiveRpcError, _RPCState
 from orbit_lite.grpcio._link import READY, Link, Links, Settings
 from orbit_lite.grpcio._metadata import pairs_of
-from orbit_lite.grpcio._rpc import END, OK, BaseCall, Outcome, Stub, ThreadRpc
+from orbit_lite.grpcio._rpc import END, OK, BaseCall, Outcome, ThreadRpc
 from orbit_lite.grpcio._threads import Worker, complete, log, shared_loop
 from orbit_lite.rpc.client.handover import CAPACITY, post
-from orbit_lite.rpc.method import Cardinality
 
 
 class Future(api.Future):
@@ -39,7 +40,7 @@ class Future(api.Future):
         return getattr(self.exception(timeout), "__traceback__", None)
 
 
-class Call(BaseCall, api.RpcError, api.Call, Future):
+class _MultiThreadedRendezvous(BaseCall, api.RpcError, api.Call, Future):
     """As in grpcio, one object is the call, its future, the iterator of its replies, and its error."""
 
     _rpc: ThreadRpc
@@ -61,7 +62,8 @@ class Call(BaseCall, api.RpcError, api.Call, Future):
         return complete(self._rpc.outcome()).details
 
     def debug_error_string(self) -> str:
-        return "" if self.code() is OK else repr(self)
+        complete(self._rpc.outcome())
+        return self._debug_text()
 
     def cancelled(self) -> bool:
         return self.done() and self._rpc.ends[0].is_withdrawn
@@ -95,13 +97,12 @@ class Call(BaseCall, api.RpcError, api.Call, Future):
 
     next = __next__
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a call can be neither copied nor pickled")
+
     def __del__(self) -> None:
         if not self._rpc.ends:
             self.cancel()
-
-
-#: Private in grpcio, but many programs catch them.
-_InactiveRpcError = _MultiThreadedRendezvous = _Rendezvous = Call
 
 
 def _feed(rpc: ThreadRpc, requests: Any) -> None:
@@ -113,28 +114,18 @@ def _feed(rpc: ThreadRpc, requests: Any) -> None:
         rpc.end(Outcome(api.StatusCode.UNKNOWN, "Exception iterating requests!"))
 
 
-class _OneReply(Stub):
-    future = Stub.__call__
-
-    def with_call(self, *args: Any, **options: Any) -> tuple[Any, Any]:
-        call = self.future(*args, **options, _blocks=True)
-        return call.result(), call
-
-    def __call__(self, *args: Any, **options: Any) -> Any:
-        return self.future(*args, **options, _blocks=True).result()
-
-
 class BaseChannel(api.Channel):
     """A channel whose methods use its `_call`."""
 
-    unary_unary, unary_stream, stream_unary, stream_stream = (
-        (Stub if shape.server_streaming else _OneReply).maker(api, shape) for shape in Cardinality
-    )
+    unary_unary = _stubs.maker(_stubs.UnaryUnaryMultiCallable)
+    unary_stream = _stubs.maker(_stubs.UnaryStreamMultiCallable)
+    stream_unary = _stubs.maker(_stubs.StreamUnaryMultiCallable)
+    stream_stream = _stubs.maker(_stubs.StreamStreamMultiCallable)
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, exc_type: object, exc_val: object, exc_tb: object) -> None:
         self.close()
 
 
@@ -150,7 +141,7 @@ class Channel(BaseChannel):
             raise ValueError("Cannot invoke RPC on closed channel!")
         return self._links.on(shared_loop())
 
-    def _call(self, stub: Stub, request: Any, options: tuple[Any, ...], blocks: bool) -> Call:
+    def _call(self, stub: _stubs.Stub, request: Any, options: tuple[Any, ...], blocks: bool) -> Any:
         rpc = ThreadRpc(stub, self._link(), options)
         try:
             rpc.start(request)
@@ -161,9 +152,14 @@ class Channel(BaseChannel):
         except BaseException:  # such as KeyboardInterrupt
             rpc.cancel()
             raise
-        return Call(rpc)
+        call = _MultiThreadedRendezvous(rpc)
+        if blocks and rpc.reply() is END:
+            state = _RPCState((), call.initial_metadata(), call.trailing_metadata(), call.code(), call.details())
+            state.debug_error_string = call.debug_error_string()
+            return _InactiveRpcError(state)
+        return call
 
-    def subscribe(self, callback: Callable[[Any], object], try_to_connect: bool | None = False) -> None:
+    def subscribe(self, callback: Callable[[Any], object], try_to_connect: bool | None = None) -> None:
         def deliver(state: object) -> None:
             if entry in self._subscribers:
                 callback(state)
@@ -198,9 +194,14 @@ class Promise(Future):
     def __init__(self) -> None:
         self.inner: concurrent.futures.Future[Any] = concurrent.futures.Future()
 
-    cancel = property(lambda self: self.inner.cancel)
-    cancelled = property(lambda self: self.inner.cancelled)
-    done = property(lambda self: self.inner.done)
+    def cancel(self) -> bool:
+        return self.inner.cancel()
+
+    def cancelled(self) -> bool:
+        return self.inner.cancelled()
+
+    def done(self) -> bool:
+        return self.inner.done()
 
     def result(self, timeout: float | None = None) -> Any:
         try:

@@ -15,6 +15,7 @@ from orbit_lite._runtime.host import ssl
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.grpcio import _interfaces as api
+from orbit_lite.grpcio._failures import details_of
 from orbit_lite.grpcio._metadata import pairs_of, sendable, text_of
 from orbit_lite.grpcio._options import encoding_of
 from orbit_lite.grpcio._rpc import END, OK
@@ -154,7 +155,7 @@ class Context:
         """Send the status: that of the transport's error, or else the handler's."""
         self._call.closing += self._trailers.encode()
         if error is not None:
-            self._call.finish(StatusReply(error.code, error.message))
+            self._call.finish(StatusReply(error.code, details_of(error)))
         else:
             code = self._code or OK
             status = Status[code.name] if isinstance(code, api.StatusCode) else Status.UNKNOWN

@@ -47,7 +47,10 @@ class ServerCertificateConfiguration:
             raise ValueError("a server needs at least one pair of a private key and a certificate chain")
 
 
-ssl_server_certificate_configuration = ServerCertificateConfiguration
+def ssl_server_certificate_configuration(
+    private_key_certificate_chain_pairs: Any, root_certificates: bytes | None = None
+) -> ServerCertificateConfiguration:
+    return ServerCertificateConfiguration(private_key_certificate_chain_pairs, root_certificates)
 
 
 def ssl_channel_credentials(

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections import namedtuple
-from collections.abc import Mapping
-from functools import partial
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from orbit_lite.grpcio._interfaces import RpcMethodHandler, ServiceRpcHandler
@@ -21,15 +20,33 @@ class _Handler(_Fields, RpcMethodHandler):
     pass
 
 
-def _handler(shape: str, behavior: Any, request_deserializer: Any = None, response_serializer: Any = None) -> Any:
+def _handler(shape: str, behavior: Any, request_deserializer: Any, response_serializer: Any) -> Any:
     sides = shape.startswith("stream"), shape.endswith("stream")
     return _Handler(*sides, request_deserializer, response_serializer, **{shape: behavior})
 
 
-unary_unary_rpc_method_handler = partial(_handler, "unary_unary")
-unary_stream_rpc_method_handler = partial(_handler, "unary_stream")
-stream_unary_rpc_method_handler = partial(_handler, "stream_unary")
-stream_stream_rpc_method_handler = partial(_handler, "stream_stream")
+def unary_unary_rpc_method_handler(
+    behavior: Any, request_deserializer: Any = None, response_serializer: Any = None
+) -> Any:
+    return _handler("unary_unary", behavior, request_deserializer, response_serializer)
+
+
+def unary_stream_rpc_method_handler(
+    behavior: Any, request_deserializer: Any = None, response_serializer: Any = None
+) -> Any:
+    return _handler("unary_stream", behavior, request_deserializer, response_serializer)
+
+
+def stream_unary_rpc_method_handler(
+    behavior: Any, request_deserializer: Any = None, response_serializer: Any = None
+) -> Any:
+    return _handler("stream_unary", behavior, request_deserializer, response_serializer)
+
+
+def stream_stream_rpc_method_handler(
+    behavior: Any, request_deserializer: Any = None, response_serializer: Any = None
+) -> Any:
+    return _handler("stream_stream", behavior, request_deserializer, response_serializer)
 
 
 class _Service(ServiceRpcHandler):
@@ -44,4 +61,12 @@ class _Service(ServiceRpcHandler):
         return self._method_handlers.get(handler_call_details.method)
 
 
-method_handlers_generic_handler = _Service
+def method_handlers_generic_handler(service: str, method_handlers: Mapping[str, Any]) -> ServiceRpcHandler:
+    return _Service(service, method_handlers)
+
+
+def _check_handlers(generic_rpc_handlers: Iterable[Any]) -> None:
+    """Raises AttributeError unless all of them can find the handler for a call."""
+    for handler in generic_rpc_handlers:
+        if not hasattr(handler, "service"):
+            raise AttributeError(f"{handler!r} has no method `service`, so it is no grpc.GenericRpcHandler")

@@ -36,21 +36,15 @@ def install() -> None:
             sys.modules[re.sub(f"^{_PACKAGE}", "grpc", name)] = module
     for module in package, package.aio:
         vars(module)["__all__"] = _own_names(vars(module))
-    shapes = "unary_unary", "unary_stream", "stream_unary", "stream_stream"
-    _add_module("grpc.experimental", aio=package.aio, **dict.fromkeys(shapes, missing("calls without a channel")))
     sys.modules["grpc.experimental.aio"] = package.aio
-    _add_module("grpc.experimental.gevent", init_gevent=lambda: None)
-    # Generated files ask this whether grpcio is older than their generator. They use the same few names since 1.63.
-    _add_module("grpc._utilities", first_version_is_lower=lambda ours, theirs: _major(ours) < _major(theirs))
+    for name, members in package._private.MODULES.items():
+        _add_module(name, members)
     sys.meta_path.insert(0, _Finder())
 
 
-def _major(version: str) -> int:
-    return int(version.partition(".")[0])
-
-
-def _add_module(name: str, **members: object) -> None:
-    module = sys.modules[name] = ModuleType(name)
+def _add_module(name: str, members: dict[str, object]) -> None:
+    """Add members to a module, which is new unless this package has one of the same name."""
+    module = sys.modules.setdefault(name, ModuleType(name))
     vars(module).update(members)
     parent, _, child = name.rpartition(".")
     setattr(sys.modules[parent], child, module)
@@ -58,8 +52,7 @@ def _add_module(name: str, **members: object) -> None:
 
 class _Finder:
     def find_spec(self, name: str, *_: object, **__: object) -> None:
-        if name == "grpc._cython":
-            raise ModuleNotFoundError(f"{_PACKAGE} has no {name}, and so no channelz or CSDS: use grpcio", name=name)
+        """Find no modules."""
 
     def find_distributions(self, context: Any = None) -> Iterator[Any]:
         """Answer those who ask for grpcio by name: OpenTelemetry instruments nothing otherwise."""

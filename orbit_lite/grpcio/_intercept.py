@@ -3,51 +3,77 @@
 from __future__ import annotations
 
 from collections import namedtuple
+from collections.abc import Callable
 from typing import Any, Self
 
 from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._channel import BaseChannel, Promise
-from orbit_lite.grpcio._rpc import Stub
+from orbit_lite.grpcio._stubs import Stub
 from orbit_lite.rpc.method import Cardinality
 
 _KINDS = {shape: api._of_shape(api, shape, "ClientInterceptor") for shape in Cardinality}
 
 
-class _Details(
+class _ClientCallDetails(
     namedtuple("Fields", "method timeout metadata credentials wait_for_ready compression"), api.ClientCallDetails
 ):
     pass
 
 
-class _Ended(Promise, api.Call):
-    """A call that is over, with the reply that interceptors have left."""
+class _Over(Promise, api.Call):
+    """A call that has ended before interceptors get it."""
 
-    def __init__(self, reply: object, call: Any) -> None:
+    def is_active(self) -> bool:
+        return False
+
+    def add_callback(self, callback: Callable[[], object]) -> bool:
+        return False
+
+
+class _UnaryOutcome(_Over):
+    """A call with the reply that interceptors have left."""
+
+    def __init__(self, response: object, call: Any) -> None:
         super().__init__()
+        self._response = response
         self._call = call
-        self.inner.set_result(reply)
+        self.inner.set_result(response)
 
-    initial_metadata = property(lambda self: self._call.initial_metadata)
-    trailing_metadata = property(lambda self: self._call.trailing_metadata)
-    code = property(lambda self: self._call.code)
-    details = property(lambda self: self._call.details)
-    time_remaining = property(lambda self: self._call.time_remaining)
-    is_active = add_callback = lambda *_: False
+    def initial_metadata(self) -> Any:
+        return self._call.initial_metadata()
+
+    def trailing_metadata(self) -> Any:
+        return self._call.trailing_metadata()
+
+    def code(self) -> Any:
+        return self._call.code()
+
+    def details(self) -> Any:
+        return self._call.details()
+
+    def time_remaining(self) -> Any:
+        return self._call.time_remaining()
 
 
-class _Failed(Promise, api.RpcError, api.Call):
+class _FailureOutcome(_Over, api.RpcError):
     """A call that an exception has prevented."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__()
         self.inner.set_exception(error)
 
-    initial_metadata = trailing_metadata = time_remaining = lambda _: None
-    is_active = add_callback = lambda *_: False
-    __next__ = Promise.result
+    def initial_metadata(self) -> None:
+        return None
+
+    trailing_metadata = time_remaining = initial_metadata
 
     def __iter__(self) -> Self:
         return self
+
+    def __next__(self) -> Any:
+        return self.result()
+
+    next = __next__
 
     def code(self) -> Any:
         return api.StatusCode.INTERNAL
@@ -60,12 +86,17 @@ class _Intercepted(BaseChannel):
     def __init__(self, channel: api.Channel, interceptor: object) -> None:
         self._channel, self._interceptor = channel, interceptor
 
-    subscribe = property(lambda self: self._channel.subscribe)
-    unsubscribe = property(lambda self: self._channel.unsubscribe)
-    close = property(lambda self: self._channel.close)
+    def subscribe(self, callback: Callable[[Any], object], try_to_connect: bool | None = False) -> None:
+        self._channel.subscribe(callback, try_to_connect=try_to_connect)
+
+    def unsubscribe(self, callback: Callable[[Any], object]) -> None:
+        self._channel.unsubscribe(callback)
+
+    def close(self) -> None:
+        self._channel.close()
 
     def _call(self, stub: Stub, request: Any, options: tuple[Any, ...], blocks: bool) -> Any:
-        name, original = stub.shape.name.lower(), _Details(stub._definition.path, *options)
+        name, original = stub.shape.name.lower(), _ClientCallDetails(stub._definition.path, *options)
 
         def proceed(details: Any, request: Any) -> Any:
             given = {field: getattr(details, field, value) for field, value in original._asdict().items()}
@@ -74,16 +105,16 @@ class _Intercepted(BaseChannel):
             if not blocks:
                 return (method if stub.shape.server_streaming else method.future)(request, **given)
             try:
-                return _Ended(*method.with_call(request, **given))
+                return _UnaryOutcome(*method.with_call(request, **given))
             except Exception as error:  # noqa: BLE001  # the interceptor gets a call in any case
-                return error if isinstance(error, api.Future) else _Failed(error)
+                return error if isinstance(error, api.RpcError) else _FailureOutcome(error)
 
         if not isinstance(self._interceptor, _KINDS[stub.shape]):
             return proceed(original, request)
         try:
             return getattr(self._interceptor, f"intercept_{name}")(proceed, original, request)
         except Exception as error:  # noqa: BLE001  # raised when the program asks for a reply
-            return _Failed(error)
+            return _FailureOutcome(error)
 
 
 def intercept_channel(channel: api.Channel, *interceptors: object) -> api.Channel:

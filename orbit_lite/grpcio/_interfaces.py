@@ -1,30 +1,27 @@
-"""grpcio's enums, errors and abstract classes. Libraries derive from them, and tell the shape of a method by them."""
+"""grpcio's enums, errors and abstract classes. Libraries derive from them, and tell the shape of a method by them.
+
+Mocks are made from these classes, so each method has grpcio's parameters. tests/grpcio/test_shapes.py compares both.
+"""
 
 from __future__ import annotations
 
 import enum
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from types import GenericAlias
-from typing import Any, NoReturn
+from typing import Any, NoReturn, Protocol, Self, runtime_checkable
 
 from orbit_lite import errors as _errors
 
 
-def _unimplemented(*_: object, **__: object) -> NoReturn:
-    raise NotImplementedError
+class _Subscriptable:
+    """Type stubs for grpcio make more classes generic than grpcio does. Here such annotations can be evaluated."""
 
-
-#: The methods that a subclass may leave out, and those that it must have.
-_OPTIONAL: Any = _unimplemented
-_REQUIRED: Any = abstractmethod(lambda *_, **__: _unimplemented())
-
-
-class _Abstract(ABC):  # noqa: B024
     __class_getitem__: Any = classmethod(GenericAlias)
 
 
-def _abstract(name: str, methods: str = "", base: type = _Abstract) -> Any:
-    return type(name, (base,), dict.fromkeys(methods.split(), _REQUIRED) | {"__module__": __name__})
+class _Abstract(_Subscriptable, ABC):
+    pass
 
 
 def _of_shape(module: object, shape: enum.Enum, kind: str) -> Any:
@@ -39,7 +36,7 @@ def _numbered(kind: str, names: list[str]) -> Any:
 
 StatusCode = _numbered("StatusCode", [status.name for status in sorted(_errors.Status)])
 ChannelConnectivity = _numbered("ChannelConnectivity", ["IDLE", "CONNECTING", "READY", "TRANSIENT_FAILURE", "SHUTDOWN"])
-Compression = enum.IntEnum("Compression", {"NoCompression": 0, "Deflate": 1, "Gzip": 2})
+Compression = enum.IntEnum("Compression", {"NoCompression": 0, "Deflate": 1, "Gzip": 2}, module=__name__)
 LocalConnectionType = enum.Enum("LocalConnectionType", {"UDS": 0, "LOCAL_TCP": 1})
 
 
@@ -58,80 +55,367 @@ class FutureCancelledError(Exception):
 class Future(_Abstract):
     """A result that may not be there yet."""
 
-    cancel = cancelled = running = done = result = exception = traceback = add_done_callback = _REQUIRED
+    @abstractmethod
+    def cancel(self) -> bool:
+        raise NotImplementedError
+
+    @abstractmethod
+    def cancelled(self) -> bool:
+        raise NotImplementedError
+
+    @abstractmethod
+    def running(self) -> bool:
+        raise NotImplementedError
+
+    @abstractmethod
+    def done(self) -> bool:
+        raise NotImplementedError
+
+    @abstractmethod
+    def result(self, timeout: float | None = None) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def exception(self, timeout: float | None = None) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def traceback(self, timeout: float | None = None) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def add_done_callback(self, fn: Callable[[Any], object]) -> None:
+        raise NotImplementedError
 
 
 class RpcContext(_Abstract):
     """A call, on either side."""
 
-    is_active = time_remaining = cancel = add_callback = _REQUIRED
+    @abstractmethod
+    def is_active(self) -> bool:
+        raise NotImplementedError
+
+    @abstractmethod
+    def time_remaining(self) -> float | None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def cancel(self) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def add_callback(self, callback: Callable[[], object]) -> bool:
+        raise NotImplementedError
 
 
 class Call(RpcContext):
     """A call as its client sees it."""
 
-    initial_metadata = trailing_metadata = code = details = _REQUIRED
+    @abstractmethod
+    def initial_metadata(self) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def trailing_metadata(self) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def code(self) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def details(self) -> Any:
+        raise NotImplementedError
 
 
 class ServicerContext(RpcContext):
     """A call as its handler sees it."""
 
-    invocation_metadata = peer = peer_identities = peer_identity_key = auth_context = _REQUIRED
-    send_initial_metadata = set_trailing_metadata = abort = abort_with_status = set_code = set_details = _REQUIRED
-    set_compression = disable_next_message_compression = trailing_metadata = code = details = _OPTIONAL
+    @abstractmethod
+    def invocation_metadata(self) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def peer(self) -> str:
+        raise NotImplementedError
+
+    @abstractmethod
+    def peer_identities(self) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def peer_identity_key(self) -> str | None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def auth_context(self) -> Any:
+        raise NotImplementedError
+
+    @abstractmethod
+    def set_trailing_metadata(self, trailing_metadata: Any) -> None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def set_code(self, code: Any) -> None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def set_details(self, details: Any) -> None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def send_initial_metadata(self, initial_metadata: Any) -> None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def abort(self, code: Any, details: Any) -> NoReturn:
+        raise NotImplementedError
+
+    @abstractmethod
+    def abort_with_status(self, status: Any) -> NoReturn:
+        raise NotImplementedError
+
+    def set_compression(self, compression: Any) -> None:
+        raise NotImplementedError
+
+    def disable_next_message_compression(self) -> None:
+        raise NotImplementedError
+
+    def trailing_metadata(self) -> Any:
+        raise NotImplementedError
+
+    def code(self) -> Any:
+        raise NotImplementedError
+
+    def details(self) -> Any:
+        raise NotImplementedError
 
 
-class ClientCallDetails:
+class Status(_Abstract):
+    """Has `code`, `details` and `trailing_metadata`."""
+
+
+class ClientCallDetails(_Abstract):
     """Has `method`, `timeout`, `metadata`, `credentials`, `wait_for_ready` and `compression`."""
 
 
-class HandlerCallDetails:
-    """Has `method` and `invocation_metadata`."""
+@runtime_checkable
+class HandlerCallDetails(Protocol):
+    """A call whose handler is not chosen yet."""
+
+    method: str
+    invocation_metadata: Any
+
+    def __init__(self, *_: object, **__: object) -> None:
+        """Let programs make an instance and fill it, which a protocol forbids by default."""
+        return
 
 
-class RpcMethodHandler:
+class RpcMethodHandler(_Abstract):
     """Has the shape of a method, its function, and those that convert its messages."""
 
 
 class GenericRpcHandler(_Abstract):
     """Finds the handler for a call."""
 
-    service = _REQUIRED
+    @abstractmethod
+    def service(self, handler_call_details: Any) -> Any:
+        raise NotImplementedError
 
 
 class ServiceRpcHandler(GenericRpcHandler):
     """Finds the handlers of one service."""
 
-    service_name = _REQUIRED
+    @abstractmethod
+    def service_name(self) -> str:
+        raise NotImplementedError
 
 
-class AuthMetadataContext:
+class AuthMetadataContext(_Abstract):
     """Has `service_url` and `method_name`."""
+
+
+class AuthMetadataPlugin(_Abstract):
+    """Provides the metadata of a call's credentials."""
+
+    def __call__(self, context: Any, callback: Any) -> None:
+        raise NotImplementedError
+
+
+class AuthMetadataPluginCallback(_Abstract):
+    """Takes a plugin's metadata, or its error."""
+
+    def __call__(self, metadata: Any, error: Any) -> None:
+        raise NotImplementedError
 
 
 class Channel(_Abstract):
     """Makes calls to a target."""
 
-    subscribe = unsubscribe = unary_unary = unary_stream = stream_unary = stream_stream = close = _REQUIRED
-    __enter__ = __exit__ = _OPTIONAL
+    @abstractmethod
+    def subscribe(self, callback: Callable[[Any], object], try_to_connect: bool | None = False) -> None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def unsubscribe(self, callback: Callable[[Any], object]) -> None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def unary_unary(
+        self,
+        method: str,
+        request_serializer: Any = None,
+        response_deserializer: Any = None,
+        _registered_method: bool = False,
+    ) -> Any:
+        raise NotImplementedError
+
+    unary_stream = stream_unary = stream_stream = unary_unary
+
+    @abstractmethod
+    def close(self) -> None:
+        raise NotImplementedError
+
+    def __enter__(self) -> Self:
+        raise NotImplementedError
+
+    def __exit__(self, exc_type: object, exc_val: object, exc_tb: object) -> None:
+        raise NotImplementedError
 
 
 class Server(_Abstract):
     """Serves calls."""
 
-    add_generic_rpc_handlers = add_insecure_port = add_secure_port = start = stop = _REQUIRED
-    add_registered_method_handlers = wait_for_termination = _OPTIONAL
+    @abstractmethod
+    def add_generic_rpc_handlers(self, generic_rpc_handlers: Any) -> None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def add_insecure_port(self, address: str) -> int:
+        raise NotImplementedError
+
+    @abstractmethod
+    def add_secure_port(self, address: str, server_credentials: Any) -> int:
+        raise NotImplementedError
+
+    def add_registered_method_handlers(self, service_name: str, method_handlers: Any) -> None:
+        return None
+
+    @abstractmethod
+    def start(self) -> None:
+        raise NotImplementedError
+
+    @abstractmethod
+    def stop(self, grace: float | None) -> Any:
+        raise NotImplementedError
+
+    def wait_for_termination(self, timeout: float | None = None) -> bool:
+        raise NotImplementedError
 
 
-Status = _abstract("Status")
-AuthMetadataPlugin = _abstract("AuthMetadataPlugin")
-AuthMetadataPluginCallback = _abstract("AuthMetadataPluginCallback")
-ServerInterceptor = _abstract("ServerInterceptor", "intercept_service")
-UnaryUnaryMultiCallable = _abstract("UnaryUnaryMultiCallable", "__call__ with_call future")
-UnaryStreamMultiCallable = _abstract("UnaryStreamMultiCallable", "__call__")
-StreamUnaryMultiCallable = _abstract("StreamUnaryMultiCallable", "__call__ with_call future")
-StreamStreamMultiCallable = _abstract("StreamStreamMultiCallable", "__call__")
-UnaryUnaryClientInterceptor = _abstract("UnaryUnaryClientInterceptor", "intercept_unary_unary")
-UnaryStreamClientInterceptor = _abstract("UnaryStreamClientInterceptor", "intercept_unary_stream")
-StreamUnaryClientInterceptor = _abstract("StreamUnaryClientInterceptor", "intercept_stream_unary")
-StreamStreamClientInterceptor = _abstract("StreamStreamClientInterceptor", "intercept_stream_stream")
+class ServerInterceptor(_Abstract):
+    """Chooses or wraps the handler of each call."""
+
+    @abstractmethod
+    def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
+        raise NotImplementedError
+
+
+class UnaryUnaryMultiCallable(_Abstract):
+    """A method with one request and one reply."""
+
+    @abstractmethod
+    def __call__(
+        self,
+        request: Any,
+        timeout: float | None = None,
+        metadata: Any = None,
+        credentials: Any = None,
+        wait_for_ready: bool | None = None,
+        compression: Any = None,
+    ) -> Any:
+        raise NotImplementedError
+
+    with_call = future = __call__
+
+
+class UnaryStreamMultiCallable(_Abstract):
+    """A method with one request and a stream of replies."""
+
+    @abstractmethod
+    def __call__(
+        self,
+        request: Any,
+        timeout: float | None = None,
+        metadata: Any = None,
+        credentials: Any = None,
+        wait_for_ready: bool | None = None,
+        compression: Any = None,
+    ) -> Any:
+        raise NotImplementedError
+
+
+class StreamUnaryMultiCallable(_Abstract):
+    """A method with a stream of requests and one reply."""
+
+    @abstractmethod
+    def __call__(
+        self,
+        request_iterator: Any,
+        timeout: float | None = None,
+        metadata: Any = None,
+        credentials: Any = None,
+        wait_for_ready: bool | None = None,
+        compression: Any = None,
+    ) -> Any:
+        raise NotImplementedError
+
+    with_call = future = __call__
+
+
+class StreamStreamMultiCallable(_Abstract):
+    """A method with a stream in each direction."""
+
+    @abstractmethod
+    def __call__(
+        self,
+        request_iterator: Any,
+        timeout: float | None = None,
+        metadata: Any = None,
+        credentials: Any = None,
+        wait_for_ready: bool | None = None,
+        compression: Any = None,
+    ) -> Any:
+        raise NotImplementedError
+
+
+class UnaryUnaryClientInterceptor(_Abstract):
+    """Wraps calls with one request and one reply."""
+
+    @abstractmethod
+    def intercept_unary_unary(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
+        raise NotImplementedError
+
+
+class UnaryStreamClientInterceptor(_Abstract):
+    """Wraps calls with one request and a stream of replies."""
+
+    @abstractmethod
+    def intercept_unary_stream(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
+        raise NotImplementedError
+
+
+class StreamUnaryClientInterceptor(_Abstract):
+    """Wraps calls with a stream of requests and one reply."""
+
+    @abstractmethod
+    def intercept_stream_unary(self, continuation: Any, client_call_details: Any, request_iterator: Any) -> Any:
+        raise NotImplementedError
+
+
+class StreamStreamClientInterceptor(_Abstract):
+    """Wraps calls with a stream in each direction."""
+
+    @abstractmethod
+    def intercept_stream_stream(self, continuation: Any, client_call_details: Any, request_iterator: Any) -> Any:
+        raise NotImplementedError

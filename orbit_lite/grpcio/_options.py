@@ -38,7 +38,9 @@ class Options:
     """Gives each option once, so that `check_rest` knows those without effect. Raises ValueError and TypeError."""
 
     def __init__(self, options: Any, compression: Any) -> None:
-        self._left = {text_of(name): value for name, value in reversed(list(options or ()))}  # the first one counts
+        named = {text_of(name): value for name, value in reversed(list(options or ()))}  # the first one counts
+        # Other names are not gRPC's. Firestore passes `Authorization` to its emulator, which grpcio ignores, too.
+        self._left = {name: value for name, value in named.items() if name.startswith("grpc.")}
         self.max_send = self._size("max_send_message_length", -1)
         self.max_receive = self._size("max_receive_message_length", 4 * MIB)
         default = self.number("default_compression_algorithm", 0)

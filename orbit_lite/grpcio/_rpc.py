@@ -14,7 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
-from functools import partial, partialmethod
+from functools import partial
 from math import inf
 from time import monotonic
 from typing import Any, NamedTuple
@@ -22,10 +22,12 @@ from typing import Any, NamedTuple
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
 from orbit_lite.background import create_task, spawn, start_thread
 from orbit_lite.errors import ConnectError, OrbitError
-from orbit_lite.grpcio._interfaces import AuthMetadataContext, StatusCode, _of_shape
+from orbit_lite.grpcio._failures import describe, details_of_call
+from orbit_lite.grpcio._interfaces import AuthMetadataContext, StatusCode
 from orbit_lite.grpcio._link import READY, TRANSIENT_FAILURE, Link
-from orbit_lite.grpcio._metadata import sendable, text_of
+from orbit_lite.grpcio._metadata import sendable
 from orbit_lite.grpcio._options import encoding_of
+from orbit_lite.grpcio._stubs import Stub
 from orbit_lite.grpcio._threads import call_back, can_wait_for, log
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.client.balance.course import Course
@@ -34,7 +36,6 @@ from orbit_lite.rpc.client.handover import CAPACITY, PATIENCE
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.link.stream import SLICE
-from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.wire import headers
 from orbit_lite.rpc.wire.errors import Unauthenticated, Unavailable
 from orbit_lite.rpc.wire.framing import frame_message
@@ -59,45 +60,6 @@ class Outcome(NamedTuple):
 
 class _AuthContext(namedtuple("Fields", "service_url method_name"), AuthMetadataContext):
     pass
-
-
-class Stub:
-    """A method of a channel, whose `_call` does the work."""
-
-    shape: Cardinality
-
-    def __init__(
-        self,
-        channel: Any,
-        method: str,
-        request_serializer: Any = None,
-        response_deserializer: Any = None,
-        _registered_method: bool = False,
-    ) -> None:
-        self._channel, self._method = channel, text_of(method).encode()
-        self._request_serializer, self._response_deserializer = request_serializer, response_deserializer
-        self._definition = method_of(text_of(method), self.shape, bytes, bytes)
-
-    def __call__(
-        self,
-        request: Any = None,
-        timeout: float | None = None,
-        metadata: Any = None,
-        credentials: Any = None,
-        wait_for_ready: bool | None = None,
-        compression: Any = None,
-        *,
-        request_iterator: Any = None,
-        _blocks: bool = False,
-    ) -> Any:
-        given = request if request_iterator is None else request_iterator
-        return self._channel._call(self, given, (timeout, metadata, credentials, wait_for_ready, compression), _blocks)
-
-    @classmethod
-    def maker(cls, api: object, shape: Cardinality) -> Any:
-        """Return the channel's method that makes those of a shape. api: the module with their abstract classes."""
-        base = _of_shape(api, shape, "MultiCallable")
-        return partialmethod(type(base.__name__, (cls, base), {"shape": shape}))
 
 
 class _Course(Course):
@@ -356,7 +318,7 @@ class Rpc:
         code, tail = StatusCode[error.code.name], getattr(error, "tail", None)
         if code is StatusCode.DEADLINE_EXCEEDED and self.time_remaining() == 0.0:
             raise TimeoutError
-        return Outcome(code, error.message if tail is None else headers.read_outcome(tail).message, tail)
+        return Outcome(code, details_of_call(error, getattr(error, "head", None), tail), tail)
 
     async def _authenticate(self, plugin: Any) -> None:
         settings = self.link.settings
@@ -419,7 +381,8 @@ class Rpc:
         except OrbitError as error:
             if call._outcome is not None and call._outcome.status is error.code:
                 error.tail = call._stream.tail or call._stream.head  # type: ignore[attr-defined]
-            is_committed = self.head is not None and getattr(call._stream, "head", None) is self.head
+            head = error.head = getattr(call._stream, "head", None)  # type: ignore[attr-defined]
+            is_committed = self.head is not None and head is self.head
             if not is_committed and self._sent_size <= _REPLAY:
                 raise
             return self._outcome_of(error)
@@ -459,10 +422,16 @@ class BaseCall:
     def time_remaining(self) -> float | None:
         return self._rpc.time_remaining()
 
+    def _debug_text(self) -> str:
+        """Return the `debug_error_string` of a call that has ended."""
+        end = self._rpc.ends[0]
+        return "" if end.code is OK else f"{end.code.name}:{end.details} ({self._rpc})"
+
     def __repr__(self) -> str:
-        ends = self._rpc.ends
-        state = f'status = {ends[0].code}, details = "{ends[0].details}"' if ends else "running"
-        return f"<call of {self._rpc}: {state}>"
+        if not self._rpc.ends:
+            return f"<{type(self).__name__} object: {self._rpc}>"
+        end = self._rpc.ends[0]
+        return describe(self, end.code, end.details, self._debug_text())
 
     __str__ = __repr__
 

@@ -20,7 +20,8 @@ from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._addresses import bind, is_allowed
 from orbit_lite.grpcio._context import ThreadContext
 from orbit_lite.grpcio._credentials import ServerCredentials
-from orbit_lite.grpcio._handlers import _Service
+from orbit_lite.grpcio._failures import details_of
+from orbit_lite.grpcio._handlers import _check_handlers, _Service
 from orbit_lite.grpcio._install import missing
 from orbit_lite.grpcio._metadata import pairs_of, text_of
 from orbit_lite.grpcio._options import UNLIMITED, Options, encoding_of
@@ -31,7 +32,7 @@ from orbit_lite.rpc.rpc_config import MIB, ServerConfig
 from orbit_lite.rpc.server import serving
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.routes import Route
-from orbit_lite.rpc.wire.errors import ResourceExhausted, Unimplemented, UnknownError
+from orbit_lite.rpc.wire.errors import ResourceExhausted, StatusReply, Unimplemented, UnknownError
 from orbit_lite.rpc.wire.framing import frame_message
 
 _SHAPES = {tuple(shape): (shape, shape.name.lower()) for shape in Cardinality}
@@ -101,9 +102,9 @@ class BaseServer:
         self.add_generic_rpc_handlers(handlers or ())
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Any) -> None:
-        for handler in generic_rpc_handlers:
-            if not hasattr(handler, "service"):
-                raise AttributeError(f"{handler!r} has no method `service`, so it is no grpc.GenericRpcHandler")
+        handlers = list(generic_rpc_handlers)
+        _check_handlers(handlers)
+        for handler in handlers:
             if type(handler) is _Service and not self._generic:  # nobody needs to be asked first
                 self._registered = handler._method_handlers | self._registered
             else:
@@ -183,6 +184,8 @@ class BaseServer:
             if (data := call.take_request()) is None and not handler.request_streaming:
                 data = await call.recv_message()
             await self._answer(call, handler, getattr(handler, name), data)
+        except ResourceExhausted as error:
+            call.finish(StatusReply(error.code, details_of(error)))
         finally:
             self._running.discard(call)
 

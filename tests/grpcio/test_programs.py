@@ -53,14 +53,15 @@ def test_nothing_changes_before_install_which_refuses_to_replace_grpcio(run):
         import grpc.aio, grpc.experimental.aio
         assert grpc is ours and grpc.experimental.aio is ours.aio
         assert importlib.metadata.version("grpcio") == grpc.__version__
+        from grpc._cython import cygrpc
         try:
-            from grpc._cython import cygrpc
-        except ImportError as error:
+            cygrpc.channelz_get_servers
+        except AttributeError as error:
             print(error)
     """
     refusal, missing = run(program, by=())
     assert "grpcio is already imported" in refusal
-    assert "no channelz" in missing
+    assert "For channelz" in missing
 
 
 @pytest.mark.slow

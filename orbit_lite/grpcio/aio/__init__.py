@@ -11,6 +11,14 @@ from orbit_lite.grpcio.aio._metadata import Metadata as Metadata
 from orbit_lite.grpcio.aio._server import server as server
 
 ChannelArgumentType = Sequence[tuple[str, Any]]
-init_grpc_aio = shutdown_grpc_aio = lambda: None
+
+
+def init_grpc_aio() -> None:
+    """Do nothing: there is no core to start."""
+
+
+def shutdown_grpc_aio() -> None:
+    """Do nothing: there is no core to stop."""
+
 
 __all__: list[str] = []  # `install` adds grpcio's names

@@ -8,12 +8,12 @@ from functools import partial
 from typing import Any
 
 from orbit_lite.background import create_task
-from orbit_lite.grpcio._interfaces import StatusCode, _of_shape
+from orbit_lite.grpcio._interfaces import StatusCode
 from orbit_lite.grpcio._metadata import pairs_of
 from orbit_lite.grpcio._rpc import END, OK, BaseCall, Rpc
 from orbit_lite.grpcio._threads import log
 from orbit_lite.grpcio.aio import _interfaces as api
-from orbit_lite.grpcio.aio._interfaces import AioRpcError  # programs import it from here
+from orbit_lite.grpcio.aio._interfaces import AioRpcError, RequestType, ResponseType
 from orbit_lite.grpcio.aio._metadata import Metadata
 from orbit_lite.rpc.client.call import each
 from orbit_lite.rpc.client.handover import post
@@ -49,7 +49,8 @@ class _Call(BaseCall):
         return (await self._rpc.outcome()).details
 
     async def debug_error_string(self) -> str:
-        return "" if await self.code() is OK else repr(self)
+        await self._rpc.outcome()
+        return self._debug_text()
 
     async def wait_for_connection(self) -> None:
         rpc = self._rpc
@@ -61,7 +62,7 @@ class _Call(BaseCall):
             if end.is_withdrawn:
                 raise asyncio.CancelledError
             head, tail = Metadata(*pairs_of(self._rpc.head)), Metadata(*pairs_of(end.tail))
-            raise AioRpcError(end.code, head, tail, end.details, repr(self))
+            raise AioRpcError(end.code, head, tail, end.details, self._debug_text())
 
 
 async def or_cancel(call: Any, work: Awaitable[Any]) -> Any:
@@ -149,15 +150,25 @@ class _Writes(_Call):
             await or_cancel(self, self._rpc.write(END))
 
 
-def classes_of(one_reply: type, reads: type, writes: type) -> dict[Cardinality, Any]:
-    """Return a class of calls for each shape, from the parts that it needs."""
-    classes = {}
-    for shape in Cardinality:
-        base, receives = _of_shape(api, shape, "Call"), reads if shape.server_streaming else one_reply
-        classes[shape] = type(
-            base.__name__, (writes, receives, base) if shape.client_streaming else (receives, base), {}
-        )
-    return classes
+class UnaryUnaryCall(_OneReply, api.UnaryUnaryCall[RequestType, ResponseType]):
+    pass
 
 
-CALLS = classes_of(_OneReply, _Reads, _Writes)
+class UnaryStreamCall(_Reads, api.UnaryStreamCall[RequestType, ResponseType]):
+    pass
+
+
+class StreamUnaryCall(_Writes, _OneReply, api.StreamUnaryCall[RequestType, ResponseType]):
+    pass
+
+
+class StreamStreamCall(_Writes, _Reads, api.StreamStreamCall[RequestType, ResponseType]):
+    pass
+
+
+CALLS: dict[Cardinality, Any] = {
+    Cardinality.UNARY_UNARY: UnaryUnaryCall,
+    Cardinality.UNARY_STREAM: UnaryStreamCall,
+    Cardinality.STREAM_UNARY: StreamUnaryCall,
+    Cardinality.STREAM_STREAM: StreamStreamCall,
+}

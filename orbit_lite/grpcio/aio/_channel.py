@@ -10,10 +10,12 @@ from typing import Any, Self
 from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._interfaces import _of_shape
 from orbit_lite.grpcio._link import READY, SHUTDOWN, Link, Links, Settings
-from orbit_lite.grpcio._rpc import Rpc, Stub
+from orbit_lite.grpcio._rpc import Rpc
+from orbit_lite.grpcio._stubs import ManyRequests, OneRequest, Stub, maker
 from orbit_lite.grpcio.aio import _interfaces as api
 from orbit_lite.grpcio.aio._call import CALLS
 from orbit_lite.grpcio.aio._intercept import INTERCEPTED
+from orbit_lite.grpcio.aio._interfaces import RequestType, ResponseType
 from orbit_lite.grpcio.aio._metadata import Metadata
 from orbit_lite.rpc.method import Cardinality
 
@@ -21,8 +23,27 @@ from orbit_lite.rpc.method import Cardinality
 _LISTS = {shape: f"_{shape.name.lower()}_interceptors" for shape in Cardinality}
 
 
+class UnaryUnaryMultiCallable(OneRequest, api.UnaryUnaryMultiCallable[RequestType, ResponseType]):
+    shape = Cardinality.UNARY_UNARY
+
+
+class UnaryStreamMultiCallable(OneRequest, api.UnaryStreamMultiCallable[RequestType, ResponseType]):
+    shape = Cardinality.UNARY_STREAM
+
+
+class StreamUnaryMultiCallable(ManyRequests, api.StreamUnaryMultiCallable[RequestType, ResponseType]):
+    shape = Cardinality.STREAM_UNARY
+
+
+class StreamStreamMultiCallable(ManyRequests, api.StreamStreamMultiCallable[RequestType, ResponseType]):
+    shape = Cardinality.STREAM_STREAM
+
+
 class Channel(api.Channel):
-    unary_unary, unary_stream, stream_unary, stream_stream = (Stub.maker(api, shape) for shape in Cardinality)
+    unary_unary = maker(UnaryUnaryMultiCallable)
+    unary_stream = maker(UnaryStreamMultiCallable)
+    stream_unary = maker(StreamUnaryMultiCallable)
+    stream_stream = maker(StreamStreamMultiCallable)
 
     def __init__(self, settings: Settings, interceptors: Any) -> None:
         self._links, given = Links(settings), list(interceptors or ())
@@ -97,7 +118,7 @@ class Channel(api.Channel):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, exc_type: object, exc_val: object, exc_tb: object) -> None:
         await self.close()
 
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Generator
-from functools import partialmethod
 from typing import Any
 
 from orbit_lite.background import create_task
 from orbit_lite.grpcio._interfaces import StatusCode
 from orbit_lite.grpcio._rpc import END, OK, WITHDRAWN
 from orbit_lite.grpcio.aio import _interfaces as api
-from orbit_lite.grpcio.aio._call import MIXED, OVER, classes_of, or_cancel
+from orbit_lite.grpcio.aio._call import MIXED, OVER, or_cancel
+from orbit_lite.grpcio.aio._interfaces import RequestType, ResponseType
 from orbit_lite.grpcio.aio._metadata import Metadata
-from orbit_lite.rpc.method import UNARY
+from orbit_lite.rpc.method import Cardinality
 
 
 class _Intercepted:
@@ -80,11 +80,20 @@ class _Intercepted:
             status = error
         return getattr(status, name)()
 
-    initial_metadata = partialmethod(_ask, "initial_metadata")
-    trailing_metadata = partialmethod(_ask, "trailing_metadata")
-    code = partialmethod(_ask, "code")
-    details = partialmethod(_ask, "details")
-    debug_error_string = partialmethod(_ask, "debug_error_string")
+    async def initial_metadata(self) -> Any:
+        return await self._ask("initial_metadata")
+
+    async def trailing_metadata(self) -> Any:
+        return await self._ask("trailing_metadata")
+
+    async def code(self) -> Any:
+        return await self._ask("code")
+
+    async def details(self) -> Any:
+        return await self._ask("details")
+
+    async def debug_error_string(self) -> Any:
+        return await self._ask("debug_error_string")
 
     async def wait_for_connection(self) -> None:
         await self._task
@@ -147,5 +156,25 @@ class _Writes(_Intercepted):
         self._queue.put_nowait(END)
 
 
-INTERCEPTED = classes_of(_OneReply, _Reads, _Writes)
-InterceptedUnaryUnaryCall = INTERCEPTED[UNARY]
+class InterceptedUnaryUnaryCall(_OneReply, api.UnaryUnaryCall[RequestType, ResponseType]):
+    pass
+
+
+class InterceptedUnaryStreamCall(_Reads, api.UnaryStreamCall[RequestType, ResponseType]):
+    pass
+
+
+class InterceptedStreamUnaryCall(_Writes, _OneReply, api.StreamUnaryCall[RequestType, ResponseType]):
+    pass
+
+
+class InterceptedStreamStreamCall(_Writes, _Reads, api.StreamStreamCall[RequestType, ResponseType]):
+    pass
+
+
+INTERCEPTED: dict[Cardinality, Any] = {
+    Cardinality.UNARY_UNARY: InterceptedUnaryUnaryCall,
+    Cardinality.UNARY_STREAM: InterceptedUnaryStreamCall,
+    Cardinality.STREAM_UNARY: InterceptedStreamUnaryCall,
+    Cardinality.STREAM_STREAM: InterceptedStreamStreamCall,
+}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, ItemsView, Iterator, KeysView, ValuesView
 from typing import Any
 
 
@@ -33,9 +33,14 @@ class Metadata(Collection[Any]):
     def delete_all(self, key: str) -> None:
         del self._values[key]
 
-    keys = property(lambda self: self._values.keys)
-    values = property(lambda self: self._values.values)
-    items = property(lambda self: self._values.items)
+    def keys(self) -> KeysView[str]:
+        return self._values.keys()
+
+    def values(self) -> ValuesView[list[Any]]:
+        return self._values.values()
+
+    def items(self) -> ItemsView[str, list[Any]]:
+        return self._values.items()
 
     def __getitem__(self, key: str) -> Any:
         if not self.get_all(key):

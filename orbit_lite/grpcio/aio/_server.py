@@ -30,7 +30,7 @@ class _Requests(AsyncIterator[Any]):
         return request
 
 
-class _Context(Context, api.ServicerContext):
+class _Context(Context, api.ServicerContext[Any, Any]):
     _details, _trailing = "", ()
 
     async def read(self) -> Any:

@@ -280,7 +280,7 @@ class ClientCall(Generic[Q, R]):
             data, target = self.method.encode_request(message), self._caller.target
             return frame_message(data, target.max_request_size, packed=target.packed)
         except OrbitError as error:
-            raise self._unsent(error) from None
+            raise self._unsent(error) from error.__cause__
 
     def _unsent(self, error: OrbitError) -> OrbitError:
         """Complete the error of a message that was not sent, though earlier ones may have been."""

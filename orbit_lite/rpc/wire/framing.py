@@ -36,6 +36,10 @@ RESULT_PATHS: Final = frozenset(
 )
 
 
+class OverLimit(Exception):
+    """The cause of the error for a large message. Its arguments are "Sent" or "Received", the size, and the limit."""
+
+
 def frame_message(message: bytes, max_size: int, *, packed: bool | str = False) -> bytes:
     """Return the message with its prefix. packed: compress it if that saves something; True = by gzip.
 
@@ -47,7 +51,7 @@ def frame_message(message: bytes, max_size: int, *, packed: bool | str = False) 
             "(max_message_size)",
             executed=Executed.NO,
             retryable=False,
-        )
+        ) from OverLimit("Sent", len(message), max_size)
     if packed and (compressed := compress(message, deflate=packed == DEFLATE)) is not None:
         return PREFIX.pack(1, len(compressed)) + compressed
     return PREFIX.pack(0, len(message)) + message
@@ -168,7 +172,7 @@ class MessageReader:
                 f"received message of {size} bytes is larger than the limit of {self._max_size} bytes "
                 "(max_message_size)",
                 retryable=False,
-            )
+            ) from OverLimit("Received", size, self._max_size)
         if self._held < self._wanted:
             return None
         self._pieces.clear()

@@ -1,0 +1,208 @@
+"""The private and experimental names of grpcio that libraries rely on, each with a library that needs it.
+
+`install` provides `MODULES`, and importing the package sets `_ATTRIBUTES`. Besides, these
+attributes of our classes have grpcio's names on purpose:
+
+    _channel, _interceptor of an intercepted channel        ddtrace, sentry-sdk
+    _response of an interceptor's outcome                   ddtrace
+    _method_handlers of a service's handler                 pytest-grpc
+    _debug_error_string of AioRpcError                      pyzeebe
+    _unary_unary_interceptors and its siblings, in aio      Google Cloud's clients, pymilvus
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import AsyncIterable, Callable, Iterable, Sequence
+from types import SimpleNamespace
+from typing import Any, NoReturn, TypeVar
+
+from orbit_lite.background import start_thread
+from orbit_lite.grpcio import _channel, _failures, _handlers, _intercept, aio
+from orbit_lite.grpcio._context import ThreadContext
+from orbit_lite.grpcio._credentials import ChannelCredentials
+from orbit_lite.grpcio._install import missing
+from orbit_lite.grpcio._metadata import Metadatum
+from orbit_lite.grpcio._rpc import END
+from orbit_lite.grpcio._threads import complete
+from orbit_lite.grpcio.aio import _intercept as aio_intercept
+from orbit_lite.grpcio.aio._channel import Channel as AioChannel
+from orbit_lite.grpcio.aio._interfaces import RequestType, ResponseType
+from orbit_lite.rpc.client.handover import post
+
+_Message = TypeVar("_Message")
+#: The only operation that a program may begin on the core of a call.
+_RECEIVE = "receive_message"
+
+
+class _HandlerState:
+    """A call as its handler's context has it now."""
+
+    def __init__(self, context: ThreadContext) -> None:
+        self._context = context
+
+    @property
+    def client(self) -> str:
+        return "open" if self._context.is_active() else "cancelled"
+
+    @property
+    def code(self) -> Any:
+        return self._context.code()
+
+    @property
+    def details(self) -> bytes | None:
+        return self._context.details()
+
+
+class _ChannelCore:
+    """The connectivity of a channel, as a number."""
+
+    def __init__(self, channel: _channel.Channel | AioChannel) -> None:
+        self._channel = channel
+
+    def check_connectivity_state(self, try_to_connect: bool) -> int:
+        link = self._channel._link()
+        state = link.state
+        if try_to_connect:
+            post(link.loop, link.connect)
+        return int(state.value[0])
+
+
+class _CompositeChannelCredentials:
+    """The plugins of a channel's credentials."""
+
+    def __init__(self, credentials: ChannelCredentials) -> None:
+        wrappers = [SimpleNamespace(_metadata_plugin=plugin) for plugin in credentials.plugins]
+        self._call_credentialses = [SimpleNamespace(_metadata_plugin=wrapper) for wrapper in wrappers]
+
+
+def _core_of_credentials(credentials: ChannelCredentials) -> object:
+    return _CompositeChannelCredentials(credentials) if credentials.plugins else credentials
+
+
+class _CallCore:
+    """Both the state and the core of a call. With them, YDB reads the next reply of a stream without waiting."""
+
+    fork_epoch = 0
+    response: Any = None
+
+    def __init__(self, call: _channel._MultiThreadedRendezvous) -> None:
+        self._rpc = call._rpc
+        self.condition = threading.Condition()
+        self.due: set[str] = set()
+
+    @property
+    def code(self) -> Any:
+        return self._rpc.ends[0].code if self._rpc.ends else None
+
+    @property
+    def details(self) -> str | None:
+        return self._rpc.ends[0].details if self._rpc.ends else None
+
+    def operate(self, operations: object, handle_event: Callable[[Any], object]) -> bool:
+        start_thread(lambda: handle_event(complete(self._rpc.read())), "orbit-lite reply")
+        return True
+
+
+def _core_of_call(call: _channel._MultiThreadedRendezvous) -> object:
+    return vars(call).setdefault("_core", _CallCore(call))
+
+
+def _handle_event(reply: object, state: _CallCore, response_deserializer: object) -> tuple[()]:
+    """Note the reply that `operate` has read. Return the callbacks that are due: the call runs them itself."""
+    state.due.discard(_RECEIVE)
+    state.response = None if reply is END else reply
+    return ()
+
+
+def _is_older(ours: str, generator: str) -> bool:
+    """Compare only major versions: generated files have used the same few names since 1.63."""
+    return int(ours.partition(".")[0]) < int(generator.partition(".")[0])
+
+
+def _not_in_core(name: str) -> NoReturn:
+    raise AttributeError(f"orbit_lite.grpcio has no cygrpc.{name}. For channelz, CSDS and the like, use grpcio")
+
+
+_SHAPES = "unary_unary", "unary_stream", "stream_unary", "stream_stream"
+
+#: The members of each module. A parent stands before its children.
+MODULES: dict[str, dict[str, Any]] = {
+    "grpc._channel": {
+        "_InactiveRpcError": _failures._InactiveRpcError,  # programs catch these three
+        "_MultiThreadedRendezvous": _channel._MultiThreadedRendezvous,
+        "_Rendezvous": _channel._MultiThreadedRendezvous,  # google-cloud-core; etcd3 imports the module
+        "_RPCState": _failures._RPCState,  # the argument of _InactiveRpcError
+        "_handle_event": _handle_event,  # ydb
+        "_EMPTY_FLAGS": 0,  # ydb
+    },
+    "grpc._cython": {},
+    "grpc._cython.cygrpc": {
+        "ChannelArgKey": SimpleNamespace(  # pymilvus
+            max_send_message_length=b"grpc.max_send_message_length",
+            max_receive_message_length=b"grpc.max_receive_message_length",
+        ),
+        "CompositeChannelCredentials": _CompositeChannelCredentials,  # pytest-grpc
+        "_Metadatum": Metadatum,  # pytest-grpc
+        "OperationType": SimpleNamespace(receive_message=_RECEIVE),  # ydb
+        "ReceiveMessageOperation": lambda flags: _RECEIVE,  # ydb
+        "get_fork_epoch": lambda: 0,  # ydb
+        "__getattr__": _not_in_core,
+    },
+    "grpc._interceptor": {
+        "_ClientCallDetails": _intercept._ClientCallDetails,  # sentry-sdk
+        "_UnaryOutcome": _intercept._UnaryOutcome,  # sentry-sdk
+    },
+    "grpc._server": {
+        "_validate_generic_rpc_handlers": _handlers._check_handlers,  # pytest-grpc
+    },
+    "grpc._utilities": {
+        "first_version_is_lower": _is_older,  # each generated _pb2_grpc.py
+    },
+    "grpc.aio._call": {
+        "AioRpcError": aio.AioRpcError,  # programs catch it
+        **{call.__name__: call for call in aio._call.CALLS.values()},  # pymilvus
+    },
+    "grpc.aio._interceptor": {  # sentry-sdk takes UnaryStreamCall; the others are the public classes of that module
+        **{call.__name__: call for call in aio._call.CALLS.values()},
+        **{call.__name__: call for call in aio_intercept.INTERCEPTED.values()},
+        **{name: value for name, value in vars(aio).items() if name.endswith(("Interceptor", "CallDetails"))},
+    },
+    "grpc.aio._typing": {  # ddtrace, pymilvus and weaviate-client take some of these aliases
+        "ChannelArgumentType": aio.ChannelArgumentType,
+        "DeserializingFunction": Callable[[bytes], _Message],
+        "DoneCallbackType": Callable[[Any], None],
+        "EOFType": type(aio.EOF),
+        "Metadata": aio.Metadata,
+        "MetadataKey": str,
+        "MetadataType": aio.Metadata | Sequence[tuple[str, str | bytes]],
+        "MetadataValue": str | bytes,
+        "MetadatumType": tuple[str, str | bytes],
+        "RequestIterableType": Iterable[RequestType] | AsyncIterable[RequestType],  # type: ignore[valid-type]
+        "RequestType": RequestType,
+        "ResponseIterableType": AsyncIterable[ResponseType],  # type: ignore[valid-type]
+        "ResponseType": ResponseType,
+        "SerializingFunction": Callable[[_Message], bytes],
+    },
+    "grpc.experimental": {
+        "aio": aio,  # grpcio-status, Google Cloud's clients
+        **dict.fromkeys(_SHAPES, missing("calls without a channel")),  # each generated _pb2_grpc.py
+    },
+    "grpc.experimental.gevent": {
+        "init_gevent": lambda: None,  # locust
+    },
+}
+
+
+#: The attributes of our classes, as functions of an instance.
+_ATTRIBUTES: list[tuple[type, str, Callable[[Any], object]]] = [
+    (ThreadContext, "_state", _HandlerState),  # ddtrace, py-grpc-prometheus
+    (_channel.Channel, "_channel", _ChannelCore),  # pymilvus
+    (AioChannel, "_channel", _ChannelCore),  # pymilvus
+    (ChannelCredentials, "_credentials", _core_of_credentials),  # pytest-grpc
+    (_channel._MultiThreadedRendezvous, "_state", _core_of_call),  # ydb
+    (_channel._MultiThreadedRendezvous, "_call", _core_of_call),  # ydb
+    (_channel._MultiThreadedRendezvous, "_response_deserializer", lambda call: None),  # ydb
+]
+for _owner, _name, _getter in _ATTRIBUTES:
+    setattr(_owner, _name, property(_getter))
