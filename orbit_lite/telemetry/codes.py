@@ -318,8 +318,7 @@ CODES: dict[str, Explanation] = {
         "AuthenticationError",
         "The peer did not prove who it is, or may not do this.",
         "By default, a node accepts commands that change something only from its own machine.",
-        "Run the command there, or with the credentials of an operator: "
-        "[Certificates and access](cluster/certificates.md).",
+        "Run the command there, or with the credentials of an operator: [Secure a cluster](cluster/certificates.md).",
     ),
     "ORB-1800": Explanation(
         "IoError",
@@ -331,7 +330,7 @@ CODES: dict[str, Explanation] = {
         "StorageError",
         "Stored data is damaged, or there is no room for it.",
         "`orbit-lite raft inspect --data-dir DIR` checks every byte of a stopped node's store.",
-        "Make room on the disk. For damaged data see [Nodes or disks are lost](cluster/recover.md).",
+        "Make room on the disk. For damaged data see [Lost nodes and disks](cluster/recover.md).",
     ),
     "ORB-1900": Explanation(
         "InternalError",
@@ -365,8 +364,7 @@ CODES: dict[str, Explanation] = {
         "PermissionDenied",
         "The server knows the caller, and does not allow it this call.",
         "By default, a node accepts commands that change something only from its own machine.",
-        "Run the command there, or with the credentials of an operator: "
-        "[Certificates and access](cluster/certificates.md).",
+        "Run the command there, or with the credentials of an operator: [Secure a cluster](cluster/certificates.md).",
     ),
     "ORB-2008": Explanation(
         "ResourceExhausted",
@@ -408,7 +406,7 @@ CODES: dict[str, Explanation] = {
         "The caller sent no valid proof of who it is.",
         "",
         "Check the certificate or the token that the caller uses, and whether it has expired: "
-        "[Certificates and access](cluster/certificates.md).",
+        "[Secure a cluster](cluster/certificates.md).",
     ),
     # ------------------------------------------------------------ consensus
     "ORB-3001": Explanation(
@@ -461,7 +459,7 @@ CODES: dict[str, Explanation] = {
         "The files of a node do not hold what was written to them: a broken disk, an old copy, or another program.",
         "`orbit-lite raft inspect --data-dir DIR` says what is damaged.",
         "For a backup, use another one. Remove a member, and let it join with an empty directory; from a lone node, "
-        "export what is intact: [Nodes or disks are lost](cluster/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
+        "export what is intact: [Lost nodes and disks](cluster/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
     ),
     "ORB-3009": Explanation(
         "StoreFailed",

@@ -1,4 +1,4 @@
-"""The lines of an export, as docs/cluster/export.md describes them. Reading a line returns the bytes that were saved.
+"""The lines of an export, as docs/reference/backups.md describes them. Reading a line returns the saved bytes.
 
 Saved bytes appear as JSON where writing that JSON gives the same bytes, so that people can read and edit them. Else
 the field's name ends with `_text` or `_base64`.
