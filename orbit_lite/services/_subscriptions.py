@@ -83,6 +83,8 @@ class SubscriptionsService(lite.SubscriptionsBase):
                 async for updates in batches:
                     for update in updates:
                         wire = update.wire = update.wire or _write_update(update)
+                        if call._send_if_room(wire):
+                            continue
                         if call.stream.h2.send_window > len(wire) + 5:  # with gRPC's prefix
                             await call.send_message(wire)
                         else:

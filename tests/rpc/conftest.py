@@ -62,6 +62,9 @@ class MemoryTransport(asyncio.Transport):
         if not self.is_held:
             asyncio.get_running_loop().call_soon(self.deliver)
 
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        pass
+
     def get_write_buffer_size(self) -> int:
         return len(self._queue)
 

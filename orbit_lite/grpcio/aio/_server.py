@@ -69,6 +69,7 @@ class _Context(Context, api.ServicerContext[Any, Any]):
         self.set_trailing_metadata(trailing_metadata or self._trailing)
         self._code, self._details = code, details or self._details
         self._finish()
+        self._call.stream.connection.outbox.flush()  # the handler may compute before it ends
         self._abortion = api.AbortError("Locally aborted.")
         raise self._abortion
 
@@ -114,6 +115,7 @@ class _Context(Context, api.ServicerContext[Any, Any]):
             await self._conclude(reply)
         finally:
             while self._callbacks:
+                self._call.stream.connection.outbox.flush()  # the callback may compute
                 call_back(self._callbacks.pop(0))
 
 

@@ -65,6 +65,7 @@ RESENDS = 5
 REFUSED = Backoff(0.02, growth=2.0, low=0.0, high=2.0)
 #: Delays while a call waits for a server that cannot be reached.
 UNREACHABLE = Backoff()
+_READY_MADE = frozenset({list, tuple, type(iter([])), type(iter(()))})
 _ENDINGS = (StreamReset, ConnectionEnded)
 _FAILURES = (OrbitError, StreamReset, ConnectionEnded)
 
@@ -87,6 +88,11 @@ async def each(messages: Iterable[Q]) -> AsyncIterator[Q]:
     """Yield the messages of a plain iterable."""
     for message in messages:
         yield message
+
+
+def is_ready_made(messages: object) -> bool:
+    """Return whether no code of the program runs to make the next message: they come from a list or a tuple."""
+    return type(messages) in _READY_MADE
 
 
 class ClientCall(Generic[Q, R]):
@@ -189,6 +195,8 @@ class ClientCall(Generic[Q, R]):
     async def send_message(self, message: Q, *, end: bool = False) -> None:
         """Send a message; wait if the peer's flow control requires it. end: this is the last message.
 
+        A message of a request stream has left this process when this returns, whatever the caller does next.
+
         Raises SerializationError if the message cannot be encoded, and ResourceExhausted above the size limit. Nothing
         of it is sent then, and the call continues. Once the server has ended the call with OK, messages are dropped. In
         tasks other than the call's own this also raises Cancelled, so that they stop.
@@ -196,15 +204,21 @@ class ClientCall(Generic[Q, R]):
         framed = self._frame(message)
         if self.method.is_unary and self._send_at_once(framed):
             return
-        elif (
-            self._may_send_now
-            and not end
-            and asyncio.current_task() is self._sender
-            and self._stream_now.send_now(framed)
-        ):
-            self._sent += 1
-            return
-        await self._send_framed(framed, end=end)
+        if end or asyncio.current_task() is not self._sender or not self._send_alone(framed):
+            await self._send_framed(framed, end=end)
+        elif self._stream_now.connection.outbox.is_paused:
+            await self._stream_now.drain()
+
+    def _send_alone(self, framed: bytes) -> bool:
+        """Give a stream's message to the transport, or return False if it has to wait for room or for a turn."""
+        if not self._may_send_now:
+            return False
+        stream = self._stream_now
+        if stream.turns <= 0 or not stream.send_now(framed, is_alone=True):
+            return False
+        stream.turns -= 1
+        self._sent += 1
+        return True
 
     def _send_now(self, message: Q) -> bool:
         """Send a stream's message at once, or return False: use `send_message` then. Raises as that does."""
@@ -213,19 +227,22 @@ class ClientCall(Generic[Q, R]):
     async def send_all(self, messages: AsyncIterable[Q] | Iterable[Q]) -> None:
         """Send the messages of a request stream as the iterable yields them, then `end`. Raises as `send_message`.
 
-        Faster than a loop over `send_message`.
+        Each message has left before the next one is made. Those of a list or a tuple leave together, which is faster.
         """
         self._watch_sender()
         frame = self._framer
+        is_made = is_ready_made(messages)
         async for message in messages if isinstance(messages, AsyncIterable) else each(messages):
             try:
                 framed = frame(message)
             except OrbitError as error:
                 raise self._unsent(error) from None
-            if self._may_send_now and self._stream_now.send_now(framed):
+            if is_made and self._may_send_now and self._stream_now.send_now(framed):
                 self._sent += 1
-            else:
+            elif not self._send_alone(framed):
                 await self._send_framed(framed)
+            elif self._stream_now.connection.outbox.is_paused:
+                await self._stream_now.drain()
         await self.end()
 
     async def _send_framed(self, framed: bytes, *, end: bool = False) -> None:
@@ -335,6 +352,8 @@ class ClientCall(Generic[Q, R]):
         try:
             await stream.share()
             await stream.send_data(data, end=end)
+            if self.method.client_streaming:
+                await stream.drain()
         except _ENDINGS as error:
             if not stream.receive_ended:
                 if await self._send_again(error):

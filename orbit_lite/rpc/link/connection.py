@@ -286,6 +286,7 @@ class Connection(asyncio.BufferedProtocol):
             self._end("the peer did not agree to h2 in the TLS handshake (ALPN)", abort=True)
             return
         tune(transport.get_extra_info("socket"), self.settings)
+        self._transport.set_write_buffer_limits(0)  # so `is_paused` shows any byte that still needs the loop
         self.outbox.flush()
         self.inbox.watch()
         if self._keep_alive is not None:
@@ -324,6 +325,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         self.outbox.is_paused = False
+        self.outbox.drains += 1
         self.outbox.flush()
         self._progress()
 

@@ -3,6 +3,9 @@
 If nothing else is in flight and calls have come one by one, the output leaves at once. Otherwise it leaves after a few
 messages or at the end of the event loop's turn, whichever comes first, so that the peer can work while we make the next
 messages.
+
+A program may compute for long after any message of a stream, and the loop stands still then. Nobody can tell before.
+So such a message is never collected: its sender calls `flush`, and waits until the transport has passed all on.
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ class Outbox:
         "_streams",
         "_unsent",
         "batch",
+        "drains",
         "is_answering",
         "is_busy",
         "is_paused",
@@ -52,8 +56,10 @@ class Outbox:
         self._streams = streams
         #: None until the connection is made.
         self.transport: asyncio.Transport | None = None
-        #: The transport's buffer is full, so nothing is sent.
+        #: The transport holds bytes for which the system had no room, so nothing is sent.
         self.is_paused = False
+        #: How often such a pause has ended.
+        self.drains = 0
         #: The connection is handling received data, and will `flush` afterwards.
         self.is_reading = False
         #: Received data woke several calls: what they send is collected.
@@ -74,7 +80,7 @@ class Outbox:
         return 0 if self.is_paused else self._h2.room(stream)
 
     def flush(self) -> None:
-        """Hand the collected output to the transport, unless its buffer is full."""
+        """Hand the collected output to the transport, unless that is paused."""
         self._unsent = 0
         transport = self.transport
         if transport is None or not self._h2.out or self.is_paused or transport.is_closing():

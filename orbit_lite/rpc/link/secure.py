@@ -273,6 +273,10 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def is_closing(self) -> bool:
         return self._is_closing
 
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        if self._socket is not None:
+            self._socket.set_write_buffer_limits(high, low)
+
     def pause_reading(self) -> None:
         if self._socket is not None:
             self._socket.pause_reading()

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from orbit_lite import _compat
@@ -311,8 +312,8 @@ class Stream:
     def send_now(self, data: bytes, is_alone: bool = False) -> bool:
         """Send a small message and return True; return False if it would have to wait or other tasks need a turn.
 
-        After False, call `share` and `send_data`, which also raise any error. is_alone: no other message follows, so
-        this one leaves at once, and uses no turn.
+        After False, call `share` and `send_data`, which also raise any error. is_alone: it leaves at once, not
+        together with those that follow, and uses no turn.
         """
         h2, connection = self.h2, self.connection
         size, engine = len(data), connection.h2
@@ -382,6 +383,22 @@ class Stream:
             raise
         finally:
             backlog.remove(size)
+
+    async def drain(self) -> None:
+        """Wait until the system has the message that was just sent, which then leaves without the event loop.
+
+        Returns early if the call has ended. Resets the stream if the peer reads nothing for too long.
+        """
+        connection = self.connection
+        outbox = connection.outbox
+        outbox.flush()
+        if not outbox.is_paused:
+            return
+        drains = outbox.drains
+        began = connection.loop.time()
+        with suppress(StreamReset, ConnectionEnded):  # the owner's next step raises it
+            while outbox.drains == drains and not (self.receive_ended and connection.settings.client):
+                await self._wait_for_room(began)
 
     async def wait_until_clear(self, code: ErrorCode = ErrorCode.CANCEL, size: int = 0) -> None:
         """Wait until this connection's backlog drops. size: the waiting message's bytes. Raises what ended the stream.

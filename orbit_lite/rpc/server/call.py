@@ -355,17 +355,24 @@ class ServerCall(Generic[Q, R]):
             if self._head_sent or self._sent:
                 raise Internal("initial metadata was sent already")
             self._send_head(self.opening + headers)
+            self.stream.connection.outbox.flush()
 
     async def send_message(self, message: R) -> None:
         """Send a reply; wait if the peer's flow control requires it.
+
+        A stream's reply has left this process when this returns, whatever the handler does next.
 
         Raises ResourceExhausted above the size limit, and SerializationError if the message cannot be encoded. Nothing
         of the message is sent then.
         """
         if self._may_send_now:
             framed = self._frame(message)
-            if self.stream.send_now(framed):
+            stream = self.stream
+            if stream.turns > 0 and stream.send_now(framed, is_alone=True):
+                stream.turns -= 1
                 self._sent += 1
+                if stream.connection.outbox.is_paused:
+                    await stream.drain()
                 return
         elif self.hold(message):
             return
@@ -386,13 +393,14 @@ class ServerCall(Generic[Q, R]):
             except _BROKEN as error:
                 raise self._over() from error
             self._may_send_now = self.method.server_streaming
+        await self.stream.drain()
 
     def _send_now(self, message: R) -> bool:
         """Send a stream's reply at once, or return False: use `send_message` then. Raises as that does."""
         return self._may_send_now and self.stream.send_now(self._frame(message), is_alone=True)
 
     def _send_if_room(self, message: R) -> bool:
-        """Like `_send_now`, but the reply leaves together with others."""
+        """Like `_send_now`, but the reply leaves together with others: for senders that never compute for long."""
         if is_sent := self._may_send_now and self.stream.turns > 0 and self.stream.send_now(self._frame(message)):
             self._sent += 1
         return is_sent
@@ -435,6 +443,7 @@ class ServerCall(Generic[Q, R]):
                 raise self._over()
             reply = StatusReply(code, status_message or "", as_details(status_details), pairs.items())
             await self._conclude(reply, status_details)
+            self.stream.connection.outbox.flush()
 
     async def _conclude(self, reply: StatusReply, details: Any) -> None:
         """Send the status. details: as the handler has given them."""

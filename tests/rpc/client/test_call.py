@@ -714,6 +714,8 @@ async def test_messages_that_are_there_are_received_without_a_wait(serve: Serve)
     served = await serve(chat, Cardinality.STREAM_STREAM)
     async with served.call() as call:
         await call.send_all(StringValue(str(number)) for number in range(20))
+        while not call._stream.receive_ended:
+            await call._stream.wait()
         assert await call.recv_message() == StringValue("0")
         for number in range(1, 20):
             with pytest.raises(StopIteration) as caught:
