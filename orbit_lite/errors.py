@@ -168,11 +168,14 @@ def kind_of(orb_code: str) -> type[OrbitError] | None:
 
 
 class OrbitError(Exception):
-    """Root of all errors of this library.
+    """The base class of all errors of this library.
 
-    message: one sentence, in order of events; `str()` adds peer, method and attempt.
-    The keyword arguments override the class's defaults. details: decoded google.rpc.Status details. metadata: the
-    peer's trailing metadata as (name, value) pairs.
+    Keyword arguments override the defaults of the class.
+
+    Attributes:
+        message: what happened, in one sentence. `str()` adds the peer, the method and the attempt.
+        details: the decoded details of the peer's google.rpc.Status.
+        metadata: the peer's trailing metadata, as (name, value) pairs.
     """
 
     prefix: ClassVar[str] = ""
@@ -334,7 +337,7 @@ class NodeNotFound(ClusterError):
 
 
 class AddressableNotFound(ClusterError):
-    """No node hosts the addressable; the message is its text form `type:key`."""
+    """No node hosts this actor. The message is the actor's name, as `type:key`."""
 
     prefix = "Addressable not found: "
     code = Status.NOT_FOUND
@@ -350,7 +353,7 @@ class LeaseExpired(ClusterError):
 
 
 class DrainingError(ClusterError):
-    """The node is shutting down and accepts no new work; another node may."""
+    """The node is shutting down, and accepts no new work. Another node may accept it."""
 
     code = Status.UNAVAILABLE
     orb_code = "ORB-1304"
@@ -366,7 +369,7 @@ class OverloadedError(ClusterError):
 
 
 class LoadShed(OverloadedError):
-    """The server has more calls than it can serve, so it or its client refused this one. Another server may take it."""
+    """The server is overloaded, so the server or its client has refused this call. Another server may take the call."""
 
     code = Status.UNAVAILABLE
     orb_code = "ORB-1320"
@@ -383,8 +386,10 @@ class CommitRefused(ClusterError):
 class UniqueViolation(CommitRefused):
     """A change was refused because another actor has the same value in a unique field. Nothing has changed.
 
-    index: the name of the index. actor, holder: the actor that wanted the value and the one that has it, each as type,
-    kind of key and key, such as "Chat:s:lobby". The holder is empty for a client that may not query the type.
+    Attributes:
+        index: the name of the index.
+        actor: the actor that wanted the value, as type, kind of key and key, such as "Chat:s:lobby".
+        holder: the actor that has the value, in the same form. It is empty for a client that may not query the type.
     """
 
     code = Status.ALREADY_EXISTS
@@ -454,9 +459,9 @@ class TransactionInDoubt(ClusterError):
 
 
 class DeadlockError(ClusterError):
-    """A call waited for an actor that waited for the caller, directly or through others. It did not run.
+    """A call would have waited forever, because its actor is waiting for the caller. The call did not run.
 
-    A retry helps only after the method that made the call has ended, so let the error propagate.
+    A retry inside the same method would fail again, so let the error propagate.
     """
 
     code = Status.ABORTED
@@ -473,7 +478,7 @@ class CursorExpired(OrbitError):
 
 
 class SubscriberTooSlow(OrbitError):
-    """A subscriber has fallen so far behind its actor that it was dropped."""
+    """A subscriber has fallen behind by more events than its actor keeps, so its subscription has ended."""
 
     code = Status.RESOURCE_EXHAUSTED
     orb_code = "ORB-1361"
@@ -481,12 +486,13 @@ class SubscriberTooSlow(OrbitError):
 
 
 class InvocationFailed(OrbitError):
-    """An actor's method ran and raised.
+    """An actor's method has raised an exception.
 
-    An actor raises `InvocationFailed.because(reason)` to tell its caller the reason, or an exception that its class
-    registers. For any other exception the caller learns only the name of its class.
+    To tell its caller the reason, an actor raises `InvocationFailed.because(reason)`, or an exception that is listed in
+    `@actor(…, errors=…)`. For any other exception the caller learns only the name of its class.
 
-    raised: a registered exception as text, from which callers who have the actor's class rebuild the exception.
+    Attributes:
+        raised: a listed exception as text. Callers that have the actor's class rebuild the exception from this text.
     """
 
     raised: str = ""
@@ -520,7 +526,7 @@ class InvocationFailed(OrbitError):
 
 
 class IdempotencyKeyReused(InvocationFailed):
-    """The actor has answered another method, or other arguments, under this idempotency key. Nothing has run."""
+    """This idempotency key was already used for another method or other arguments. Nothing has run."""
 
     code = Status.FAILED_PRECONDITION
     orb_code = "ORB-1410"

@@ -89,7 +89,9 @@ def prose(text: str) -> str:
 def option_row(option: click.Option, context: click.Context) -> str:
     record = option.get_help_record(context) or ("", "")
     names, meaning = (" ".join(text.split()).replace("|", "\\|") for text in record)
-    meaning = re.sub(r"(\d+)<=x<=\d{10,}", r"x>=\1", meaning)  # such a bound is only the size of a message's field
+    # A bound of ten digits is only the size of a message's field.
+    meaning = re.sub(r" *\[-\d{10,}<=x<=\d{10,}\]", "", meaning)
+    meaning = re.sub(r"(\d+)<=x<=\d{10,}", r"x>=\1", meaning)
     return f"| `{names}` | {meaning} |\n"
 
 

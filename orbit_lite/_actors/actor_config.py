@@ -21,8 +21,8 @@ class ActorConfig(Config):
     """
 
     mailbox_size: int = whole(1000, 1, 1_000_000)
-    """Maximum calls queued for one actor, excluding the running one. Further calls fail with OverloadedError, except
-    those of runs and scheduled calls."""
+    """Maximum calls that may wait for one actor. Further calls fail with OverloadedError. Calls from workflows and
+    scheduled calls are exempt."""
 
     mailbox_bytes: int = size(64 * MIB, 1, 1 << 40)
     """Maximum bytes of arguments queued for one actor. Further calls fail as with `mailbox_size`."""
@@ -32,8 +32,9 @@ class ActorConfig(Config):
     arguments take up to thirty times the memory of their text, and count in full."""
 
     max_addressables: int = whole(100_000, 1, (1 << 32) - 1)
-    """Maximum active actors on this node. To make room, the node deactivates the least recently used idle actor whose
-    type has an idle timeout and that runs no step. Else new calls fail with OverloadedError. Announced to peers."""
+    """Maximum active actors on this node. To make room, the node deactivates the idle actor that was used least
+    recently, unless that actor runs a step or has no idle timeout. If no actor can be deactivated, calls of new actors
+    fail with OverloadedError."""
 
     idle_timeout: float | None = seconds(300.0, none="off")
     """Time without calls after which an actor is deactivated; None = never. As in Orbit-RS."""
@@ -52,9 +53,9 @@ class ActorConfig(Config):
     """Time limit of `on_deactivate`."""
 
     blocking_threads: int = whole(16, 1, 1024)
-    """Maximum `@blocking` methods that work at a time in each shard; further ones wait. Those that wait for other
-    actors do not count, up to eight times as many. Those for steps and scheduled calls have as many threads again, and
-    so have steps that are plain functions."""
+    """Maximum `@blocking` methods that run at a time in each shard. Further calls wait. A method that is waiting for
+    another actor does not count, and eight times this many methods may wait so. Two more pools of this size exist: one
+    for `@blocking` methods that steps and scheduled calls run, and one for steps that are plain functions."""
 
     wrap_arguments: bool = flag(True)
     """Send arguments to Orbit-RS nodes as `{"value", "type_name"}` objects, as their actors expect them; false sends

@@ -128,12 +128,15 @@ class ActorRef:
     def invoke(
         self, method: str, *args: Json, timeout: Duration | None = None, idempotency_key: str | UUID | int | None = None
     ) -> Coroutine[Any, Any, Json]:
-        """Call a method and wait for its result. timeout: seconds; None = the default of node or client.
+        """Call a method by its name, and return its result.
 
-        idempotency_key: see `ActorAccess.actor`.
+        Args:
+            timeout: the time limit of the call. None means the default of the node or client.
+            idempotency_key: as in `actor`.
 
-        Raises OrbitError: InvocationFailed when the method raised an error or refused the call; TimeoutError and
-        NetworkError, whose `executed` says whether the method may have run.
+        Raises:
+            InvocationFailed: the method raised an error, or the actor refused the call.
+            OrbitError: the call failed in another way. Its `executed` says whether the method may have run.
         """
         if idempotency_key is not None:
             key = _chosen_id(idempotency_key, _KEY)
@@ -141,13 +144,15 @@ class ActorRef:
         return self._caller.invoke(self.reference, method, args, timeout=limit_of(timeout))
 
     def stream(self, method: str, *args: Json, timeout: Duration | None = None) -> AsyncGenerator[Json, None]:
-        """Call a method that is an async generator, and yield its values:
+        """Call a method that is an async generator, and yield its values. Raises the same errors as `invoke`.
 
             async for entry in account.stream("history"):
 
-        The method waits until you take its values, and other calls to the actor wait until it has ended. Leaving the
-        loop ends it; wrap the generator in `contextlib.aclosing` to end it at once. timeout: seconds for all values.
-        Raises the same errors as `invoke`.
+        The method waits until you take its values, and the actor's other calls wait until the method has ended. To end
+        the method as soon as you leave the loop, wrap the generator in `contextlib.aclosing`.
+
+        Args:
+            timeout: the time limit for all values together.
         """
         return self._caller.stream(self.reference, method, args, timeout=limit_of(timeout))
 
@@ -194,14 +199,17 @@ class ActorAccess:
         idempotency_key: str | UUID | int | None = None,
         addressable_type: str | None = None,
     ) -> Any:
-        """Return an actor. Given a class, return a proxy with its methods; given a type name, return an ActorRef.
+        """Return a proxy with the actor's methods. This neither calls nor activates the actor.
 
-        key: see `Key.of` for plain keys. timeout: seconds for each method call; None = the default of node or client.
-        addressable_type: deprecated. This neither calls nor activates the actor.
+        If you pass a type name instead of a class, the result is an `ActorRef`.
 
-        idempotency_key: names the one change that you ask of a durable actor, such as a web request's Idempotency-Key.
-        For at least ten minutes, the same call with this key gets the first result or failure and runs nothing. Another
-        call with it raises IdempotencyKeyReused. Read-only methods ignore it.
+        Args:
+            key: a string, an integer, or None for a type with a single actor.
+            timeout: the time limit of each call. None means the default of the node or client.
+            idempotency_key: names one change of a durable actor, as a web request's Idempotency-Key does. For at least
+                ten minutes, the same call with this key gets the first result or error, and does not run again. A
+                different call with this key raises IdempotencyKeyReused. Read-only methods ignore the key.
+            addressable_type: deprecated.
         """
         if isinstance(actor, str):
             if idempotency_key is not None:
@@ -221,18 +229,20 @@ class ActorAccess:
         id: str | UUID | int | None = None,
         timeout: Duration | None = None,
     ) -> _Result:
-        """Run `function(*args)` as a transaction: its calls' changes take effect together or not at all.
+        """Run `function(*args)` as a transaction: the changes of its actor calls are all saved, or none.
 
-        The function may run several times, because other transactions can conflict with it. So it should do nothing but
-        call actors. An exception rolls everything back and propagates. If an actor's method calls this, its own state
-        takes part.
+        The function runs again after a conflict with another transaction, so it should do nothing but call actors. An
+        exception rolls everything back, and reaches the caller. If an actor's method calls `transact`, that actor's
+        state takes part.
 
-        id: a name of your choice, such as an order number. If this id has already committed, the earlier result is
-        returned and nothing runs; the cluster remembers it for at least ten minutes. timeout: seconds for everything;
-        None = the default of node or client.
+        Args:
+            id: a name of your choice, such as an order number. For at least ten minutes after a commit, the same id
+                returns the first result, and runs nothing.
+            timeout: the time limit of the whole transaction. None means the default of the node or client.
 
-        Raises TransactionAborted if it did not commit in time: nothing has changed. Raises TransactionInDoubt if the
-        cluster became unreachable during the commit: check the `outcome`.
+        Raises:
+            TransactionAborted: the transaction did not commit in time, and nothing has changed.
+            TransactionInDoubt: the cluster became unreachable during the commit. Ask `outcome` what happened.
         """
         if not callable(function):  # such as a coroutine, which could run only once
             raise Misuse("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
@@ -240,7 +250,10 @@ class ActorAccess:
         return await self._way().run_transaction(function, args, id=name, timeout=limit_of(timeout))
 
     async def outcome(self, id: str | UUID | int) -> Outcome:
-        """Return how a transaction ended. If it has not committed by now, it never will, but its id may run again."""
+        """Return how a transaction has ended.
+
+        A transaction that has not committed by now never will. You may still run a new transaction with the same id.
+        """
         return await self._way().outcome(transaction_id(id))
 
     # No annotation can check a function's keywords beside further ones. So the next three leave its arguments open.
@@ -289,16 +302,17 @@ class ActorAccess:
         priority: object = None,
         **keywords: object,
     ) -> WorkflowRun[_Result]:
-        """Start a run of a workflow, as in `launch(order.fulfil, 500)`, and return its handle once it is saved.
+        """Start a run of a workflow, as in `launch(order.fulfil, 500)`. Return the run's handle once the run is saved.
 
-        In the actor's own method, or in a transaction, the run is saved with their changes or not at all. In a
-        workflow, `self.context.launch` is a step: it starts the run once, and that run is no child.
+        Inside the actor's own method or a transaction, the run is saved together with the other changes, or not at all.
+        Inside a workflow, `self.context.launch` is a step that starts an independent run, not a child run.
 
         Args:
-            id: a name among the runs of that actor. If it has such a run, that one is returned, and nothing starts.
-            queue_key: whose run it is, for the limits and turns of the workflow's `Queue`.
-            priority: higher goes first.
-            keywords: go to the workflow. To give it one of the three names above, use `functools.partial`.
+            id: the run's name among the runs of its actor. If that run exists, it is returned, and nothing starts.
+            queue_key: the customer, tenant or other group to which the per-key limits of the workflow's `Queue` apply.
+            priority: in a queue, a run with a higher priority starts first.
+            keywords: further keyword arguments for the workflow. If the workflow has a parameter with the name of an
+                option above, pass that argument through `functools.partial`.
         """
         start = workflows.launching.launch_of(
             workflow, args, keywords, run_id=id, queue_key=queue_key, priority=priority
@@ -314,11 +328,14 @@ class ActorAccess:
     async def runs(
         self, workflow: Callable[..., Awaitable[_Result]], /, *, status: str | Sequence[str] | None = None
     ) -> AsyncGenerator[WorkflowRun[_Result], None]:
-        """Yield the runs of a workflow that have not expired, by actor and id. This activates no actor.
+        """Yield the runs of a workflow that have not expired, sorted by actor and id. This activates no actor.
 
             async for run in node.runs(Order.fulfil, status="failed"):
 
-        workflow: the method of a class, or that of one actor. status: one or several; None = all.
+        Args:
+            workflow: the method of a class for the runs of all its actors, or the method of a proxy for one actor's
+                runs.
+            status: one status or several. None means all.
         """
         is_of_one = hasattr(workflow, "__self__")
         target = target_of(workflow) if is_of_one else class_target(workflow, self._way())
@@ -356,7 +373,9 @@ class ActorAccess:
     ) -> Sequence[IndexStatus]:
         """Return for each indexed field of a type whether its index is ready.
 
-        duplicates: also read each unique index whole, for values that actors shared before the field became unique.
+        Args:
+            duplicates: also look for actors that shared a value before its field became unique. This reads whole
+                indexes.
         """
         question = ListIndexes(actor if isinstance(actor, str) else _actor_type(actor).name, duplicates)
         return cast("Sequence[IndexStatus]", await self._way()._query(question, timeout=limit_of(timeout)))
@@ -368,12 +387,12 @@ class ActorAccess:
     def watch(self, actor: ActorRef, method: str, /, *args: Json) -> Subscription[Json]: ...
 
     def watch(self, method: Any, /, *args: Any) -> Subscription[Any]:
-        """Return the result of a read-only method, now and whenever a commit of its actor changes it.
+        """Subscribe to the result of a read-only method: get the result now, and again whenever it changes.
 
             async for status in node.watch(order.status):
 
-        A slow loop skips results, and always gets the newest. For an ActorRef, write `watch(order, "status")`. The loop
-        raises what the method raises.
+        A slow subscriber skips to the newest result. If the method raises, the loop raises the same error. For an
+        ActorRef, write `watch(order, "status")`.
         """
         if isinstance(method, ActorRef) and args and isinstance(args[0], str) and args[0]:
             return Subscription(self._way(), Topic(method.reference, args[0], render_arguments(args[1:])))
@@ -385,12 +404,16 @@ class ActorAccess:
         return Subscription(self._way(), topic, watched.result, actor_type.errors)
 
     def events(self, actor: object, /, *, after: str | None = None, drafts: bool = False) -> Subscription[Any]:
-        """Return each event that an actor publishes, in order, with its cursor.
+        """Subscribe to the events that an actor publishes. They come in order, each with its cursor.
 
             async for cursor, event in node.events(order):
 
-        after: a cursor, or "now"; None: from the oldest event that is kept. drafts: also return the actor's drafts,
-        with None as their cursor. The loop raises CursorExpired and SubscriberTooSlow if events would be missing.
+        The loop raises CursorExpired or SubscriberTooSlow if it would miss an event.
+
+        Args:
+            after: a cursor to continue from, or "now" for only new events. None begins with the oldest event that is
+                kept.
+            drafts: also give the actor's drafts, with None as their cursor.
         """
         if not isinstance(actor, Proxy | ActorRef):
             raise Misuse(f"events takes what `actor(…)` returns, not {type(actor).__name__}")
@@ -404,11 +427,12 @@ class ActorAccess:
 
 
 class ActorContext(ActorAccess):
-    """An actor's `context` attribute: its own reference, and access to other actors.
+    """An actor's `context` attribute, which gives access to other actors, scheduled calls and workflow steps.
 
-    epoch: a number that grows with every new home of the actor; None unless the cluster agrees on homes. An actor can
-    send it with every write to a store, which then refuses writers with a smaller number than it has seen. shard: the
-    number of the node's shard that runs the actor.
+    Attributes:
+        epoch: a number that grows each time the actor moves to another node. Use it as a fencing token for writes to
+            your own database. It is None if the nodes share no directory.
+        shard: the number of the node's shard that runs the actor.
     """
 
     __slots__ = ("_caller", "_cell", "_retire", "epoch", "node_id", "recorder", "reference", "shard")
@@ -455,18 +479,20 @@ class ActorContext(ActorAccess):
         every: Duration = "",
         name: str = "",
     ) -> str:
-        """Schedule a call to this actor, or to `to`, which `actor` has returned. Return the call's name.
+        """Schedule a call for later, and return the call's name.
 
-        The record is saved together with the state that the running method leaves, or not at all if the method fails.
-        Then the cluster makes the call, even if all nodes were down in between. If the call fails, it is retried; a
-        durable receiver saves its changes once. The actor needs a `state`.
+        The call is saved together with the running method's changes, or not at all if that method fails. The cluster
+        makes the call when it is due, even if all nodes were down in between, and retries it if it fails. The actor
+        needs a `state`.
 
         Args:
-            args: as for a direct call. They are checked now, if the receiver's class is known.
-            after: the time from now. at: a time with a timezone, instead.
-            every: repeat it, such as "90s", or by a cron rule in UTC, such as "0 9 * * MON-FRI". Missed times are
+            args: the method's arguments. They are checked now, if this node knows the target's class.
+            to: the proxy of another actor to call. By default the actor calls itself.
+            after: the delay from now.
+            at: a time with a time zone, instead of `after`.
+            every: a period such as "90s", or a cron expression in UTC such as "0 9 * * MON-FRI". Missed times are
                 skipped.
-            name: replaces the actor's scheduled call of the same name; see `cancel`. By default a new name.
+            name: a name for `cancel`. The call replaces an earlier call of that name. By default the name is new.
         """
         recorder = self._recorder()
         if not isinstance(method, str):
@@ -507,11 +533,11 @@ class ActorContext(ActorAccess):
         return call.name
 
     def cancel(self, name: str) -> None:
-        """Cancel the actor's scheduled call of this name, if there is one and the running method succeeds."""
+        """Cancel the actor's scheduled call of this name, if it exists. That is undone if the running method fails."""
         self._recorder().schedule(check_name(name))
 
     async def recorded(self) -> Sequence[RecordedCall]:
-        """Return the actor's scheduled calls, without those of the running method."""
+        """Return the actor's scheduled calls. Calls that the running method has scheduled are not yet included."""
         calls = (
             replace(one, call=workflows.keyed_calls.as_written(one.call)) for one in await self._recorder().scheduled()
         )
@@ -675,20 +701,26 @@ class ActorContext(ActorAccess):
         priority: int | None = None,
         **keywords: object,
     ) -> Coroutine[Any, Any, Any]:
-        """In a workflow, run a function and save its result or exception. Once saved, it never runs again.
+        """In a workflow, run a function and save its result or exception. A saved step never runs again.
 
-        Any function runs again if its node dies before that, and then repeats its SQL, mails and requests; see
-        `step_key`. Only the data of durable actors changes exactly once, in a step that is an actor's method or
-        `self.context.transact`. A workflow runs as a child. Any other function gets a thread if it is no `async def`.
+        If the node crashes before the result is saved, the function runs again, and repeats its SQL, mails and
+        requests. Give such effects `step_key()` as their idempotency key. Only changes of durable actors happen exactly
+        once, in a step that is an actor's method or `self.context.transact`.
+
+        A function that is a workflow starts a child run. A function that is not `async def` runs on a thread.
 
         Args:
-            name: finds the saved step again. It may repeat, as in a loop.
-            function: its return annotation says how the result is saved.
-            retries: further attempts after an exception. backoff: the pause before the first; each next one doubles.
-            retry_if: gets the exception as it was raised, and returns whether to use one of the `retries`.
-            timeout: for each attempt. By default none, and five minutes for a step that holds actors.
-            queue_key: for a child, as in `launch`. priority: likewise.
-            keywords: go to the function, as `args` do. To give it the name of an option, use `functools.partial`.
+            name: identifies the saved step. A name may repeat, as in a loop.
+            function: what to run. Its return annotation says how the result is saved.
+            retries: how many further attempts follow an exception.
+            backoff: the delay before the first retry. It doubles with each further retry.
+            retry_if: a function that gets the exception, and returns whether to retry.
+            timeout: the time limit of each attempt. By default there is none, but five minutes for a step that locks
+                actors.
+            queue_key: for a child run, as in `launch`.
+            priority: for a child run, as in `launch`.
+            keywords: further keyword arguments for the function. If the function has a parameter with the name of an
+                option above, pass that argument through `functools.partial`.
         """
         return workflows.primitives.step(
             self,
@@ -710,45 +742,57 @@ class ActorContext(ActorAccess):
         return workflows.primitives.run_id(self.recorder)
 
     def sleep(self, duration: Duration) -> Coroutine[Any, Any, None]:
-        """In a workflow, wait for a time, such as "3d". A crash does not change when it is up."""
+        """In a workflow, wait for a duration such as "3d". A crash does not change when the sleep ends."""
         return workflows.primitives.sleep(duration)
 
     def wait(self, name: str, *, timeout: Duration | None = None, type: Any = Any) -> Coroutine[Any, Any, Any]:
-        """In a workflow, return the value of the next `signal` of this name, or None if the time runs out.
+        """In a workflow, wait for the next `signal` of this name, and return its value. Return None after the timeout.
 
-        type: the value's class, if it is no JSON value.
+        Args:
+            type: the value's class, if the value is not plain JSON.
         """
         return workflows.primitives.wait(name, timeout, type)
 
     def signal(self, name: str, value: object = True, *, run: str | UUID | int | None = None, type: Any = None) -> None:
-        """Send a value to this actor's runs that are open now, or to the one with the id `run`.
+        """Send a value to all open runs of this actor, or only to the run whose id is `run`.
 
-        It is saved with the running method's changes, or not at all. Each run keeps it until it calls `wait`.
-        type: the value's, if that cannot be seen in it, as for a generic class.
+        The signal is saved together with the running method's changes. Each run keeps the signal until it calls `wait`.
+
+        Args:
+            type: the value's type. Only a generic class needs it.
         """
         self._runs().services.inbox.send(
             workflows.primitives.signal(name, value, "" if run is None else workflows.messages.parse_run_id(run), type)
         )
 
     def start_over(self, *args: object) -> NoReturn:
-        """In a workflow, forget the run's steps, and begin it again with these arguments. It keeps its signals."""
+        """In a workflow, forget the run's steps, and begin the run again with these arguments. Its signals are kept."""
         workflows.primitives.start_over(args)
 
     def patched(self, name: str) -> bool:
-        """In a workflow, return False if the run had passed this place before the code had this call, and else True.
+        """In a workflow, choose between old and new code while runs are open.
 
-        In a loop, that holds for each round. Later places with the same name get the answer of the first.
+        Return False in a run that passed this line before you added the call of `patched`, and True in all other runs.
+        In a loop, each round is decided by itself. Later calls with the same name give the same answer as the first.
         """
         return workflows.primitives.patched(name)
 
     def now(self) -> datetime:
-        """Return the time, in UTC. In a workflow's own code it is when its last step or wait ended, in every replay."""
+        """Return the time in UTC.
+
+        In a workflow's own code, this is the time at which the last step or wait ended, so every replay gets the same
+        value.
+        """
         if (loop := workflows.replay.tasks.loop.running_workflow()) is not None:
             return datetime.fromtimestamp(loop.time(), UTC)
         return datetime.fromtimestamp(time.time() if self.recorder is None else self.recorder.records.now() / 1000, UTC)
 
     def uuid(self) -> UUID:
-        """Return a new UUID. In a workflow's own code it is the same in every replay, and unfit for a secret."""
+        """Return a new UUID.
+
+        In a workflow's own code, every replay gets the same UUID. Such a UUID is predictable, so do not use it as a
+        secret.
+        """
         return workflows.primitives.new_uuid()
 
     def _runs(self) -> Any:
@@ -757,9 +801,10 @@ class ActorContext(ActorAccess):
         return self.recorder.attachment or cast(Any, self._caller)._workflows.runs_of(self._cell, self.recorder)
 
     def publish(self, event: object) -> None:
-        """Add an event for the actor's subscribers. It is saved with the state that the method leaves, or not at all.
+        """Send an event to the actor's subscribers, once the running method's changes are saved.
 
-        event: a JSON value, or of the type that `@actor(…, events=…)` names.
+        Args:
+            event: a JSON value, or a value of the type in `@actor(…, events=…)`.
         """
         turns = self._publisher()
         actor_type = cast(ActorType, cast("Cell", self._cell).actor_type)

@@ -101,23 +101,23 @@ def actor(
     keep_events: int = EVENTS_KEPT,
     **options: Unpack[ActorOptions],
 ) -> Callable[[_Class], _Class]:
-    """Make the class an actor type; without this, callers cannot reach any of its methods.
+    """Make the class an actor type. Raises ConfigurationError for a class that cannot work.
 
-    - name: the type's name in references; not empty and without ':'.
-    - key: the kind of keys; None = any, and then "1" and 1 are different actors.
-    - errors: exceptions that callers get as they were raised, with their subclasses. Any other becomes an
-      InvocationFailed.
-    - upgrades: functions that migrate the fields of older states to the current ones, oldest first; see `state`.
-    - reentrant: calls that come back to the actor through other actors run while its method waits for them. Otherwise
-      they fail with `DeadlockError`. Not for actors with a `state`.
-    - movable: rebalancing may deactivate the actor, so that its next call activates it on another node. By default only
-      actors with a `state` move, unless they have `idle_timeout=None`: others would lose what they keep in memory.
-    - events: the type of what `context.publish` takes, such as `Bid | Closed`. By default JSON values.
-    - keep_events: the actor keeps at least this many of its newest events.
-    - options: override the node's defaults for this type; `idle_timeout=None` lets actors live as long as their node.
+    Each instance gets the attribute `context`, an ActorContext, before its `on_activate` runs.
 
-    Instances get the attribute `context` (ActorContext) before `on_activate` is awaited.
-    Raises ConfigurationError for a class that cannot work.
+    Args:
+        name: the type's name, by which its actors are saved and called. It may not be empty or contain ':'.
+        key: the kind of keys that the type allows. None allows any kind, and then "1" and 1 are different actors.
+        errors: the exception classes that reach callers as they were raised, with their subclasses. Any other exception
+            becomes an InvocationFailed.
+        upgrades: functions that migrate the fields of older saved states, oldest first.
+        reentrant: let a call that comes back through other actors run while the actor's method waits. Otherwise such a
+            call fails with `DeadlockError`. An actor with a `state` cannot be reentrant.
+        movable: whether rebalancing may deactivate the actor, so that it starts again on another node. By default only
+            actors with a `state` and an idle timeout move, because other actors would lose what they keep in memory.
+        events: the type of the events that `context.publish` takes, such as `Bid | Closed`. By default JSON values.
+        keep_events: the actor keeps at least this many of its newest events.
+        options: override the node's settings for this type. `idle_timeout=None` keeps actors until their node stops.
     """
     config = ActorConfig(**cast(Any, options))
     read = ActorOptions(**{option: getattr(config, option) for option in options})  # type: ignore[typeddict-item]

@@ -290,11 +290,12 @@ class BlockingClient:
         orbit = BlockingClient()
         orbit.actor(Account, "alice").debit(5)
 
-    Streams, queries and subscriptions are plain iterables, and `query.all()` stands for `await query`.
+    Streams, queries and subscriptions are plain iterables. Write `query.all()` instead of `await query`.
 
-    Create one for the whole program, even at import. All threads may use it at once, and so may forked children: each
-    process starts one background thread at its first call. It need not be closed. Ctrl-C cancels the call that waits. A
-    call from a coroutine raises ConfigurationError.
+    Create one client for the whole program, even at import time. All threads and forked children may use it, and you
+    need not close it. Each process starts one background thread at its first call.
+
+    Ctrl-C cancels a waiting call. A call from a coroutine raises ConfigurationError.
     """
 
     @_arguments_of(OrbitClient.__init__)
@@ -337,11 +338,13 @@ class BlockingClient:
         id: str | UUID | int | None = None,
         timeout: Duration | None = None,
     ) -> _Result:
-        """Run the plain `function(*args)` as a transaction, in this thread; see `OrbitClient.transact`.
+        """Run the synchronous `function(*args)` as a transaction, in this thread. See `OrbitClient.transact`.
 
-        Its calls through this client belong to the transaction. So do those of other threads that run in a copy of its
-        context, as in `pool.submit(contextvars.copy_context().run, …)`. Nothing can interrupt the function: after the
-        timeout, its next call raises TransactionAborted.
+        The function's calls through this client belong to the transaction. Calls from another thread belong to it only
+        if that thread runs in a copy of the context, as in `pool.submit(contextvars.copy_context().run, …)`.
+
+        The timeout cannot interrupt the function. After the timeout, the function's next call raises
+        TransactionAborted.
         """
         if not callable(function):
             raise TypeError("transact takes a function and its arguments, as in transact(transfer, 'alice', 'bob')")
@@ -351,10 +354,12 @@ class BlockingClient:
         return self._bridge.wait(work, jobs)
 
     def run(self, function: Callable[[OrbitClient], Awaitable[_Result]]) -> _Result:
-        """Await `function(client)` on the background thread, and return its result. client: the OrbitClient inside.
+        """Run an async function on the background thread, and return its result. The function must not block.
 
-        Type checkers understand `orbit.run(lambda client: client.actor(Account, "alice").debit(5))`, and an `async def`
-        can make many calls at once. The function must not block.
+        The function gets the `OrbitClient` that this client wraps. Use it to make many calls at once, or to write a
+        call that type checkers understand:
+
+            orbit.run(lambda client: client.actor(Account, "alice").debit(5))
         """
         return self._bridge.wait(_awaited(partial(function, cast(OrbitClient, self._client))))
 

@@ -94,31 +94,34 @@ def _idempotent(retry: RetryConfig, config: ServiceConfig | None) -> Idempotent 
 
 
 class OrbitClient(ActorAccess):
-    """Invokes actors through any node of a cluster.
+    """Calls actors through any node of a cluster.
 
-    `OrbitClient()` finds nodes and credentials as the command line does: by ORBIT_ENDPOINT and ORBIT_CLUSTER_FILE, or
-    those of the cluster that `orbit-lite serve` runs on this machine.
+    Without arguments, the client finds its cluster as the command line does: by ORBIT_ENDPOINT and ORBIT_CLUSTER_FILE,
+    or else as the cluster that `orbit-lite serve` runs on this machine.
 
-    - server_urls: the nodes to call first; None = those in the cluster file. If a call definitely did not run, the
-      client tries another node until the deadline, so you can restart a cluster node by node. The nodes may forward the
-      first call to an actor; later calls go to its home directly, if the client can reach it. Any BalancedChannel
-      target works, such as `dns:///orbit:50051`; see that class for policy, zone, service_config. With a single URL,
-      calls wait through a restart of that node; they fail at once only if the client has never reached it.
-    - cluster_file: credentials for a cluster with certificates; `orbit-lite cert export` writes it.
-    - ssl, token: without such a file, the context for all but `http://` URLs, and the token that identifies the client.
-    - namespace: the cluster's namespace.
-    - request_timeout: seconds for a call.
-    - connection_timeout: seconds for a dial, and until calls fail because none of several nodes can be reached.
-    - wrap_arguments: send `{"value", "type_name"}` objects to Orbit-RS nodes, as their actors expect; False: bare
-      values.
-    - config: all settings of the transport. It takes precedence over `connection_timeout` for dials.
-    - retry: the delays between attempts, and the methods that may run twice, as `/Type/method`. The client retries
-      those even if they may have run, and hedges them through another node after `hedging_delay`.
-    - trace_ratio: fraction of calls that start a trace, from 0 to 1; None = no traces, even if the program has one.
-    - proxy: the HTTP proxy on the way to the nodes; see `Channel`.
+    Create one client for the whole program, even at import time. Any event loop of any thread may use it, also after a
+    fork. Each loop has its own connections, which close with that loop. `close`, or the end of `async with`, closes the
+    client for all loops.
 
-    Create it anywhere, even at import: any event loop of any thread may use it, also after a fork. Each loop has its
-    own connections, which close with that loop. `close`, or the end of `async with`, closes them all for good.
+    A call that certainly did not run is tried on other nodes until its deadline, so you can restart a cluster one node
+    at a time. With a single URL, calls wait through a restart of that node, and fail at once only if the client has
+    never reached the node. Once the client knows where an actor lives, it calls that node directly.
+
+    Args:
+        server_urls: the nodes to call first, in any form that `BalancedChannel` takes, such as `dns:///orbit:50051`.
+            None takes the nodes from the cluster file. See `BalancedChannel` for `policy`, `zone` and `service_config`.
+        cluster_file: the credentials for a cluster with certificates. `orbit-lite cert export` writes this file.
+        ssl: without a cluster file, the TLS context for all URLs except `http://`.
+        token: without a cluster file, the bearer token that identifies the client.
+        namespace: the cluster's namespace.
+        request_timeout: the time limit of a call, in seconds.
+        connection_timeout: seconds to make a connection. Calls fail if none of several nodes was reachable for so long.
+        wrap_arguments: send arguments to Orbit-RS nodes as `{"value", "type_name"}` objects, as their actors expect.
+        config: all settings of the transport. Its `connect_timeout` wins over `connection_timeout`.
+        retry: the delays between attempts, and the idempotent methods as `/Type/method`. The client retries an
+            idempotent method even if it may have run, and hedges it through another node after `hedging_delay`.
+        trace_ratio: the fraction of calls that start a trace, from 0 to 1. None turns tracing off for this client.
+        proxy: the HTTP proxy on the way to the nodes, as for `Channel`.
     """
 
     def __init__(

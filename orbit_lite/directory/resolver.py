@@ -14,10 +14,12 @@ __all__ = ["members_of"]
 
 
 def members_of(directory: Directory, *, hosting: str | None = None, port: int | None = None) -> Resolver:
-    """Return a resolver that pushes the active members with their zones.
+    """Return a target for `BalancedChannel` that follows the cluster's active members, with their zones.
 
-    hosting: only the members that host this actor type. port: the port of your own service beside each node; it
-    has TLS if the channel has credentials. None = the nodes themselves.
+    Args:
+        hosting: only the members that host this actor type.
+        port: the port of a service of your own that runs beside each node. That service is called with TLS if the
+            channel has credentials. None calls the nodes themselves.
     """
 
     def address_of(node: NodeInfo) -> Address | None:

@@ -29,7 +29,7 @@ class Http2Config(Config):
     Go allows 250, hyper 200, nginx 128."""
 
     stream_window: int = size(1 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
-    """Bytes that the peer may send on one stream before they are read, at the beginning."""
+    """The initial flow-control window of a stream: the bytes that the peer may send before they are read."""
 
     request_budget: int | None = size(None, 1, 1 << 40, none="off")
     """Bytes of incomplete requests on one connection of a server; None = what the windows allow. Each stream begins
@@ -37,7 +37,8 @@ class Http2Config(Config):
     the rest. A single message may exceed the budget."""
 
     connection_window: int = size(4 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
-    """The same for all streams together, so that one slow reader does not stop the others."""
+    """The initial flow-control window of a whole connection. It is larger than `stream_window`, so that one slow reader
+    does not stop the other streams."""
 
     largest_window: int = size(16 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
     """Largest size to which adaptive_window may raise the windows."""
@@ -71,19 +72,18 @@ class Http2Config(Config):
     """Time to complete a frame."""
 
     reset_burst: int = whole(200, 0, 1 << 31)
-    """Streams that the peer may reset before they are answered, or make us reset, in addition to the two rates
-    below."""
+    """How many stream resets a connection may have in a burst, beyond what `reset_rate` and `fault_rate` allow."""
 
     reset_rate: float = number(1000.0, 0.0, 1e9)
-    """Streams a second that the peer may reset before they are answered, plus as many as end normally: deadlines pass
-    and users leave. Each costs the start and the end of a handler, under 0.1 ms, so all of them need less than a tenth
-    of a core."""
+    """How many unanswered streams a peer may reset each second. Each stream that ends normally allows one more reset. A
+    reset costs under 0.1 ms, so the default costs less than a tenth of a core."""
 
     fault_rate: float = number(33.0, 0.0, 1e9)
-    """Streams a second that we reset because the peer broke a rule on them, plus a tenth of those that end normally."""
+    """On how many streams a second a peer may break a rule of HTTP/2. Each ten streams that end normally allow one more
+    fault."""
 
     settings_burst: int = whole(50, 0, 1 << 31)
-    """SETTINGS frames in addition to one a second."""
+    """How many SETTINGS frames a peer may send in a burst, beyond one each second."""
 
     max_settings: int = whole(32, 1, 1 << 20)
     """Entries of one SETTINGS frame."""
@@ -92,7 +92,7 @@ class Http2Config(Config):
     """Shortest time between PINGs of a peer without open streams; None = any (gRFC A9)."""
 
     ping_interval_with_streams: float = seconds(10.0)
-    """The same while streams are open."""
+    """Shortest time between the PINGs of a peer that has open streams."""
 
     ping_strikes: int = whole(2, 0, 1 << 31)
     """PINGs that may come too early before the connection is closed with `too_many_pings`."""

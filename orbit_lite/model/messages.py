@@ -145,11 +145,14 @@ Content: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One message of an actor stream.
+    """One message of Orbit-RS's actor stream.
 
-    message_id: int64, unique among the requests of one stream. An answer repeats it; answers may come in any order.
-    source, target: None when the peer omitted them (Orbit-RS clients send no source). attempts: int64, how often the
-    message was forwarded.
+    Attributes:
+        message_id: a 64-bit number that is unique among the requests of one stream. An answer repeats its request's id,
+            because answers may come in any order.
+        source: the sending node, or None if the peer did not name it. Orbit-RS clients name no source.
+        target: the receiving node, or None if the peer did not name it.
+        attempts: how often the message was forwarded.
     """
 
     message_id: int

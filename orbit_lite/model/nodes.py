@@ -81,9 +81,11 @@ class AddressableLease:
 
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """A node as others see it.
+    """The description of a node that other nodes see.
 
-    url: `http://host:port` or `http://host`. port: 0..65535; `url` may repeat it.
+    Attributes:
+        url: `http://host:port` or `http://host`.
+        port: the node's port, even if `url` has it too.
     """
 
     id: NodeId

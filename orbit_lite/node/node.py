@@ -94,11 +94,13 @@ _KEY_LENGTH = 16  # as Orbit-RS generates them
 
 
 class OrbitNode(LocalNode, ActorAccess):
-    """A member of a cluster: hosts actors, serves peers and clients, takes part in transactions.
+    """A node of a cluster, or a cluster of one. It hosts actors, and serves clients and other nodes.
 
-    config: all settings; keyword arguments override individual fields, as in `OrbitNode(port=0)`. `await start()` (or
-    `async with`), and use `actor(type, key)` to reach any actor of the cluster. `serve_forever` is for a program that
-    is nothing but a node.
+    Start the node with `async with` or `await start()`, and call any actor of the cluster through `actor(Class, key)`.
+    A program that does nothing but run a node calls `serve_forever`.
+
+    Args:
+        config: all settings. Keyword arguments override single fields, as in `OrbitNode(port=0)`.
     """
 
     #: Knows the members, the types that they host, and where actors live.
@@ -267,10 +269,13 @@ class OrbitNode(LocalNode, ActorAccess):
 
     @old_calls.register
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
-        """Host an actor class that `@actor` decorates; usable as a decorator itself. Peers learn of it at once.
+        """Host an actor class, and tell the other nodes at once. This method also works as a decorator.
 
-        given: each instance's constructor arguments, as in `register(Account, mailer=mailer)`. On a node with shards,
-        the class and each value that is not plain data must be defined at the top level of a module.
+        On a node with shards, the class and each argument that is not plain data must be defined at the top level of a
+        module.
+
+        Args:
+            given: the arguments for each instance's constructor, as in `register(Account, mailer=mailer)`.
         """
         self.registry.register(cls, **given)
         if self.state is NodeState.ACTIVE:
@@ -333,10 +338,14 @@ class OrbitNode(LocalNode, ActorAccess):
         await self._wiring.membership.take_in(announcement, host=host)
 
     async def invite(self, role: str = "voter", *, seconds: Duration = 86_400.0, once: bool = False) -> str:
-        """Return a string that lets another machine join: `OrbitNode(join=[text])`, or `--join` of `serve`.
+        """Return an invitation with which another machine joins: by `OrbitNode(join=[text])`, or by `serve --join`.
 
-        role: voter, node, client or operator. seconds: how long it is valid. once: for one machine only. Raises
-        ConfigurationError if the cluster has no certificates, and so needs no invitation.
+        Raises ConfigurationError if the cluster has no certificates, because such a cluster needs no invitation.
+
+        Args:
+            role: voter, node, client or operator.
+            seconds: how long the invitation is valid.
+            once: whether only one machine may use the invitation.
         """
         seconds = seconds_of(seconds, "seconds")
         if role not in INVITED:
@@ -454,10 +463,12 @@ class OrbitNode(LocalNode, ActorAccess):
     # ------------------------------------------------------------ drain and stop
 
     async def drain(self, timeout: Duration | None = None, *, asked_by_call: bool = False) -> DrainReport:
-        """Take no new work and finish running work; see `Parts`. A second call waits for the first to finish.
+        """Take no new work, and finish the running work. A second call waits until the first has finished.
 
-        timeout: seconds; None = the configured value. asked_by_call: an RPC of this node calls this, and must not wait
-        for itself. The server then keeps running until `stop`.
+        Args:
+            timeout: seconds for the running work. None takes the configured value.
+            asked_by_call: True if a handler of this node calls `drain`, which then does not wait for that handler. The
+                server keeps running until `stop`.
         """
         timeout = limit_of(timeout)
         if self.state not in (NodeState.ACTIVE, NodeState.DRAINING):
@@ -534,12 +545,18 @@ class OrbitNode(LocalNode, ActorAccess):
     async def serve_forever(
         self, reload: Callable[[], NodeConfig] | None = None, *, on_ready: Callable[[], None] | None = None
     ) -> None:
-        """Serve until SIGTERM, ctrl-C or an operator stops the node. A signal drains it first; a second stops at once.
+        """Serve until SIGTERM, Ctrl-C or an operator stops the node.
 
-        reload: rereads the configuration on SIGHUP; log level and seed nodes are applied. on_ready: called once the
-        node serves and handles signals. Outside the main thread, cancel this call to stop the node.
+        The first signal drains the node, and a second signal stops it at once. Outside the main thread, cancel this
+        call to stop the node.
 
-        Raises StoreFailed when the disk has failed and takes writes again: start a new node then.
+        Args:
+            reload: a function that reads the configuration again on SIGHUP. The log level and the seed nodes are
+                applied.
+            on_ready: is called once the node serves and handles signals.
+
+        Raises:
+            StoreFailed: the disk had failed, and works again. Start a new node.
         """
         self._is_embedded = False
         await self.__aenter__()

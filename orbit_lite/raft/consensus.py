@@ -47,13 +47,15 @@ _CLIENTS = 4
 
 
 class RaftConsensus:
-    """One node of a replicated log: `start` it with a transport, `propose` to it, `read` through it.
+    """One node of a replicated log. `start` it with a transport, then `propose` commands and `read` the state.
 
-    node_id: this node. cluster_nodes: the founders of the cluster, with their addresses if the transport needs them;
-    the same on each founder, and empty for a node whose store already belongs to a cluster. A store that is not empty
-    decides who is in the cluster.
-    store: SqliteLogStore, or MemoryLogStore for tests; the caller closes it. machines: the replicated state machines,
-    by name. join: this node is not a founder, and waits until `add_node` on the leader adds it.
+    Args:
+        node_id: this node's id.
+        cluster_nodes: the nodes that found the cluster, the same on each founder. Pass a dict of addresses if the
+            transport needs them. Once the store belongs to a cluster, the store decides who the members are.
+        store: a SqliteLogStore, or a MemoryLogStore for tests. The caller closes the store.
+        machines: the replicated state machines, by name.
+        join: True if this node is not a founder. It then waits until `add_node` on the leader adds it.
     """
 
     @old_calls.raft_consensus
@@ -294,22 +296,30 @@ class RaftConsensus:
         timeout: Duration | None = 30.0,
         kind: str | None = None,
     ) -> bytes:
-        """Replicate a command for the named state machine, and return the result of its `apply`.
+        """Replicate a command for the named state machine, and return the result of the machine's `apply`.
 
-        Returns once the command is committed and applied on this node. A follower forwards it to the leader.
+        This returns once the command is committed and applied on this node. A follower forwards the command to the
+        leader. The first command of a state machine, or of a new version, waits until every member has confirmed that
+        it has that machine.
 
         Args:
-            client, seq: a session, which applies each seq once. With it, the proposal is retried until it is decided;
-                without it, only while it was certainly not made.
-            since: the `applied_index` of any node from before the client's first proposal. By default this node's from
-                when it first heard of the client. Set it to retry a proposal safely through another node, however late.
+            client: the caller's name. With `client` and `seq`, the command is retried until its outcome is known, and
+                is applied only once. Without them, it is retried only while it has certainly not reached the log.
+            seq: a number that grows with each new command of that client.
+            since: the `applied_index` that any node had before the client's first command. Pass it to retry safely
+                through another node. By default it is this node's index from when it first heard of the client.
             version: the `command_version` that a machine needs for this command.
             timeout: seconds.
             kind: deprecated, as is a call without `machine`.
 
-        The first command of a state machine, or of a version, waits until every member has confirmed that it has it.
-        Raises MachineMissing, ProposalLost (it may have been applied), NotLeader without a leader, ProposalDropped,
-        SessionForgotten, StoreFailed, ParseError for a command that is too large.
+        Raises:
+            MachineMissing: a member lacks the machine, or this version of it.
+            ProposalLost: the outcome is unknown, so the command may have been applied.
+            NotLeader: the cluster has no leader.
+            ProposalDropped: the leader has refused the command.
+            SessionForgotten: the cluster no longer remembers this client.
+            StoreFailed: this node's disk has failed.
+            ParseError: the command is too large.
         """
         timeout = limit_of(timeout)
         if data is None or not isinstance(machine, str):
@@ -358,10 +368,13 @@ class RaftConsensus:
     async def add_node(
         self, node_id: NodeId, address: str = "", *, learner: bool = False, timeout: Duration = 60.0
     ) -> None:
-        """Add a node, on the leader: first as a learner, then as a voter once it has caught up (thesis 4.2.1).
+        """On the leader, add a node as a learner, and make it a voter once it has caught up (thesis 4.2.1).
 
-        address: its endpoint, for all members. learner: keep it a learner. Call this again for a learner that did not
-        catch up in time. Raises NotLeader, ChangeRefused.
+        If the node does not catch up in time, call this again. Raises NotLeader or ChangeRefused.
+
+        Args:
+            address: the endpoint at which all members reach the node.
+            learner: keep the node a learner, which has no vote.
         """
         timeout = seconds_of(timeout, "timeout")
         operations, deadline = Operations(self._running()), _deadline(timeout)

@@ -52,8 +52,8 @@ class TransportConfig(Config):
     """Settings of outgoing calls."""
 
     max_connections_per_endpoint: int = whole(10, 1, 1000, also=("ORBIT_MAX_CONNECTIONS",))
-    """Most connections that a pool opens to one endpoint. It opens another one only when the open ones are
-    saturated."""
+    """Maximum connections that a pool opens to one endpoint. The pool opens a further connection only when all open
+    connections are full."""
 
     connect_timeout: float = seconds(5.0, 0.001, 3600.0)
     """Time for name resolution, TCP and TLS of one connection."""
@@ -74,14 +74,15 @@ class TransportConfig(Config):
     outside its TransactionService."""
 
     retry_attempts: int = whole(3, 0, 100)
-    """Retries of a failed call: 3 means at most 4 attempts. 0 = no retries. Unless this is 0, actor calls get
-    as many as a failover takes, with the same backoff but at most 2 s apart. Raft and etcd always retry."""
+    """How often a failed call is retried: 3 means at most 4 attempts, and 0 turns retries off. With any value but 0,
+    actor calls are retried for as long as a failover takes, at most 2 s apart. Raft and the etcd client always
+    retry."""
 
     retry_backoff_initial: float = seconds(0.1, 0.0, 3600.0)
     """Upper bound of the delay before the first retry."""
 
     retry_backoff_multiplier: float = number(2.0, 1.0, 100.0)
-    """Factor by which that bound grows with each further retry."""
+    """Factor by which the upper bound of the delay grows with each further retry."""
 
     tcp_keepalive: float | None = seconds(10.0, 1.0, 32767.0, none="off")
     """Idle time after which the operating system probes a TCP connection; None = it does not."""
@@ -106,7 +107,8 @@ class RetryConfig(Config):
     """Random part of a delay: 1 = anywhere from 0 to the bound (full jitter), 0 = always the bound."""
 
     budget_tokens: float = number(10.0, 0.0, 1000.0)
-    """Tokens per endpoint: a retry needs more than half of them, a failure costs one. 0 = no budget, always retry."""
+    """The size of each endpoint's retry budget. A failure costs one token, and calls are retried only while more than
+    half of the tokens are left. 0 turns the budget off."""
 
     budget_ratio: float = number(0.1, 0.0, 1.0)
     """Tokens that each success returns: 0.1 allows one retry per ten calls in the long run."""
@@ -139,7 +141,8 @@ class BreakerConfig(Config):
     """When a pool holds back calls to an endpoint that fails or is overloaded."""
 
     failures: int | None = whole(5, 1, 1_000_000, none="off")
-    """Failures in a row that open an endpoint's breaker; None = it never opens. Calls in flight together count once."""
+    """How many failures in a row open an endpoint's circuit breaker; None = it never opens. Calls that ran at the same
+    time count as one failure."""
 
     failure_codes: frozenset[Status] = statuses(frozenset({Status.UNAVAILABLE}))
     """Statuses that count as failures of the endpoint, besides lost connections. Errors of actors never count."""
@@ -154,8 +157,8 @@ class BreakerConfig(Config):
     """Time in which a recovered endpoint ramps up from a tenth to its full share of balanced calls."""
 
     latency_tolerance: float | None = number(None, 1.1, 1000.0, none="off")
-    """Multiple of an endpoint's best latency at which its concurrency limit falls; None = it falls only when the server
-    sheds calls. Use it where all calls cost about the same."""
+    """Send fewer calls at a time to an endpoint whose latency exceeds its best latency by this factor; None = do so
+    only when the server sheds calls. Use it only if all calls cost about the same."""
 
     def _check_together(self) -> None:
         if self.max_open_time < self.open_time:
@@ -217,14 +220,15 @@ class ServerConfig(Config):
     """Largest message in bytes, in both directions, except for the results of actors."""
 
     max_concurrent_streams: int = whole(256, 1, (1 << 31) - 1)
-    """Calls that run at once on one connection. The server refuses further ones, which are safe to retry. Go allows
-    250, hyper 200, nginx 128."""
+    """Maximum calls that run at once on one connection. The server refuses further calls, which are safe to retry. For
+    comparison, Go allows 250, hyper 200 and nginx 128."""
 
     handshake_timeout: float = seconds(10.0, 0.1, 3600.0)
     """Time for the TLS handshake, and again for the HTTP/2 preface."""
 
     max_handshakes: int = whole(200, 1, 10_000_000)
-    """Concurrent TLS handshakes. Above this the server drops the oldest one of the host with the most."""
+    """Maximum TLS handshakes at a time. Above this, the server picks the host with the most handshakes, and drops that
+    host's oldest handshake."""
 
     keep_alive_interval: float | None = seconds(7200.0, SHORTEST_KEEP_ALIVE, none="off")
     """Silence after which a PING tests a connection; None = never (gRFC A9)."""
@@ -240,26 +244,26 @@ class ServerConfig(Config):
     (CVE-2019-9511)."""
 
     receive_timeout: float | None = seconds(30.0, 0.1, none="off")
-    """Time for a message of a request to arrive, from its first byte, plus one second for each 4 KiB received; None =
-    no limit. For unary requests the time runs from the start of the call."""
+    """Time in which a request's message must arrive after its first byte; None = no limit. Each 4 KiB that arrive add
+    one second. For a unary request, the time runs from the start of the call."""
 
     max_unfinished: int = size(32 * MIB, 1, 1 << 40)
-    """Bytes of incomplete requests on one connection. Each call begins with an equal share, 128 KiB; larger messages
-    take turns for the rest. A single message may exceed this limit."""
+    """Maximum bytes of partly received requests on one connection. Each call starts with 128 KiB of this budget, and
+    larger messages take turns to use the rest. A single message may exceed the budget."""
 
     max_unsent: int = size(2 * MIB, 1, LARGEST_MESSAGE)
-    """Bytes of replies on one connection that may wait for its client. Above this no further handler starts there,
-    since its reply would wait as well; replies of handlers that run already are kept, too. The server refuses calls
-    that wait longer than `stall_timeout`."""
+    """Maximum bytes of replies that may wait on one connection for the client to read them. Above this, new calls on
+    that connection wait before their handler starts, and are refused after `stall_timeout`. Replies of handlers that
+    are already running are kept."""
 
     max_waiting: int = size(256 * MIB, 1, 1 << 50)
-    """Bytes of incomplete requests and waiting replies on all connections together. Above this the server closes
-    connections whose clients have kept it waiting for a second, the longest wait first. It also drops further replies
-    that would have to wait: their calls end with RESOURCE_EXHAUSTED."""
+    """Maximum bytes of partly received requests and unread replies, on all connections together. Above this, the server
+    closes the connections whose clients have stalled for over a second, the slowest first. Further replies that would
+    have to wait fail with RESOURCE_EXHAUSTED."""
 
     max_queue_time: float | None = seconds(1.0, 0.001, 3600.0, none="off")
-    """Time that calls may wait for the event loop. If they keep waiting longer, the server sheds the late ones, but
-    never those of consensus, health checks, transactions or operators; None = it sheds nothing."""
+    """How long calls may wait for the event loop; None = no limit. If calls keep waiting longer, the server refuses the
+    late calls. It never refuses calls of Raft, health checks, transactions or operators."""
 
     report_load: bool = flag(False)
     """Report calls, errors and CPU time per second to clients, for their `weighted` policy (ORCA, gRFC A51)."""
@@ -271,19 +275,19 @@ class ServerConfig(Config):
     """"gzip": compress replies for callers that accept it. The server always accepts compressed requests."""
 
     max_connections: int | None = whole(None, 1, 10_000_000, none="auto")
-    """Concurrent connections. Above this the server closes the connection that has been idle for longest, or the new
-    one if none is idle. None = three quarters of the files that the process may open, at most 10,000; the rest is for
-    the store, the log and outgoing calls."""
+    """Maximum open connections. Above this, the server closes the connection that has been idle longest, or the new
+    connection if no connection is idle. The default is three quarters of the files that the process may open, and at
+    most 10,000."""
 
     max_connection_idle: float | None = seconds(300.0, 0.1, none="off")
     """Time without calls after which the server closes a connection by GOAWAY; None = never."""
 
     max_connection_age: float | None = seconds(None, 0.1, none="off")
-    """Age, varied by a tenth, at which the server sends GOAWAY and closes the connection after its calls; None =
-    never."""
+    """Age at which the server asks a client to reconnect, by GOAWAY; None = never. The age varies by a tenth, and
+    running calls finish first."""
 
     max_connection_age_grace: float | None = seconds(None, none="off")
-    """Time that those calls have to end; None = no limit."""
+    """Time that running calls get to finish after `max_connection_age`; None = no limit."""
 
     http2: Http2Config = section(Http2Config, without=("max_concurrent_streams", "preface_timeout", "request_budget"))
     """Detailed limits of HTTP/2 connections. The settings above set its max_concurrent_streams, preface_timeout and

@@ -79,15 +79,16 @@ class SecurityConfig(Config):
     """File (PEM) with the trusted CAs; None = the same file as `certificate`."""
 
     identities: Mapping[str, Identity] = setting(dict, IDENTITIES, variable=None)
-    """Maps an alternative name in a certificate to an identity, such as `orbit://CLUSTER/NAME?roles=node+voter`.
-    Certificates with neither an entry nor an identity of their own belong to clients."""
+    """Gives identities to certificates of your own CA: maps a certificate's alternative name to an identity such as
+    `orbit://CLUSTER/NAME?roles=node+voter`. A certificate without any identity has the role client."""
 
     tokens: Path | None = setting(None, PATH)
     """File with a line `NAME ROLE+ROLE TOKEN` for each client that presents a token instead of a certificate."""
 
     allow: tuple[Rule, ...] = setting((), RULES, variable=None)
-    """Rules for actors. Once a type has a rule, clients may call only what its rules name, and query it only by a rule
-    with `find = true`. A missing list matches everything, and an empty one nothing."""
+    """Rules for who may call which actors. Once a type has a rule, clients may call only what its rules allow, and may
+    query it only by a rule with `find = true`. In a rule, a list that is left out matches everything, and an empty list
+    matches nothing."""
 
     def _check_together(self) -> None:
         if self.certificate is None and (self.key is not None or self.roots is not None):

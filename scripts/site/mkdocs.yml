@@ -185,7 +185,10 @@ plugins:
         python:
           paths: [../..]
           options:
-            docstring_style: null
+            docstring_style: google
+            docstring_section_style: list
+            docstring_options:
+              warnings: false # a docstring lists only the parameters that need words
             filters: public
             members_order: __all__
             separate_signature: true

@@ -24,14 +24,15 @@ _T = TypeVar("_T")
 
 
 class DurableList(Collection, Generic[_V]):
-    """A list of any size that the cluster keeps for an actor. Declare it in the actor's class:
+    """A list of any size that the cluster saves for an actor. Declare it in the actor's class:
 
         messages: DurableList[Message]
 
-    It grows at its end, and an item keeps its position when older ones are dropped. A negative position counts from the
-    end. Changes, reads and options are as in `DurableDict`, but `len()` needs no `await`. `await items[position]` reads
-    an item or raises IndexError, `items[position] = value` replaces it, `del items[:-100]` keeps the newest 100, and
-    `items.clear()` begins anew at position 0.
+    The list grows at its end, and an item keeps its position when older items are dropped. A negative position counts
+    from the end. Reads need `await`, except for `len()`. The options are the same as those of `DurableDict`.
+
+    `await items[position]` reads an item or raises IndexError, and `items[position] = value` replaces an item. `del
+    items[:-100]` keeps the newest 100 items. After `items.clear()`, positions begin at 0 again.
     """
 
     _kind = "list"
@@ -55,7 +56,7 @@ class DurableList(Collection, Generic[_V]):
 
     @property
     def positions(self) -> range:
-        """The positions of the items, from the oldest to the newest. `positions.stop` is that of the next one."""
+        """The range of the items' positions. `positions.stop` is the position that the next item will get."""
         return _positions(self._access())
 
     def __len__(self) -> int:
@@ -85,7 +86,7 @@ class DurableList(Collection, Generic[_V]):
         return self._add([value])
 
     def extend(self, values: Iterable[_V]) -> None:
-        """Add items at the end. If one is refused, none is added."""
+        """Add items at the end. If any item is refused, no item is added."""
         self._add(self._take(values))
 
     def __iadd__(self, values: Iterable[_V]) -> Self:
@@ -136,7 +137,7 @@ class DurableList(Collection, Generic[_V]):
         return self.drop_oldest(max(0, len(self) + which.stop))
 
     def pop(self, position: int = -1) -> Coroutine[Any, Any, _V]:
-        """Remove and return the newest item, whose position is then free, or with 0 the oldest. Raises IndexError."""
+        """Remove and return the newest item. `pop(0)` removes the oldest item instead. Raises IndexError."""
         if position not in (0, -1):
             self._refuse("pop(position)")
 
@@ -203,7 +204,12 @@ class DurableList(Collection, Generic[_V]):
     def items(
         self, start: int | None = None, stop: int | None = None, *, reverse: bool = False, limit: int | None = None
     ) -> Scan[tuple[int, _V]]:
-        """Like `slice`, but return each item with its position. reverse: the newest first. limit: at most this many."""
+        """Like `slice`, but return each item with its position.
+
+        Args:
+            reverse: the newest item first.
+            limit: at most this many items.
+        """
 
         def item(access: Access, key: bytes, data: bytes) -> tuple[int, _V]:
             return position_of_key(key), access.load(key, data)

@@ -150,7 +150,11 @@ _Key: TypeAlias = Any
 
 
 class Results(list[tuple[_Key, _State]]):
-    """The keys and states that a query has found. cursor: for `Query.after`; None if nothing follows."""
+    """A list of the keys and states that a query has found.
+
+    Attributes:
+        cursor: pass it to `Query.after` for the next page. It is None on the last page.
+    """
 
     cursor: str | None = None
 

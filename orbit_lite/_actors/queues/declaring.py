@@ -29,13 +29,16 @@ MAX_PRIORITY: Final = 2**31 - 1
 
 @dataclass(frozen=True)
 class Queue:
-    """Limits the runs of the workflows with `@workflow(queue=…)`, in the whole cluster. Raises ConfigurationError.
+    """Limits how many runs of the workflows with `@workflow(queue=…)` start, in the whole cluster.
+
+    A run's key is the `queue_key` that you give to `launch`, such as a customer's id. All runs without a key count as
+    one key. Raises ConfigurationError for an invalid limit.
 
     Attributes:
-        concurrency: the most runs that have begun, and have neither ended nor paused.
-        concurrency_per_key: the same for each `queue_key`. Runs without one share a key.
-        rate: the most runs that begin in any period of a length, such as "100/1m".
-        rate_per_key: the same for each `queue_key`.
+        concurrency: the maximum number of runs that have started, and have neither ended nor paused.
+        concurrency_per_key: the same maximum for the runs of each key.
+        rate: the maximum number of runs that start in a period, such as "100/1m".
+        rate_per_key: the same maximum for the runs of each key.
     """
 
     name: str

@@ -27,10 +27,10 @@ _Result = TypeVar("_Result")
 
 
 def blocking(function: Callable[_P, _Result]) -> Callable[_P, Coroutine[Any, Any, _Result]]:
-    """Make a plain `def` method one that callers await, and that runs on a thread instead of the event loop.
+    """Run a plain `def` method on a thread instead of the event loop. Callers await it like any other method.
 
-    It has the rules of any method. In it, `asyncio.run(…)` waits for another actor or a transaction. If it outlives its
-    time limit, its changes are undone, and the actor takes its next call once it has ended.
+    Inside the method, call other actors and transactions through `asyncio.run(…)`. If the method exceeds its timeout,
+    its changes are undone, and the actor takes its next call only when the thread has ended.
 
     Raises ConfigurationError for an `async def` or a generator.
     """

@@ -172,12 +172,13 @@ def _wake(waiter: asyncio.Future[None] | None) -> None:
 
 
 class Subscription(Generic[_Item]):
-    """What `watch` and `events` return. Use it with `async for`; it ends when nothing refers to it any more.
+    """What `watch` and `events` return. Read it with `async for`.
 
-    It begins with the first item, or at once with `async with`, which also ends it at once.
+    The subscription begins when you ask for its first item, and ends when nothing refers to it any more. With `async
+    with`, it begins and ends exactly with the block.
 
     Attributes:
-        cursor: where `events(…, after=cursor)` goes on after the last item. None until that is known.
+        cursor: pass it to `events(…, after=cursor)` to continue after the last item. It is None before the first item.
     """
 
     def __init__(
@@ -225,13 +226,16 @@ class Subscription(Generic[_Item]):
             raise
 
     def sse(self, last_id: str | None = None, *, keep_alive: Duration = 15.0) -> AsyncGenerator[bytes, None]:
-        """Return the items as server-sent events: the body of a response of the type `text/event-stream`.
+        """Return the items as server-sent events, for the body of a response of the type `text/event-stream`.
 
-        Each has its JSON as data, and its cursor as id. Drafts have the type `draft`. If events would be missing, the
-        last one has the type `expired`, and resets the id. Closing the body ends the subscription.
+        Each message has the item's JSON as its data, and the cursor as its id. Drafts have the type `draft`. If the
+        reader would miss events, the body ends with a message of the type `expired`. Closing the body ends the
+        subscription.
 
-        last_id: the request's `Last-Event-ID`, if any. It replaces the `after` of events; a malformed one has expired.
-        keep_alive: a comment is sent after so long a silence, by which a server notices that its reader has left.
+        Args:
+            last_id: the request's header `Last-Event-ID`, if any. It replaces the `after` of `events`. A malformed id
+                counts as expired.
+            keep_alive: after this much silence, a comment is sent, so that the server notices a reader who has left.
         """
         if not (seconds := seconds_of(keep_alive, "keep_alive")) > 0:
             raise ConfigurationError(f"keep_alive={keep_alive!r}: must be more than 0")

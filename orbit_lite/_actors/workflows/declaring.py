@@ -61,13 +61,17 @@ def workflow(
 ) -> Any:
     """Make an actor's `async def` method a workflow: each run of it survives crashes, and may wait for any time.
 
-    Its code runs again from the top after each wait and crash, and gets the saved results of its steps. So it does all
-    its work through `self.context.step`, `sleep` and `wait`.
+    After a wait or a crash, the method may run again from the top, and then gets the saved results of its steps. So its
+    own code must be deterministic, and must do all its work through `self.context.step`, `sleep` and `wait`.
 
-    queue: its runs, and its calls from the actor's workflows, wait there until the limits let them begin.
-    every: the cluster starts a run at each time of this cron rule, or at this interval, and gives it the due time.
-    zone: that of the rule, such as "Europe/Berlin"; by default UTC. Both are checked when the class is registered.
-    keep: how long an ended run keeps its result and its id. Raises ConfigurationError.
+    Raises ConfigurationError for a wrong option. `every` and `zone` are checked when the class is registered.
+
+    Args:
+        queue: a `Queue` in which runs wait until its limits let them start. Calls of this method from the actor's other
+            workflows wait there, too.
+        every: a cron expression or an interval. The cluster starts a run at each due time, with that time as argument.
+        zone: the time zone of the cron expression, such as "Europe/Berlin". The default is UTC.
+        keep: how long an ended run keeps its result and its id.
     """
     if not 0 < (seconds := seconds_of(keep, "keep")) < math.inf:
         raise ConfigurationError(f"keep={keep!r}: must be more than 0, and finite")

@@ -81,9 +81,10 @@ def failure_of(view: RunView, errors: Sequence[type[Exception]]) -> BaseExceptio
 
 
 class RunStatus(str):
-    """One of "queued", "running", "waiting", "paused", "completed", "failed" and "cancelled".
+    """A run's status: "queued", "running", "waiting", "paused", "completed", "failed" or "cancelled".
 
-    problem: why the run is paused, has failed, waits for a retry or a busy actor, or why a child does not end.
+    Attributes:
+        problem: why the run has paused or failed, or for what it is waiting: a retry, a busy actor or a child run.
     """
 
     __slots__ = ("problem",)
@@ -233,9 +234,12 @@ class Target:
 
 
 class WorkflowRun(Generic[_Result]):
-    """One run of a workflow; `launch` and `get_run` return it. id: its name among the runs of its actor.
+    """One run of a workflow. `launch` and `get_run` return it.
 
-    Each method raises RunNotFound if there is no such run, or it has expired.
+    Each method raises RunNotFound if the run does not exist or has expired.
+
+    Attributes:
+        id: the run's name among the runs of its actor.
     """
 
     __slots__ = ("_target", "id")
@@ -250,9 +254,14 @@ class WorkflowRun(Generic[_Result]):
         return self._target.reference
 
     async def result(self, timeout: Duration | None = None) -> _Result:
-        """Wait until the run has ended, and return its result. timeout: None = for any time.
+        """Wait until the run has ended, and return its result. If the run has failed, raise its error.
 
-        Raises what a call of the method would, WorkflowCancelled, or TimeoutError, after which the run goes on.
+        Args:
+            timeout: how long to wait. None waits without a limit.
+
+        Raises:
+            WorkflowCancelled: the run was cancelled.
+            TimeoutError: the timeout has expired. The run continues.
         """
         seconds = limit_of(timeout)
         if seconds is not None and seconds <= 0:  # the caller only looks
@@ -262,28 +271,33 @@ class WorkflowRun(Generic[_Result]):
         return cast(_Result, await self._target.result_within(self.id, seconds))
 
     async def status(self) -> RunStatus:
-        """Return how far the run is."""
+        """Return the run's status, such as "running" or "failed"."""
         view = await self._target.ask(Action.STATUS, self.id)
         status = RunStatus(view["status"])
         status.problem = view["problem"]
         return status
 
     async def cancel(self) -> None:
-        """Have the workflow raise `asyncio.CancelledError` where it waits. It has no effect after the run's end.
+        """Make the workflow raise `asyncio.CancelledError` where it waits. This has no effect on a run that has ended.
 
-        Once this has returned, neither the run nor a child that it has let go begins a step, except to clean up. In a
-        method, step or transaction, that holds once this one has returned. Raises TimeoutError if it takes too long.
+        After `cancel` has returned, the run and its cancelled children start only steps that clean up. If you call
+        `cancel` inside a method, a step or a transaction, that holds once the method, step or transaction has returned.
+        Raises TimeoutError if cancelling takes too long.
         """
         await stop_run(partial(self._target.ask, Action.CANCEL, self.id), self._target.timeout)
 
     async def terminate(self) -> None:
-        """End the run and its children as "cancelled", without their `finally` blocks. It gives up a failed run."""
+        """End the run and its children as "cancelled", without running their `finally` blocks.
+
+        This also works on a failed run, which then cannot be retried.
+        """
         await stop_run(partial(self._target.ask, Action.TERMINATE, self.id), self._target.timeout)
 
     async def retry(self, *, force: bool = False) -> None:
-        """Let a failed run go on under its id. Its completed steps are kept, and the one that failed runs again.
+        """Continue a failed run under the same id. Its completed steps are kept, and the failed step runs again.
 
-        Raises InvocationFailed if it has not failed, or, without `force`, if it has made steps since its failure.
+        Raises InvocationFailed if the run has not failed. It is also raised if the run has made cleanup steps since its
+        failure, unless you pass `force`.
         """
         await self._target.ask(Action.FORCE_RETRY if force else Action.RETRY, self.id)
 

@@ -70,11 +70,13 @@ def restore(
 ) -> int:
     """Create a data directory from the backup FILE, and print the command that starts the cluster on it.
 
-    The keys are those in the backup, or in FILE.keys. Other nodes then join with empty data directories; those of the
-    old cluster are refused. An existing store is never changed.
+    The CA's keys are taken from the backup, or from FILE.keys. Further nodes must join with empty data directories,
+    because the old cluster's nodes are refused. An existing store is never changed.
 
-    FILE may be the folder of `backup --follow`. Without a zone, --until is in local time. With --actor or --type,
-    those actors replace the ones in the running cluster instead, and no directory is created.
+    FILE may be the folder of `backup --follow`. Without a zone, --until is in local time.
+
+    With --actor or --type, no directory is created. Instead, the chosen actors from the backup replace the same actors
+    in the running cluster.
     """
     from orbit_lite._backup.until import Until
 
@@ -260,7 +262,7 @@ def _restore_actors(
 @click.command(short_help="Let scheduled calls and runs go on after a restore.")
 @asks_node
 def resume(*, node: Remote, as_json: bool) -> None:
-    """End the pause that `restore --paused` has begun. Calls whose time has passed are made at once."""
+    """Let scheduled calls and runs continue after `restore --paused`. Calls that are overdue are made at once."""
     from orbit_proto.orbit import lite
 
     was_paused = ask(node, lambda its: lite.RaftAdminStub(its.channel).resume(lite.ResumeRequest())).was_paused

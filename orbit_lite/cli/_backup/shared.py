@@ -30,7 +30,7 @@ paused_option = click.option(
 
 def key_options(function: _Function) -> _Function:
     """Add the options that say which keys to restore."""
-    keys = "A file of keys; or a later backup or a stopped voter's data_dir, whose revocations count, too."
+    keys = "Take the keys, and any newer revocations, from this key file, backup or stopped voter's folder."
     for option in (
         click.option("--without-keys", is_flag=True, help="Use no keys. The node makes a new CA."),
         click.option("--keys", type=UserPath(), metavar="PATH", help=keys),

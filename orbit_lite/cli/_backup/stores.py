@@ -136,8 +136,8 @@ def backup(data_dir: Path, file: Path, *, everything: bool, as_json: bool) -> in
 def restore(*, file: Path, as_json: bool, **options: Any) -> None:
     """Create a store from the backup FILE, as `orbit-lite restore` does, also for several founders.
 
-    Use the same options as for `serve` afterwards. Do this for each founder, with the same file. Or do it for one, and
-    add the other nodes to the running cluster. An existing store is never changed.
+    Pass the same options that you will pass to `serve`. Either restore the same file on each founding node, or restore
+    it on one node and let the other nodes join. An existing store is never changed.
     """
     restore_node(file, None, as_json=as_json, **options)
 
@@ -232,7 +232,7 @@ def _recovery_document(report: RecoveryReport, folder: Path) -> dict[str, Json]:
 @_data_dir
 @json_option
 def lower_term(*, data_dir: Path, as_json: bool) -> int:
-    """Repair a node's store whose term is so high that no election can have led to it.
+    """Repair a node's store whose Raft term is corrupt, and too high for any further election.
 
     Such a node reports this in its status. Stop all nodes of the cluster, run this for each node that reports it, then
     start them all. A store with a valid term stays unchanged.

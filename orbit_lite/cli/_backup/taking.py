@@ -75,10 +75,11 @@ def backup(
 ) -> int:
     """Write everything that the cluster has acknowledged to FILE: states, rows, scheduled calls and runs.
 
-    With the keys of the cluster's CA, its clients keep working after a restore. --passphrase-file or --keys includes
-    them. State in PostgreSQL is in no backup of this kind. FILE may be a pipe, or "-".
+    Include the keys of the cluster's CA, by --passphrase-file or --keys, so that clients keep working after a restore.
+    State that is kept in PostgreSQL is not included. FILE may be a pipe, or "-" for stdout.
 
-    With --follow, FILE is a folder from which `restore --until` gives any moment. Start it again to go on.
+    With --follow, FILE is a folder that receives every change, so that `restore --until` can restore any moment. After
+    an interruption, run the same command again to continue.
     """
     from orbit_lite._backup.archive import is_archive
     from orbit_lite._backup.take import KeyPlace

@@ -232,10 +232,10 @@ def revoke(*, name: str, node: Remote, as_json: bool) -> int:
 @click.option("--finish", is_flag=True, help="Trust only the newest authority from now on.")
 @asks_node
 def rotate_ca(*, finish: bool, node: Remote, as_json: bool) -> None:
-    """Replace the certificate authority (CA). The old one stays trusted until --finish.
+    """Replace the certificate authority (CA). The old CA stays trusted until you run this with --finish.
 
-    Nodes renew their certificates at once, and running clients within a minute. Renew other cluster files with
-    `cert renew`: --finish locks them out, and ends all invitations.
+    Nodes renew their certificates at once, and running clients within a minute. Renew all other cluster files with
+    `cert renew` before --finish, which locks out old certificates and ends all invitations.
     """
     # The report comes first: --finish may lock out this machine, too.
     report = ask(node, lambda its: its.enrolment.report(timeout=node.timeout))

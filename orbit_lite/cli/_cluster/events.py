@@ -57,8 +57,8 @@ def _document(name: str, event: Event) -> dict[str, object]:
 def timeline(*, files: tuple[Path, ...], last: int, node: Remote, as_json: bool) -> None:
     """Merge the recent events of all nodes into one timeline, even if their clocks differ.
 
-    The order is that of the cluster's log: term, then entry. Without a FILE from `dump`, ask all members that the node
-    knows.
+    Events are sorted by their position in the cluster's log, not by their times. Each FILE is an output of `dump`.
+    Without a FILE, the command asks all members for their events.
     """
     from orbit_lite._admin.rounds import events_of_all
     from orbit_lite.telemetry.recorder import merge

@@ -171,7 +171,7 @@ def promote(*, member: str, node: Remote, as_json: bool) -> None:
 def remove(*, member: str, force: bool, node: Remote, as_json: bool) -> None:
     """Remove NODE, which may be the leader itself. After that it may join again, with a new store.
 
-    Refuses if a cluster of three or more voters lacks one already, and would lose its majority without NODE.
+    The command refuses if another voter is already down, and the cluster would lose its majority without NODE.
     """
     from orbit_lite._admin.rounds import keep_majority
 
@@ -193,8 +193,8 @@ def snapshot(
 ) -> int:
     """Take a snapshot on each member, compact its log, and erase deleted data from its files.
 
-    The members do it one after the other, each within ten minutes unless you give --timeout. A warning names each one
-    that still has deleted data.
+    The members take their snapshots one after the other. Each member gets ten minutes, unless you give --timeout. A
+    warning names each member that still has deleted data.
 
     With --out, write a backup without keys, as `orbit-lite backup` does. For a stopped node, add --data-dir.
     """

@@ -35,7 +35,7 @@ _MOODS = {"good": "", "bad": "red", "plain": ""}
 def top(*, endpoint: str, timeout: float, as_json: bool) -> None:
     """Watch the cluster live: nodes, calls, latencies, methods, events. Ctrl-C quits.
 
-    If the queried node dies, it fails over to another. With --json, or without a terminal, it prints the current
+    If the queried node dies, the command asks another node. With --json, or without a terminal, it prints the current
     state and exits.
     """
     run(_top(endpoint, timeout, as_json=as_json))

@@ -162,11 +162,11 @@ def find(
     node: Remote,
     as_json: bool,
 ) -> None:
-    """Show the saved actors of TYPE that meet all CONDITIONs, with their states. It activates none.
+    """Show the saved actors of TYPE that meet all CONDITIONs, with their states. No actor is activated.
 
     A CONDITION is a field, one of = <> < <= > >= ^= (begins with), and a value, such as owner=ann or 'total >= 100'.
-    The value is text if the field takes text, and else JSON. Quotes keep blanks at its ends. After := it is always
-    JSON, as in slug:=null.
+    The value is read as text for a text field, and as JSON for any other field. To pass JSON to a text field, write :=,
+    as in slug:=null. Quotes keep blanks at the ends of a value.
     """
     from orbit_lite._actors.queries.query import Search
     from orbit_lite.cli._data.conditions import parse_conditions

@@ -73,7 +73,10 @@ def largest(*, types: tuple[str, ...], limit: int, node: Remote, as_json: bool) 
 @click.option("--limit", type=WholeNumber(1, 1 << 30), default=50, show_default=True, help="Show this many findings.")
 @asks_node
 def check(*, modules: tuple[str, ...], types: tuple[str, ...], limit: int, node: Remote, as_json: bool) -> int:
-    """Say which saved values the code would refuse or misread, and which scheduled calls and open runs would not fit.
+    """Check new code against the saved data before you deploy it.
+
+    It reports saved values that the code would refuse or misread, and scheduled calls and open runs that would not fit
+    the code.
 
     The code runs in this process, and nothing changes in the cluster. The exit status is 1 if there is a problem;
     warnings do not count. --actors and --type may be repeated.
@@ -183,7 +186,8 @@ def delete(
 ) -> int:
     """Delete the state, rows, scheduled calls and runs of the actor TYPE:KEY, or of --all actors of TYPE.
 
-    None of the actor's code runs. Its next call finds it empty, also one that another actor has scheduled for it.
+    None of the actor's code runs. The next call finds an empty actor. Calls that other actors have scheduled for this
+    actor are still made.
     """
     from orbit_lite.model._actor_text import actor_to_text
     from orbit_proto.orbit import lite
@@ -206,7 +210,8 @@ def delete(
 def rename(*, old: str, new: str, yes: bool, node: Remote, as_json: bool) -> int:
     """Move the states, rows, scheduled calls and runs of the type OLD to NEW, and redirect the calls scheduled for it.
 
-    First deploy the class under its new name: no node may host OLD. Until the end, let no client call NEW.
+    First deploy the class under its new name, so that no node hosts OLD. Let no client call NEW until this command has
+    ended.
     """
     from orbit_proto.orbit import lite
 

@@ -56,8 +56,10 @@ def export(
 ) -> int:
     """Write the states, rows, scheduled calls and runs of all actors to FILE, or to stdout, as of one moment.
 
-    FILE appears only when it is written to its end. From a damaged --data-dir, the export has all that is intact. If
-    anything is lost, it lists that, is marked as partial, and the exit status is 1.
+    FILE appears only when it is complete.
+
+    From a damaged --data-dir, the command exports everything that is intact. If anything is lost, it lists the losses,
+    marks the export as partial, and exits with status 1.
     """
     from orbit_lite._admin.data import client, exporting, lines, offline
 
@@ -145,7 +147,7 @@ def _print_lines(data: bytes) -> None:
 @click.command("import", short_help="Read actors from JSON Lines.")
 @click.argument("file", type=UserPath(allow_dash=True))
 @click.option("--replace", is_flag=True, help="Replace actors that exist: state, rows, scheduled calls and runs.")
-@click.option("--force", is_flag=True, help="Import what the classes do not take, and duplicates in unique fields.")
+@click.option("--force", is_flag=True, help="Also import values that do not fit their classes, or are not unique.")
 @click.option("--partial", is_flag=True, help="Import the intact actors of an export from a damaged folder.")
 @click.option("--dry-run", is_flag=True, help="Only check the file, and say what would happen.")
 @asks_node
@@ -154,7 +156,8 @@ def import_(
 ) -> None:
     """Import the actors in FILE, which `actors export` has written; "-" is stdin. Other actors stay as they are.
 
-    The node checks the whole file before it changes anything. From then on it finishes even if this command is killed.
+    The node checks the whole file before it changes anything. After that check, the node finishes the import even if
+    this command is killed.
     """
     done = run(
         import_file(file, node, replace=replace, force=force, partial=partial, dry_run=dry_run, is_quiet=as_json)
@@ -210,7 +213,7 @@ async def import_file(
 @click.option("--limit", type=WholeNumber(1, 1 << 31), default=20, show_default=True, help="Show at most this many.")
 @asks_node
 def audit(*, limit: int, node: Remote, as_json: bool) -> None:
-    """Show who has changed saved data by a command, when, and of which actors; the newest first."""
+    """Show which operator has changed which actors' saved data, and when. The newest change comes first."""
     from orbit_lite._admin.data.client import audit_records
 
     records, has_more = run(audit_records(node, limit))

@@ -62,7 +62,13 @@ def _reference(actor: AddressableReference) -> shared.AddressableReferenceProto:
 @click.option("--key", metavar="KEY", help="With --type: only the runs of this actor.")
 @key_kind_option
 @click.option("--id", "run_id", default="", metavar="ID", help="Only the runs of this id, whatever their actors.")
-@click.option("--status", "statuses", type=click.Choice(_STATUSES), multiple=True, help="Only these; may be repeated.")
+@click.option(
+    "--status",
+    "statuses",
+    type=click.Choice(_STATUSES),
+    multiple=True,
+    help="Only runs with this status. May be repeated.",
+)
 @click.option("--limit", type=WholeNumber(1, _MOST), default=_SHOWN, show_default=True, help="Show at most this many.")
 @click.option("--after", default="", metavar="CURSOR", help="Continue where the same listing has stopped.")
 @asks_node
@@ -80,7 +86,8 @@ def list_(
 ) -> None:
     """List the runs that have not expired, by actor and id. It activates no actor.
 
-    Failed and paused runs are found at once. For others it looks at each saved actor, so --type makes it quicker.
+    Failed and paused runs are found at once. To find other runs, the node reads every saved actor, so give --type to
+    make that quicker.
     """
     from orbit_lite._admin.data.runs import run_document
     from orbit_proto.orbit import lite
@@ -250,7 +257,7 @@ def _change(done: str, *, actor: AddressableReference, id: str, node: Remote, as
 @click.option(
     "--keys", type=UserPath(allow_dash=True), metavar="FILE", help="In place of KEY: one key a line, or - for stdin."
 )
-@click.option("--queue-key", default="", metavar="KEY", help="Whose run it is, for the workflow's queue.")
+@click.option("--queue-key", default="", metavar="KEY", help="The key to which the queue's per-key limits apply.")
 @click.option(
     "--priority", type=WholeNumber(-(_MOST // 2), _MOST // 2), default=0, help="In the queue, higher goes first."
 )
@@ -267,9 +274,9 @@ def start(
     node: Remote,
     as_json: bool,
 ) -> None:
-    """Start a run of the workflow METHOD of the actor TYPE:KEY, or of many, and do not wait for its end.
+    """Start a run of the workflow METHOD of the actor TYPE:KEY, and do not wait for its end.
 
-    ARGS are read as by `invoke`. With --id, the command is safe to repeat.
+    ARGS are read as by `invoke`. With --keys, one run starts for each actor. With --id, the command is safe to repeat.
     """
     from orbit_proto.orbit import lite
 
@@ -315,19 +322,22 @@ def _chooses_runs(verb: Callable[..., int]) -> Callable[..., int]:
 
 
 @workflows.command(short_help="Let failed runs go on.")
-@click.option("--force", is_flag=True, help="Also if a run has made steps to clean up since its failure.")
+@click.option("--force", is_flag=True, help="Retry even if the run has made cleanup steps since it failed.")
 @_chooses_runs
 def retry(**options: Any) -> int:
-    """Retry the failed run ID of the actor TYPE:KEY, or many. Completed steps are kept; the failed one runs again."""
+    """Retry the failed run ID of the actor TYPE:KEY, or all failed runs of a --type or --workflow.
+
+    Completed steps are kept, and the failed step runs again.
+    """
     return _repair("retried", ("failed",), **options)
 
 
 @workflows.command(short_help="End runs without cleaning up.")
 @_chooses_runs
 def terminate(**options: Any) -> int:
-    """End the run ID of the actor TYPE:KEY, or many, and their children, without their `finally` blocks.
+    """End the run ID of the actor TYPE:KEY and its children, without running their `finally` blocks.
 
-    With --type it takes the open runs. `--status failed` gives up the failed ones.
+    With --type, it ends all open runs of that type. Add `--status failed` to give up the failed runs instead.
     """
     return _repair("terminated", ("queued", "running", "waiting", "paused"), **options)
 
@@ -417,7 +427,10 @@ def list_queues(*, node: Remote, as_json: bool) -> None:
 @click.argument("name")
 @asks_node
 def pause_queue(**options: Any) -> None:
-    """Pause the queue NAME. It still takes runs, and those that have a slot go on. The node logs who asked."""
+    """Pause the queue NAME, so that none of its waiting runs starts.
+
+    New runs can still be queued, and runs that have started continue. The node logs who paused the queue.
+    """
     _change_queue("paused", **options)
 
 

@@ -42,11 +42,11 @@ _RELOAD_DRAIN = 1.0  # seconds for running calls after the program has changed
 def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any) -> None:
     """Run a node until it is stopped.
 
-    When the node listens, it prints a line on stdout; with --json, an object with node_id, url, port, http_url and
-    pid. It may still wait for its cluster or database then: `orbit-lite health` tells when it is ready.
+    When the node listens, it prints a line on stdout; with --json, an object with node_id, url, port, http_url and pid.
+    It may still wait for its cluster or database then: `orbit-lite health` tells when it is ready.
 
-    SIGTERM or Ctrl-C drains and stops it, a second one stops it at once. SIGHUP reloads the log level and the seed
-    nodes.
+    SIGTERM or Ctrl-C lets running calls finish, and then stops the node. A second signal stops it at once. SIGHUP
+    reloads the log level and the seed nodes.
     """
     limit_pauses()
     from orbit_lite.node.node import OrbitNode

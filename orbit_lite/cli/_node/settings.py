@@ -42,7 +42,7 @@ _OPTIONS = (
         help="Port of the admin page; off: none. Default: 8080, or the next free one.",
     ),
     click.option("-n", "--node-id", metavar="[NS:]KEY", help="Identity of the node. Default: its folder's, or random."),
-    click.option("--advertise", metavar="HOST[:PORT]", help="Address that other nodes use for this one."),
+    click.option("--advertise", metavar="HOST[:PORT]", help="Address at which other nodes reach this node."),
     click.option("--new-cluster", is_flag=True, default=None, help="Create a new cluster, which other nodes can join."),
     click.option(
         "--join",
@@ -61,7 +61,7 @@ _OPTIONS = (
         help="Whether connections need certificates. Default: if others can reach the node, or with --new-cluster.",
     ),
     click.option(
-        "-s", "--seed-nodes", multiple=True, metavar="ID@URL,...", help="Nodes to which this one announces itself."
+        "-s", "--seed-nodes", multiple=True, metavar="ID@URL,...", help="Nodes to which this node announces itself."
     ),
     click.option(
         "--directory", metavar="URL", help="Find the other nodes through postgresql://… or etcd://HOST:PORT,HOST:PORT."

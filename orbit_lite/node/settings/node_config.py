@@ -71,30 +71,30 @@ class NodeConfig(Config):
     """
 
     node_id: NodeId | None = setting(None, NODE_ID, key="server.node_id", fallbacks=("NODE_ID", "POD_NAME"))
-    """This node's id; None = a random key in the namespace "default", new at every start, or the one in `data_dir` for
-    a node that takes part in consensus."""
+    """This node's id. If it is not set, the node takes the id from its `data_dir`, or else makes up a random id at each
+    start."""
 
     bind: str = setting("127.0.0.1", HOST, key="server.bind_address")
     """Host or address to listen on. A node that other machines can reach needs certificates, see `secure`."""
 
     advertise: str | None = setting(None, TEXT, key="server.advertise")
-    """`HOST`, `HOST:PORT` or URL at which others reach this node; None = `bind`, or the machine's name if that means
-    all interfaces."""
+    """The `HOST`, `HOST:PORT` or URL at which others reach this node. If it is not set, the node advertises the address
+    that it listens on, or the machine's name if it listens on all interfaces."""
 
     zone: str | None = setting(None, TEXT, key="server.zone")
     """The availability zone or rack of this node. Balanced calls prefer the same host, then the same zone."""
 
     data_dir: Path | None = setting(None, PATH, key="server.data_dir")
-    """Where durable state is kept. A node that has it and names no other node is a cluster of its own, with Raft on. A
-    node that finds its log there resumes from it. None = a node with Raft takes a folder of the current directory,
-    named after the node or its port; any other node without `state` keeps its state only in memory."""
+    """The folder in which the node saves its state. A node with this folder and without other nodes is a Raft cluster
+    of one. If it is not set, a node that founds or joins a cluster makes a folder in the current directory, named after
+    the node or its port. Any other node keeps its state only in memory, unless it has a database as `state`."""
 
     shards: int | str = setting(1, SHARDS, key="server.shards")
     """Event loops that run this node's actors; "auto" = one for each core that the process may use."""
 
     shard_port: int = whole(0, 0, 65536 - MAX_SHARDS, key="server.shard_port")
-    """Port of shard 1; the next shards take the next ports. 0 = any free ones. Callers that cannot reach these ports
-    use the main one."""
+    """The port of shard 1. Further shards take the following ports, and 0 chooses free ports. Callers that cannot reach
+    these ports use the node's main port."""
 
     shard_carrier: str = setting("process", choice(CARRIERS), key="server.shard_carrier")
     """What each additional shard runs on: a process, a thread (for free-threaded Python), or an interpreter (Python
@@ -128,55 +128,57 @@ class NodeConfig(Config):
     actor_system: ActorConfig = section(ActorConfig, key="actor_system", prefix="ORBIT_ACTOR_")
 
     placement: Mapping[str, NodeId] = setting(dict, PLACEMENT, key="actor_system.placement", variable=None)
-    """`Type:key` or `Type` → the node where such actors live; the same on all nodes."""
+    """Pins actors to nodes: maps `Type:key` or `Type` to a node's id. It must be the same on all nodes."""
 
     cluster_id: str = setting("default", TEXT, key="cluster.id")
-    """Nodes of another cluster are refused."""
+    """The cluster's name. Nodes with another name are refused."""
 
     seed_nodes: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.seed_nodes", reloadable=True)
-    """Nodes that this one contacts first, with their endpoints; one running node is enough."""
+    """The nodes that this node contacts first, with their endpoints. One running node is enough."""
 
     directory: str | None = setting(None, DIRECTORY, key="cluster.directory")
     """The server through which the nodes find each other, as `postgresql://USER@HOST/DATABASE` or
-    `etcd://HOST:PORT,HOST:PORT`; the same on all nodes. None = the Raft log, or announcements without one."""
+    `etcd://HOST:PORT,HOST:PORT`. It must be the same on all nodes. If it is not set, nodes use the Raft log, or without
+    Raft announce themselves to each other."""
 
     partners: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.partners")
     """Nodes of other clusters, with their endpoints, that take part in transactions with this one; see `placement`."""
 
     state: str | None = setting(None, DATABASE, key="cluster.state")
-    """Database for the state of durable actors, as `postgresql://USER@HOST/DATABASE`; the same on all nodes. Records in
-    the Raft log move there permanently. None = the Raft log, or memory without one."""
+    """The database for the state of durable actors, as `postgresql://USER@HOST/DATABASE`. It must be the same on all
+    nodes. Actors that are saved in the Raft log move to the database for good. If it is not set, the state is in the
+    Raft log, or without Raft only in memory."""
 
     compatible_with: str | None = setting(None, choice(_RELEASES), key="cluster.compatible_with")
-    """The earlier release that must still be able to read the cluster's data. A change that needs a later format is
-    refused. None = use a new format once every member reads it."""
+    """An earlier release that must still be able to read the cluster's data. A change that needs a newer format is
+    refused. If it is not set, the cluster uses a new format as soon as every member can read that format."""
 
     announce_interval: float = seconds(5.0, 0.1, 3600.0, key="cluster.announce_interval")
     """Time between two announcements to one node."""
 
     failover_timeout: float | None = seconds(None, 1.0, 3600.0, none="auto", key="cluster.failover_timeout")
-    """The lease of a node with Raft or `directory`. A shorter one means a quicker failover, but shorter pauses of a
-    node end its actors. With Raft, a silent node's actors move after this time; a node that sees delays takes up to
-    four times as long, within `lease_duration`. With `directory` they move after 1.7 times this. None = 2 s with Raft
-    and 4 s with `directory`, or `lease_duration` if you set that."""
+    """How long a silent node keeps its actors, with Raft or `directory`. A shorter time makes failovers quicker, but a
+    node that pauses for that long loses its actors. With Raft, a node that notices delays extends the time up to
+    fourfold. With `directory`, actors move after 1.7 times this time. The default is 2 s with Raft and 4 s with
+    `directory`, or `lease_duration` if you have set that."""
 
     lease_duration: float = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
-    """How long the cluster trusts a node that it does not hear from, where `failover_timeout` does not apply: without
-    Raft and `directory`, for a voter that the majority needs, and while a voter runs an earlier release. At least twice
-    `announce_interval`."""
+    """How long a silent node keeps its actors where `failover_timeout` does not apply: without Raft and `directory`,
+    for a voter without which there is no majority, and while a voter runs a release before 0.2.0. It must be at least
+    twice `announce_interval`."""
 
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
-    """Nodes that start together. In its first 10 s a node places no actor until this many have joined, so that the
-    first node does not get all actors. Members of Raft wait for each other without this, for 2 s. Nodes with
-    `directory` ignore it, and wait one lease."""
+    """How many nodes start together. For up to 10 s after its start, a node places no actor until this many nodes have
+    joined, so that the first node does not get all actors. Members of Raft also wait 2 s for each other without this
+    setting. Nodes with `directory` ignore it."""
 
     rebalance_rate: float | None = number(10.0, 0.01, 100_000.0, none="off", key="cluster.rebalance_rate")
     """Actors a second that this node moves to nodes that have joined; None = only `orbit-lite rebalance` moves them."""
 
     raft: bool = flag(False, key="raft.enabled", also=("ORBIT_RAFT_ENABLED",))
-    """Take part in consensus, which replicates the cluster's directory. `new_cluster` and `join` imply it. Without
-    them, the node continues in the cluster recorded in its store, or founds one together with its `seed_nodes`, which
-    must all name the same nodes."""
+    """Take part in Raft. `new_cluster` and `join` turn this on. Without those two settings, the node continues in the
+    cluster that its store records. If its store is empty, it founds a cluster with its `seed_nodes`, which must all
+    list the same nodes."""
 
     new_cluster: bool = flag(False, key="raft.new_cluster", variable="ORBIT_RAFT_NEW_CLUSTER")
     """Create a cluster, with only this node at first. No effect on a node that has a cluster."""
@@ -186,11 +188,12 @@ class NodeConfig(Config):
     the line that `orbit-lite invite` prints, `TOKEN@HOST:PORT`. No effect on a node that has a cluster."""
 
     secure: bool | None = setting(None, FLAG, key="security.enabled", variable="ORBIT_SECURE")
-    """Whether all connections need certificates; None = as soon as other machines can reach the node, see `bind`."""
+    """Whether all connections need certificates. If it is not set, they do as soon as other machines can reach the
+    node."""
 
     cluster_file: Path | None = setting(None, PATH, key="cluster.file", variable="ORBIT_CLUSTER_FILE")
-    """File by which this node joins, instead of `join`; `orbit-lite cert export` writes it. No effect on a node that
-    has a cluster."""
+    """A file from `orbit-lite cert export` with which this node joins a cluster, instead of `join`. It has no effect on
+    a node that already belongs to a cluster."""
 
     certificate_life: float = seconds(90 * 86_400.0, 60.0, key="security.certificate_life")
     """Lifetime of the certificates that the cluster's CA issues. Nodes renew their certificates at 50 to 80 % of it."""
@@ -222,15 +225,16 @@ class NodeConfig(Config):
     opentelemetry-sdk."""
 
     stall_timeout: float = seconds(60.0, 1.0, 86_400.0, key="server.stall_timeout")
-    """How long the cluster waits for an actor whose method blocks this node's event loop. Then the actor may start on
-    another node."""
+    """How long the cluster waits for an actor whose method blocks this node's event loop. After this time the actor may
+    start on another node."""
 
     exit_on_stall: bool = flag(True, key="server.exit_on_stall")
     """Let `orbit-lite serve` exit with status 1 when a node of a cluster has been blocked for `stall_timeout`, so that
     its supervisor restarts it. A node in a program of your own never exits."""
 
     drain_timeout: float = seconds(30.0, 0.0, 86_400.0, key="drain.timeout")
-    """Time that a stopping node gets to finish in-flight work. Streams get 2 s, a node outside consensus 3 s."""
+    """Time that a stopping node gets to finish its running calls. Open streams get only 2 s, and a node that has
+    dropped out of Raft gets only 3 s."""
 
     allow_remote_drain: bool = flag(False, key="drain.allow_remote", variable="ORBIT_DRAIN_ALLOW_REMOTE")
     """Let other machines ask this node to drain and stop."""

@@ -26,7 +26,8 @@ class RaftConfig(Config):
     nodes. etcd has 1 s, Orbit-RS 150 ms."""
 
     election_timeout_max: float = seconds(2.0, 0.001, 3600.0, also=("ORBIT_ELECTION_TIMEOUT_MAX",))
-    """Longest election timeout: each one is random between the two bounds (Raft §5.2). Orbit-RS has 300 ms."""
+    """Longest election timeout. Each timeout is drawn at random between the two bounds (Raft §5.2). Orbit-RS has 300
+    ms."""
 
     heartbeat_interval: float = seconds(0.15, 0.001, 3600.0)
     """Time between two heartbeats of the leader. Several must fit into `election_timeout_min`, so that a lost one
@@ -73,11 +74,12 @@ class RaftConfig(Config):
     """Maximum bytes of applied entries between two snapshots: the log is in memory until then."""
 
     snapshot_trailing_entries: int | None = whole(None, 0, 1 << 62, none="auto")
-    """Maximum entries that stay in the log after a snapshot, for followers that are behind. "auto" keeps 5,000 in
-    memory. If `snapshot_trailing_bytes` is "auto", too, the disk also keeps older ones that a member lacks."""
+    """Maximum entries that stay in the log after a snapshot, for followers that are behind. "auto" keeps 5,000 entries
+    in memory. If `snapshot_trailing_bytes` is also "auto", the disk keeps older entries too, while a member lacks
+    them."""
 
     snapshot_trailing_bytes: int | None = size(None, 0, 1 << 40, none="auto")
-    """Maximum bytes of these entries. "auto" keeps 8 MiB in memory."""
+    """Maximum bytes of the entries that stay in the log after a snapshot. "auto" keeps 8 MiB in memory."""
 
     snapshot_chunk_bytes: int = size(256 * KIB, 1, 4 * MIB - 64 * KIB)
     """Maximum bytes of a snapshot in one message."""
@@ -96,6 +98,8 @@ class RaftConfig(Config):
 
     @classmethod
     def orbit_rs(cls) -> Self:
-        """Return Orbit-RS's timings: elections after 150 to 300 ms, a heartbeat every 50 ms. Tight for a busy event
-        loop."""
+        """Return Orbit-RS's timings: elections after 150 to 300 ms, and a heartbeat every 50 ms.
+
+        A busy Python process often pauses for longer than that, and then causes an election.
+        """
         return cls(election_timeout_min=0.15, election_timeout_max=0.3, heartbeat_interval=0.05)

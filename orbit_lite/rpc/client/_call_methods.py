@@ -35,14 +35,18 @@ class CallMethods:
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> ClientCall[Q, R]:
-        """Return a call of the method `name`, `/package.Service/Method`. Nothing is sent before it is entered and used.
+        """Return a call, for use in `async with`. Nothing is sent before you use the call.
 
-        cardinality: which sides are streams, such as `Cardinality.UNARY_STREAM`.
-        request_type, reply_type: message classes of betterproto or google.protobuf.
-        timeout, deadline: seconds, and a Deadline or grpclib's; the earlier one applies. Without either, a unary call
-        has the configuration's request_timeout. No call outlives the deadline of the handler that makes it.
+        Raises MetadataError, a ValueError, for metadata that cannot be sent.
 
-        Raises MetadataError (a ValueError) for metadata that cannot be sent.
+        Args:
+            name: the method, as `/package.Service/Method`.
+            cardinality: which sides are streams, such as `Cardinality.UNARY_STREAM`.
+            request_type: a message class of betterproto or google.protobuf.
+            reply_type: a message class of betterproto or google.protobuf.
+            timeout: seconds. Without a timeout or a deadline, a unary call gets the configured `request_timeout`.
+            deadline: a `Deadline` of this library or of grpclib. The earlier of timeout and deadline applies. A call
+                that a handler makes also ends at that handler's deadline.
         """
         timeout = limit_of(timeout)
         method = method_of(name, cardinality, request_type, reply_type)

@@ -130,8 +130,9 @@ class BlockingChannel:
     ) -> BlockingStub:
         """Return a generated stub whose methods block.
 
-        Example: `channel.stub(HealthStub).check(HealthCheckRequest(), timeout=2.0)`. timeout (seconds) and metadata
-        apply to calls that pass none.
+            channel.stub(HealthStub).check(HealthCheckRequest(), timeout=2.0)
+
+        The timeout and the metadata that you pass here are the defaults for the stub's calls.
         """
         timeout = limit_of(timeout)
         return BlockingStub(self, kind(self, timeout=timeout, metadata=metadata))
@@ -165,11 +166,12 @@ class BlockingChannel:
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> object:
-        """Call a method of a generated stub made on this channel: `channel.call(HealthStub(channel).check, request)`.
+        """Call a stub's method, in a form that type checkers understand.
 
-        This does the same as `stub`, but type checkers understand it. A method with one reply returns it; a method with
-        a reply stream returns an iterator. A request stream is any iterable. The calling thread iterates it if there is
-        one reply, otherwise a new thread does.
+            channel.call(HealthStub(channel).check, request)
+
+        A method with one reply returns that reply, and a method with a stream of replies returns an iterator. A stream
+        of requests may be any iterable. If the replies are a stream too, a new thread reads that iterable.
         """
         timeout = limit_of(timeout)
         stub: Any = method.__self__ if isinstance(method, MethodType) else None

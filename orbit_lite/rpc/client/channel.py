@@ -66,22 +66,28 @@ _DialFailed.__name__ = _DialRefused.__name__ = ConnectError.__name__  # for logs
 class Channel(CallMethods):
     """Calls to one server. Use it as `async with Channel(host, port) as channel`, or `close` it when done.
 
-    host, port: default 127.0.0.1 and 50051. path: a Unix socket instead.
-    ssl: True for the system's certificate authorities, a context (the channel sets it to negotiate h2), or credentials
-    that can change.
-    metadata: sent with every call.
-    compression: "gzip" for requests, which Orbit-RS does not accept. The channel always accepts compressed replies.
-    wait_for_ready: calls wait for a server that cannot be reached, as long as their deadline allows.
-    interceptors: run around every call, the first one outermost.
-    redial_initial: seconds before an unreachable address is dialled again; the delay grows to two minutes, and until
-    then calls fail at once. If the server was reached but closed the connection at once, calls wait up to
-    connect_timeout.
-    tracing: makes spans for the calls; None = there are none.
-    proxy: an HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. None = that of the variable `grpc_proxy`; True = else
-    that of `https_proxy` or `http_proxy`; False = none. Hosts in `no_grpc_proxy`, or else `no_proxy`, need none.
-    server_hostname: the name that the server's certificate must have, if that is not `host`.
-    codec, status_details_codec: as in grpclib, whose `Configuration` may also stand for `config`.
-    loop: has no effect; a channel uses the loop of its calls.
+    Args:
+        host: by default 127.0.0.1.
+        port: by default 50051.
+        path: a Unix socket, instead of host and port.
+        ssl: an `ssl.SSLContext`, `ClusterCredentials`, or True to trust the system's certificate authorities. The
+            channel sets a context to negotiate HTTP/2.
+        metadata: is sent with every call.
+        compression: "gzip" compresses requests, which Orbit-RS does not accept.
+        wait_for_ready: calls wait for an unreachable server until their deadline, instead of failing at once.
+        interceptors: run around every call. The first is the outermost.
+        redial_initial: seconds after a failed connection attempt until the next attempt. The delay grows to two
+            minutes, and calls fail at once meanwhile. If the server accepts connections but closes them at once, calls
+            wait up to `connect_timeout`.
+        tracing: makes a span for each call.
+        proxy: an HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. None uses the variable `grpc_proxy`. True also uses
+            `https_proxy` and `http_proxy`. False uses no proxy. Hosts in `no_grpc_proxy` or `no_proxy` are called
+            directly.
+        server_hostname: the name that the server's certificate must have, if that is not `host`.
+        config: a `TransportConfig`, or grpclib's `Configuration`.
+        codec: as in grpclib.
+        status_details_codec: as in grpclib.
+        loop: has no effect, because a channel uses the event loop of its calls.
     """
 
     def __init__(
@@ -224,7 +230,7 @@ class Channel(CallMethods):
 
     @property
     def config(self) -> TransportConfig:
-        """The settings. If you assign others, their `request_timeout` applies to later calls."""
+        """The settings. If you assign new settings, their `request_timeout` applies to later calls."""
         return self._config
 
     @config.setter
@@ -243,7 +249,7 @@ class Channel(CallMethods):
 
     @property
     def open_streams(self) -> int:
-        """Number of calls that were sent and not left yet."""
+        """The number of calls that are open on this channel."""
         return sum(len(connection.streams) for connection in self.dialer.connections)
 
     def call_ended(

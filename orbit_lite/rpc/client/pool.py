@@ -61,11 +61,14 @@ class PoolStats:
 
 
 class ConnectionPool:
-    """Connections to many endpoints. Use it as `async with ConnectionPool() as pool`, or `close` it in the end.
+    """Connections to many servers. Use it as `async with ConnectionPool() as pool`, or `close` it when done.
 
-    ssl: for `https` and `grpcs` endpoints; None = trust the system's certificate authorities. metadata: sent with every
-    call. tracing: makes spans for the calls; None = there are none. zone: the caller's, for balanced channels.
-    proxy: see `Channel`.
+    Args:
+        ssl: the TLS context for `https` and `grpcs` endpoints. None trusts the system's certificate authorities.
+        metadata: is sent with every call.
+        tracing: makes a span for each call.
+        zone: the caller's zone, for balanced channels.
+        proxy: as for `Channel`.
     """
 
     @old_calls.connection_pool
@@ -106,19 +109,24 @@ class ConnectionPool:
     # ------------------------------------------------------------ calls
 
     def channel(self, endpoint: str, *, retry: bool = True) -> PooledChannel:
-        """Return a channel that sends each call on the endpoint's least loaded connection. Opens no connection.
+        """Return a channel that sends each call on the endpoint's least busy connection. This does not connect yet.
 
-        retry: retry unary calls that certainly did not run, see `retry`. Use False if the caller knows a better place
-        or time for a retry. Raises ParseError.
+        Raises ParseError for a malformed endpoint.
+
+        Args:
+            retry: whether to retry unary calls that certainly did not run. Pass False if you retry them yourself.
         """
         return PooledChannel(self._endpoint(endpoint), retry=retry)
 
     def reserve(self, endpoint: str, config: TransportConfig | None = None, *, is_traced: bool = False) -> Channel:
-        """Return a channel with its own connection, so that its calls and those of others do not delay each other.
+        """Return a channel with a connection of its own, so that other calls cannot delay its calls.
 
-        config: None = the pool's. is_traced: make spans for its calls, if the pool does. Close the channel when you no
-        longer need it; closing the pool also closes it.
-        Raises ParseError, and ConnectError if the pool is closed.
+        Close the channel when you no longer need it. Closing the pool also closes it. Raises ParseError for a malformed
+        endpoint, and ConnectError if the pool is closed.
+
+        Args:
+            config: None takes the pool's settings.
+            is_traced: whether to make spans for the channel's calls, if the pool makes spans.
         """
         if self.is_closed:
             raise ConnectError("the pool is closed", peer=endpoint, retryable=False)
@@ -162,13 +170,15 @@ class ConnectionPool:
         timeout: Duration | None = None,
         idempotent: bool = False,
     ) -> T:
-        """Run `attempt` on the endpoint's channel, and retry it if that is safe and useful, see `retry`.
+        """Run the function `attempt` with the endpoint's channel, and retry it if that is safe.
 
-        method: `/package.Service/Method`; the methods in RetryConfig.idempotent_methods are idempotent as well.
-        timeout: seconds for all attempts together; None = request_timeout. The current deadline applies as well.
-        idempotent: `attempt` may run twice. Then `attempt_timeout` limits the calls that one run of it makes.
+        If all attempts fail, the last attempt's OrbitError is raised. Its `executed` is NO only if no attempt can have
+        run.
 
-        Raises the last attempt's OrbitError with `attempt` set. Its `executed` is NO only if that holds for all.
+        Args:
+            method: `/package.Service/Method`. A method in `RetryConfig.idempotent_methods` counts as idempotent.
+            timeout: seconds for all attempts together. None means `request_timeout`. The current deadline also applies.
+            idempotent: `attempt` may run twice. Then `attempt_timeout` limits each attempt.
         """
         timeout = limit_of(timeout)
         known, avoid, failures = self._endpoint(endpoint), None, 0
@@ -304,9 +314,10 @@ class ConnectionPool:
             yield Sample(name, total, dict(labels))
 
     async def cleanup_idle_connections(self, max_idle: float | None = None) -> None:
-        """Close connections that have been idle for at least `max_idle` seconds or are too old, after their calls.
+        """Close the connections that are idle or too old. A connection's running calls finish first.
 
-        max_idle: None = as configured.
+        Args:
+            max_idle: seconds without a call after which a connection counts as idle. None takes the configured value.
         """
         for known in self._endpoints.values():
             known.retire(self.pool_config.max_idle if max_idle is None else max_idle)

@@ -224,11 +224,18 @@ class Server:
         backlog: int | None = None,
         reuse_address: bool | None = None,
     ) -> None:
-        """Listen on host and port (None = all interfaces; 0 = a free port), on a Unix socket, or on `sock`.
+        """Begin to listen. Call this again to listen on further addresses. Raises IoError if the address is in use.
 
-        Call it again for more addresses. ssl: a context, which this method sets to negotiate h2, or credentials that
-        can change. plain: serves plaintext clients at the same address; None = they are refused. Close it,
-        too. The others are those of `loop.create_server`. Raises IoError if the address is not available.
+        Arguments that are not listed here are those of `loop.create_server`.
+
+        Args:
+            host: None listens on all interfaces.
+            port: 0 chooses a free port.
+            path: a Unix socket, instead of host and port.
+            sock: a bound socket, instead of host and port.
+            ssl: an `ssl.SSLContext`, which this method sets to negotiate HTTP/2, or `ClusterCredentials`.
+            plain: a second server, which serves clients without TLS at the same address. You must close that server,
+                too. None refuses such clients.
         """
         if self._closing:
             raise ConfigurationError("the server was closed; make a new one")

@@ -276,10 +276,14 @@ class RaftServer:
 async def start_raft_server(
     consensus: RaftConsensus, address: str, *, require_identity: bool = True, services: Sequence[Any] = ()
 ) -> RaftServer:
-    """Serve a node's Raft at `host:port`; port 0: any free one. Return when it listens.
+    """Serve a node's Raft, and return once the server listens.
 
-    To serve until cancelled, as Orbit-RS's function of this name does, continue with `await server.run()`. services:
-    others to serve beside it. Raises IoError, and ConfigurationError for a wrong address.
+    To serve until cancelled, as Orbit-RS's function of this name does, continue with `await server.run()`. Raises
+    IoError if the address is in use, and ConfigurationError if it is malformed.
+
+    Args:
+        address: `host:port`. The port 0 chooses a free port.
+        services: further services to serve on the same port.
     """
     host, colon, port = address.rpartition(":")
     try:

@@ -64,11 +64,14 @@ _VOTER, _FOLLOWER = attrgetter("voter_id"), attrgetter("follower_id")
 
 
 class GrpcRaftTransport:
-    """Sends Raft's requests to peers. Give it to `RaftConsensus.start`, which binds it; `close` it afterwards.
+    """Sends Raft's requests to the other nodes. Give it to `RaftConsensus.start`, and `close` it afterwards.
 
-    node_addresses: URLs or host:port by node. connect_timeout, request_timeout: seconds. require_identity: accept
-    answers only from nodes that identify themselves; see `raft_services`. pool: provides the connections and their
-    other settings; None = its own pool.
+    Args:
+        node_addresses: the URL or `host:port` of each other node.
+        connect_timeout: seconds to make a connection.
+        request_timeout: seconds for a request.
+        require_identity: accept answers only from nodes that identify themselves. See `raft_services`.
+        pool: provides the connections and their other settings. None makes a new pool.
     """
 
     def __init__(
@@ -117,9 +120,9 @@ class GrpcRaftTransport:
             await self.pool.close()
 
     async def update_node_address(self, node_id: NodeId, address: str) -> None:
-        """Set a node's new address; empty: forget the node. Open requests to the old address fail.
+        """Set a node's new address. An empty address forgets the node. Open requests to the old address fail.
 
-        An invalid address only makes its node unreachable and raises nothing, because it may come from the log.
+        An invalid address raises nothing, because it may come from the log. It only makes that node unreachable.
         """
         link = self._links.get(node_id)
         if node_id == self.node_id or self._is_closed or (link is not None and link.address == address):

@@ -94,10 +94,13 @@ class BroadcastResult:
 
 
 class GrpcTransactionMessageSender:
-    """Sends messages as node `node_id`; `node_resolver` finds their targets.
+    """Sends transaction messages to actors on other nodes.
 
-    pool: a shared pool, which its owner closes; None = a pool of its own, made from `config` and `retry`. The
-    settings of the pool decide about retries, `attempt_timeout` among them.
+    Args:
+        node_id: the sender's id.
+        node_resolver: finds the node of each target, and that node's address.
+        pool: a shared pool, whose settings decide about retries and which its owner closes. None makes a new pool from
+            `config` and `retry`.
     """
 
     def __init__(
@@ -123,13 +126,17 @@ class GrpcTransactionMessageSender:
         node: NodeId | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Deliver to one actor. node: where to send it; None: to the node where the actor lives.
+        """Send a message to one actor. If the target refuses the message, the target's error is raised.
 
-        timeout: seconds for everything, all attempts included; None = request_timeout.
+        Args:
+            node: the node to send to. None asks the resolver where the actor lives.
+            timeout: seconds for all attempts together. None means `request_timeout`.
 
-        Raises NodeNotFound and AddressableNotFound for targets that cannot be resolved, the error of the target's node
-        ("Transaction message failed: …"), or NetworkError and TimeoutError, whose `executed` says if the message may
-        have been handled.
+        Raises:
+            NodeNotFound: the resolver knows no address for the node.
+            AddressableNotFound: the resolver knows no node for the actor.
+            NetworkError: the connection failed. `executed` says whether the message may have been handled.
+            TimeoutError: no answer came in time. `executed` says whether the message may have been handled.
         """
         timeout = limit_of(timeout)
         limit = self.config.request_timeout if timeout is None else timeout

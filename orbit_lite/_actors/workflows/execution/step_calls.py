@@ -15,10 +15,12 @@ __all__ = ["ReceiptedStepCall", "StepCall", "step_key"]
 
 
 def step_key() -> str:
-    """Return a key for the running step of a workflow: the same in each attempt, and in no other step of any run.
+    """Return an idempotency key for the running step of a workflow.
 
-    Give it to outside services as their idempotency key, or save it in the transaction of the step's SQL. It also works
-    in the actors that the step calls. Raises TypeError elsewhere.
+    Every attempt of the step gets the same key, and no other step of any run gets that key. Give it to outside
+    services, or save it in the same transaction as the step's SQL.
+
+    This also works in the actors that the step calls. Raises TypeError outside a step.
     """
     call = current_call.get()
     call_id = "" if call is None else call.identify()

@@ -34,17 +34,19 @@ _PLANS = 4096
 
 
 class BalancedChannel:
-    """Spreads calls over several endpoints, and avoids those that fail. Use it with `async with`, or `close` it.
+    """Spreads calls over several servers, and avoids servers that fail. Use it with `async with`, or `close` it.
 
-    target: `dns:///HOST:PORT`, an endpoint, an `Address` with its zone, a resolver function, or a list of those.
-    policy: least_request, round_robin, pick_first or weighted; None = that of the service config, else the pool's.
-    service_config: gRPC's service config, as JSON text or parsed; None = the pool's.
-    retry: names the idempotent methods, and when to hedge them; None = the pool's.
-    zone: the caller's. Calls then prefer endpoints on this host, next those in this zone. None = the pool's.
-    ssl: TLS for all endpoints but `http://` and `unix:` ones. True = trust the system's certificate authorities.
-    pool: has the connections, breakers, credentials and all other settings; None = the channel has its own.
+    Raises ParseError for a malformed target, and ConfigurationError for a wrong setting.
 
-    Raises ParseError and ConfigurationError.
+    Args:
+        target: `dns:///HOST:PORT`, an endpoint, an `Address` with its zone, a resolver function, or a list of these.
+        policy: least_request, round_robin, pick_first or weighted. None takes the service config's or the pool's
+            policy.
+        service_config: gRPC's service config, as JSON text or as a dict. None takes the pool's service config.
+        retry: which methods are idempotent, and when to hedge them. None takes the pool's settings.
+        zone: the caller's zone. Calls then prefer servers on this host, and next servers in this zone.
+        ssl: TLS for all endpoints except `http://` and `unix:`. True trusts the system's certificate authorities.
+        pool: the pool that has the connections, the credentials and all other settings. None makes a new pool.
     """
 
     def __init__(
@@ -142,11 +144,11 @@ class BalancedChannel:
         return member.channel
 
     def eject(self, picked: PooledChannel) -> None:
-        """Prefer the other endpoints for a while, since the answers of this one show a problem."""
+        """Avoid this endpoint for a while, because its answers show a problem."""
         self._group.eject(picked.endpoint)
 
     async def close(self) -> None:
-        """Take no more calls. Running calls fail if the pool is the channel's own, and continue otherwise."""
+        """Take no more calls. Running calls continue if you have passed a `pool`, and fail otherwise."""
         await (self.pool if self._owns_pool else self._group).close()
 
     async def __aenter__(self) -> Self:
