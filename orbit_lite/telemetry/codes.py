@@ -72,14 +72,14 @@ CODES: dict[str, Explanation] = {
         "The connection ended before the answer came: the peer stopped or crashed, or the network was cut. The call "
         "may have run.",
         "`orbit-lite health --endpoint HOST:PORT`, and the last lines of the peer's log.",
-        "Repeat the call if a second execution does no harm. Changes of durable actors that `OrbitClient` repeats "
-        "count once.",
+        "Repeat the call if a second execution does no harm. A retry by `OrbitClient` changes a durable actor only "
+        "once.",
     ),
     "ORB-1103": Explanation(
         "BreakerOpen",
         "The endpoint failed several calls in a row, so its breaker refuses calls for a while. Nothing was sent.",
         "The message has the last failure. `orbit-lite health --endpoint HOST:PORT`, and the peer's log.",
-        "Mend the peer. The breaker probes it, and closes by itself.",
+        "Repair the peer. The circuit breaker closes by itself once the peer answers.",
     ),
     "ORB-1200": Explanation(
         "TimeoutError",
@@ -111,7 +111,7 @@ CODES: dict[str, Explanation] = {
         "LeaseExpired",
         "The node has lost contact with its cluster, so it may not run actors any more. Another node runs them.",
         "`orbit-lite doctor` examines the connections between all members.",
-        "Calls find the new home by themselves. Bring the network between the nodes back.",
+        "Repair the network between the nodes. Calls find the actor's new node by themselves.",
     ),
     "ORB-1304": Explanation(
         "DrainingError",
@@ -121,21 +121,21 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1305": Explanation(
         "OverloadedError",
-        "A queue is full: calls come faster than the actor or the node can run them. This one did not run.",
+        "A queue is full: calls come faster than the actor or the node can run them. The call did not run.",
         "`orbit-lite actors` shows the actors with the most calls that wait, and `orbit-lite status` the slow methods.",
         "Repeat the call later. Spread the work over more actors, add a node, or raise the limit that the message "
         "names under `[actor_system]`.",
     ),
     "ORB-1306": Explanation(
         "NodeSuperseded",
-        "Another process was started under this node's id later, so this one hosts nothing any more.",
+        "Another process was started under this node's id later, so this process hosts nothing any more.",
         "`orbit-lite nodes` shows the address of the process that has the id now.",
-        "Stop one of the two, or give it another `--node-id` and `--data-dir`.",
+        "Stop one of the two processes, or give it another `--node-id` and `--data-dir`.",
     ),
     "ORB-1307": Explanation(
         "PlacementUnavailable",
         "The cluster could not agree where the actor lives, because no majority of its members can be reached. With "
-        "`--directory`: that server, or the node that the message names, does not answer. Nothing ran.",
+        "`--directory`, the directory's server or the node in the message does not answer. Nothing ran.",
         "`orbit-lite doctor` says which members do not answer, and why.",
         "Start the missing nodes again with their data directories, or repair the network between them. Calls that "
         "wait go on by themselves.",
@@ -144,7 +144,7 @@ CODES: dict[str, Explanation] = {
         "CommitRefused",
         "A change was refused, and nothing of it is saved. The actor has moved or was changed elsewhere, a task or "
         "thread may not write to the actor now, or a member's release is too old for the change.",
-        "The message says which, and `retryable` whether repeating can help.",
+        "The message gives the cause, and `retryable` says whether a retry can help.",
         "After a move, repeat the call: proxies do that by themselves where it is safe. Upgrade a member that the "
         "message names, or remove its `compatible_with`. A task must call its actor to change it: see "
         "[Start a task](app/actors.md#start-a-task).",
@@ -153,7 +153,7 @@ CODES: dict[str, Explanation] = {
         "StateUnknown",
         "The cluster did not say whether it saved the change, because it lost its leader, majority or database.",
         "`orbit-lite doctor` shows whether they are back.",
-        "Repeat the call under the same id: it counts once, and gives the first result.",
+        "Repeat the call with the same idempotency key or transaction id. It then takes effect only once.",
     ),
     "ORB-1310": Explanation(
         "TransactionAborted",
@@ -170,10 +170,10 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1312": Explanation(
         "DeadlockError",
-        "Actors call each other in a cycle: this one waits for an actor that waits for its caller.",
+        "Actors call each other in a cycle: the called actor is itself waiting for the caller.",
         "The message names the actors of the cycle.",
-        "Let the error leave the method, then the caller may try again. Better break the cycle: call without awaiting "
-        "the answer, by `context.later`, or let one side return what the other needs.",
+        "Break the cycle: schedule one of the calls with `context.later`, or let one actor return what the other "
+        "needs. Do not catch the error and retry inside the same method.",
     ),
     "ORB-1313": Explanation(
         "UniqueViolation",
@@ -186,12 +186,12 @@ CODES: dict[str, Explanation] = {
         "An index does not have all saved actors yet, so a query would be incomplete, or a unique value might be taken "
         "twice. Nothing has changed.",
         "`orbit-lite actors indexes TYPE` shows whether filling it has stopped, and why.",
-        "Try again when it is ready. It cannot be while nodes with an older class change such actors.",
+        "Try again when the index is ready. It cannot become ready while nodes with an older class change such actors.",
     ),
     "ORB-1320": Explanation(
         "LoadShed",
-        "Calls keep waiting longer than `max_queue_time` for the server's event loop. The server shed this one, or its "
-        "client held it back. It did not run.",
+        "Calls keep waiting longer than `max_queue_time` for the server's event loop. The server has refused this "
+        "call, or the client has held it back. The call did not run.",
         "`orbit-lite top` shows the busy actor types; `orbit_server_shed_total` counts the calls.",
         "Add nodes or shards, or move blocking work to threads. Calls of actors are retried until their timeout.",
     ),
@@ -224,8 +224,7 @@ CODES: dict[str, Explanation] = {
         "InvocationFailed",
         "The method of an actor raised an exception. The caller learns only its class.",
         "The log of the node that ran it has the traceback, under the `reference` of the message.",
-        "Mend the method. To tell callers a reason, raise `InvocationFailed.because(reason)` or register the "
-        "exception.",
+        "Fix the method. To tell callers a reason, raise `InvocationFailed.because(reason)` or register the exception.",
     ),
     "ORB-1401": Explanation(
         "WorkflowCancelled",
@@ -302,8 +301,8 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1509": Explanation(
         "InvalidQuery",
-        "A query names a field that the state lacks or that has no index, has a value of another type or a foreign "
-        "cursor, or runs in a transaction.",
+        "A query names a field that the state lacks or that has no index, has a value of another type or another "
+        "query's cursor, or runs in a transaction.",
         "`orbit-lite actors indexes TYPE` lists the indexed fields.",
         "Correct the query. Mark the field as `Indexed`, or ask for a scan.",
     ),
@@ -312,13 +311,14 @@ CODES: dict[str, Explanation] = {
         "ConfigurationError",
         "A setting is unknown or has a value that is not allowed. The message names both.",
         "`orbit-lite config --changed` shows each setting and where its value comes from.",
-        "Correct it there. [Configuration](reference/configuration.md) lists all settings.",
+        "Correct the setting where it comes from. [Configuration](reference/configuration.md) lists all settings.",
     ),
     "ORB-1700": Explanation(
         "AuthenticationError",
         "The peer did not prove who it is, or may not do this.",
         "By default, a node accepts commands that change something only from its own machine.",
-        "Run the command there, or with the credentials of an operator: [Secure a cluster](cluster/certificates.md).",
+        "Run the command on the node's machine, or with the credentials of an operator: [Secure a "
+        "cluster](cluster/certificates.md).",
     ),
     "ORB-1800": Explanation(
         "IoError",
@@ -344,7 +344,7 @@ CODES: dict[str, Explanation] = {
         "RpcError",
         "The handler of a gRPC service raised an exception.",
         "The server's log has the traceback.",
-        "Mend the handler. To tell callers a reason, raise an `RpcError` with the status that fits.",
+        "Fix the handler. To tell callers a reason, raise an `RpcError` with the status that fits.",
     ),
     "ORB-2003": Explanation(
         "InvalidArgument",
@@ -364,7 +364,8 @@ CODES: dict[str, Explanation] = {
         "PermissionDenied",
         "The server knows the caller, and does not allow it this call.",
         "By default, a node accepts commands that change something only from its own machine.",
-        "Run the command there, or with the credentials of an operator: [Secure a cluster](cluster/certificates.md).",
+        "Run the command on the node's machine, or with the credentials of an operator: [Secure a "
+        "cluster](cluster/certificates.md).",
     ),
     "ORB-2008": Explanation(
         "ResourceExhausted",
@@ -417,16 +418,16 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-3002": Explanation(
         "ProposalDropped",
-        "Changes come faster than a majority can save them, or a member that must have them is away. This one was not "
-        "begun.",
+        "Changes come faster than a majority can save them, or a member that must have them is away. This change was "
+        "not begun.",
         "`orbit-lite doctor` finds slow disks and silent members.",
-        "Repeat it later. If a disk is slow, move other programs off it, or use a faster one.",
+        "Repeat the change later. If a disk is slow, move other programs off it, or use a faster disk.",
     ),
     "ORB-3003": Explanation(
         "ProposalLost",
         "The leader changed before a change was saved. It may still be saved later.",
         "`orbit-lite raft status` shows the present leader.",
-        "Repeat it with the same `client` and `seq`: then it counts once.",
+        "Propose the command again with the same `client` and `seq`, so that it is applied only once.",
     ),
     "ORB-3004": Explanation(
         "ChangeRefused",
@@ -438,13 +439,13 @@ CODES: dict[str, Explanation] = {
         "TransferFailed",
         "The leadership did not go to the chosen node: it is no voter, is behind, or does not answer.",
         "`orbit-lite raft status` of the leader shows how far each member is.",
-        "Choose another node, or none: then the one with the longest log leads.",
+        "Choose another node. If you name no node, the voter with the longest log leads.",
     ),
     "ORB-3006": Explanation(
         "ClusterMismatch",
         "Two nodes do not belong to the same cluster, or one of them was removed from it.",
         "`orbit-lite status` of both shows cluster and id.",
-        "Start the node with the right `--cluster-id` and `--node-id`. One that was removed needs an empty "
+        "Start the node with the right `--cluster-id` and `--node-id`. A node that was removed needs an empty "
         "`--data-dir` and `--join`.",
     ),
     "ORB-3007": Explanation(
@@ -458,8 +459,9 @@ CODES: dict[str, Explanation] = {
         "StoreCorrupt",
         "The files of a node do not hold what was written to them: a broken disk, an old copy, or another program.",
         "`orbit-lite raft inspect --data-dir DIR` says what is damaged.",
-        "For a backup, use another one. Remove a member, and let it join with an empty directory; from a lone node, "
-        "export what is intact: [Lost nodes and disks](cluster/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
+        "If a backup is damaged, use another backup. If a member is damaged, remove it and let it join with an empty "
+        "directory. From a lone node, export what is intact: [Lost nodes and "
+        "disks](cluster/recover.md#the-disk-of-a-node-is-lost-or-damaged).",
     ),
     "ORB-3009": Explanation(
         "StoreFailed",
@@ -484,7 +486,7 @@ CODES: dict[str, Explanation] = {
         "FoundedApart",
         "Two clusters have the same name, because `--new-cluster` was given to two nodes. They cannot be merged.",
         "`orbit-lite nodes` of both shows who belongs to which.",
-        "Keep one of them. Start the nodes of the other with an empty `--data-dir` and `--join`.",
+        "Keep one cluster. Start the other cluster's nodes with an empty `--data-dir` and `--join`.",
     ),
     "ORB-3013": Explanation(
         "JoinRefused",

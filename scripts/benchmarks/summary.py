@@ -78,19 +78,23 @@ TABLES = {
         Figure("tiny calls/s with mutual TLS", "tls", tls.CALLS, peers=(REFERENCE,)),
         Figure("full TLS handshakes/s", "tls", tls.WHOLE, peers=(REFERENCE,)),
         _against("tiny calls/s with metrics ÷ without", "telemetry", telemetry.METRICS, telemetry.OFF),
-        _against("the same, 1 % traced", "telemetry", telemetry.TRACES, telemetry.OFF),
+        _against("tiny calls/s with 1 % traced ÷ without", "telemetry", telemetry.TRACES, telemetry.OFF),
     ),
     "balancing": tuple(Figure(f"{case}: p99, µs", "balancing", case, "p99_us") for case in balancing.CASES),
     "actors": (
         Figure("calls/s of actors without a state", "actors", _DIRECT),
-        Figure("the same, if the method awaits", "actors", _WAITING),
-        Figure("the same, forwarded by another node", "actors", _FORWARDED),
+        Figure("calls/s if the method awaits", "actors", _WAITING),
+        Figure("calls/s through a node that forwards them", "actors", _FORWARDED),
         Figure(live.DELIVERIES[False, 1], live.SCENARIO, live.DELIVERIES[False, 1], "figure"),
     ),
     "durable": (
-        *(Figure(f"durable calls/s, {case}", COMMIT, case, peers=_POSTGRES) for case in CALLS),
+        *(
+            # PostgreSQL is one server in every case, so its figures stand only beside those of one node.
+            Figure(f"durable calls/s, {case}", COMMIT, case, peers=_POSTGRES if nodes == 1 else ())
+            for case, (nodes, *_) in CALLS.items()
+        ),
         Figure("transfers/s, three nodes, 64 in flight", "transactions", durable.UNIFORM, peers=_POSTGRES),
-        Figure("the same, 10 % on one hot actor", "transactions", durable.HOT, peers=_POSTGRES),
+        Figure("transfers/s with 10 % on one hot actor", "transactions", durable.HOT, peers=_POSTGRES),
         _ratio("calls/s over 20,000 actors ÷ over 1,000", durable.MANY, durable.SPREAD, durable.FEW),
         _ratio("calls/s with `backup --follow` ÷ without", following.FOLLOW, "64 in flight", following.NONE),
     ),
