@@ -1,0 +1,2 @@
+@rem scripts/demo for Windows.
+@"%~dp0launch.cmd" demo %*
