@@ -91,10 +91,16 @@ def _find(source: str, include: Sequence[Path]) -> str:
     raise IoError(f"no file {quote(source)!r} here or in {places}")
 
 
+def _read(file: Path) -> bytes:
+    """Return a generated file as it was written: git may have given a module other line ends."""
+    content = file.read_bytes()
+    return content.replace(b"\r\n", b"\n") if file.suffix == ".py" else content
+
+
 def read_tree(root: Path) -> dict[Path, bytes]:
     """Return the files below a folder, by relative path, without Python's caches."""
     return {
-        path.relative_to(root): path.read_bytes()
+        path.relative_to(root): _read(path)
         for path in root.rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }
@@ -103,7 +109,7 @@ def read_tree(root: Path) -> dict[Path, bytes]:
 def state_of(target: Path, content: bytes) -> str:
     """Return `missing`, `differs`, or "" if the file is up to date. Raises IoError if it must not be overwritten."""
     try:
-        found = target.read_bytes()
+        found = _read(target)
     except FileNotFoundError:
         return "missing"
     except OSError as error:
@@ -118,7 +124,7 @@ def state_of(target: Path, content: bytes) -> str:
 
 def check_sources(target: Path, content: bytes, include: Sequence[Path]) -> list[str]:
     """Return a warning for each .proto file that an existing module loses. Raises IoError if that file still exists."""
-    lost = sorted(sources_of(target.read_bytes()) - sources_of(content))
+    lost = sorted(sources_of(_read(target)) - sources_of(content))
     if forgotten := [name for name in lost if any((folder / name).is_file() for folder in include)]:
         raise IoError(
             f"{quote(str(target))!r} would lose the classes of {', '.join(forgotten)}: "

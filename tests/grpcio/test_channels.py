@@ -206,6 +206,14 @@ def test_mutual_tls_tells_the_handler_who_calls(sides, authority, new_authority)
     assert seen == ["x509_subject_alternative_name", b"spiffe://test/ann", own[1] + b"\n"]
 
 
+def test_certificates_and_keys_may_have_crlf(sides, authority):
+    pems = (authority.roots.read_bytes(), *pair_of(authority.issue()))
+    roots, *pair = (b"\r\n".join([*pem.splitlines(), b""]) for pem in pems)
+    port = sides.serve(echo, credentials=sides.server.ssl_server_credentials([pair], roots, True))
+    credentials = sides.client.ssl_channel_credentials(roots, *pair)
+    assert sides.stub(target=f"localhost:{port}", credentials=credentials)(b"a") == b"a"
+
+
 def test_a_server_asks_for_its_certificate_before_each_handshake(sides, authority):
     grpc, names, queued = sides.server, ["old.test", "new.test"], []
     old, new = (grpc.ssl_server_certificate_configuration([pair_of(authority.issue(dns=name))]) for name in names)

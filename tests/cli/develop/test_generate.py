@@ -151,6 +151,22 @@ def test_check_says_what_would_change_and_writes_nothing(orbit: Orbit, protos: P
     assert Path("out/shop/v1/__init__.py").read_bytes() == before
 
 
+def test_a_checkout_with_crlf_is_up_to_date_until_a_file_really_changes(orbit: Orbit, protos: Path) -> None:
+    commented = MONEY.replace("message", "// An amount,\n//\n//   in cents.\nmessage")
+    commented += "/* Two\n * lines. */\nmessage Purse { Money money = 1; }\n"
+    (protos / "money.proto").write_bytes(commented.encode())
+    arguments = ("generate", "-I", protos, "-o", "out", "protos/money.proto")
+    assert orbit(*arguments).status == 0
+    for file in (protos / "money.proto", *Path("out").rglob("*.py")):
+        file.write_bytes(file.read_bytes().replace(b"\n", b"\r\n"))
+
+    told = orbit(*arguments, "--check")
+    assert (told.status, told.out) == (0, "")
+
+    (protos / "money.proto").write_text(commented.replace("cents", "pence"), newline="\r\n")
+    assert "out/shop/v1/__init__.py: differs" in orbit(*arguments, "--check").out.replace("\\", "/")
+
+
 @pytest.mark.slow
 def test_files_that_were_not_generated_are_left_alone(orbit: Orbit, protos: Path) -> None:
     own = Path("out/shop/__init__.py")
