@@ -77,7 +77,7 @@ def types(session: nox.Session) -> None:
 def tests(session: nox.Session) -> None:
     """Run the quick tests on the installed package; `-- tests/rpc` runs all of a folder, slow ones too."""
     session.install(".[testing,generate]", *groups("test", "peers"))
-    if not session.posargs:  # `newest` runs the same tests with all examples
+    if not session.posargs:  # .ci/run asks for all examples
         session.env["HYPOTHESIS_PROFILE"] = os.environ.get("HYPOTHESIS_PROFILE", "quick")
     run_in_workers(session, *(session.posargs or QUICK_TESTS))
 
@@ -87,7 +87,8 @@ def exhaustive(session: nox.Session) -> None:
     """Run the tests that `tests` leaves out: all variants, all pages, other implementations, etcd and PostgreSQL."""
     session.install(".[testing,generate]", *groups("test", "peers", "types"))
     install_grpc_js(session)
-    run_in_workers(session, "-m", f"not ({QUICK}) and not ({OWN})", *session.posargs)
+    workers = str((os.cpu_count() or 1) + 2)  # the slow tests mostly wait
+    run_in_workers(session, "-m", f"not ({QUICK}) and not ({OWN})", *session.posargs, workers=workers)
 
 
 @nox.session(python=PYTHONS[-1])
@@ -101,10 +102,12 @@ def newest(session: nox.Session) -> None:
     if session.posargs:
         run_in_workers(session, *session.posargs)
         return
+    session.env["HYPOTHESIS_PROFILE"] = "quick"  # `tests` and `exhaustive` have had all examples
     may_differ = f"(newest or pypy) and not same_everywhere and ({SHORT})"
     chosen = f"(({QUICK}) or ({may_differ}) or subclassed) and not ({OWN})"
     run_in_workers(session, "--files-with=quick,smoke,newest,pypy,subclassed", "-m", chosen)
-    run_in_workers(session, "--eager-tasks", "--files-with=eager", "-m", f"eager and ({SHORT}) and not hypothesis")
+    eager = ("--eager-tasks", "--files-with=eager", "-m", f"eager and ({SHORT}) and not hypothesis")
+    session.run("pytest", "-n", "auto", *eager)
 
 
 @nox.session
@@ -119,12 +122,12 @@ def draw_seed(session: nox.Session) -> None:
     session.env["PYTHONHASHSEED"] = str(secrets.randbelow(2**32))
 
 
-def run_in_workers(session: nox.Session, *arguments: str) -> None:
+def run_in_workers(session: nox.Session, *arguments: str, workers: str = "auto") -> None:
     if not session.posargs:
         # Import the test files once and collect nothing. Else all workers rewrite the same assertions at the same time.
         nothing = ("-o", "python_functions=", "-o", "python_classes=")
         session.run("pytest", "--collect-only", *nothing, *arguments, silent=True, success_codes=[0, NO_TESTS])
-    session.run("pytest", "-n", "auto", "--dist", "worksteal", *arguments)
+    session.run("pytest", "-n", workers, "--dist", "worksteal", *arguments)
 
 
 @nox.session(python=False)

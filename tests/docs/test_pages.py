@@ -204,7 +204,7 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
 
     They also find the errors in a program that calls actors wrongly.
     """
-    pytest.importorskip("mypy", reason="`nox -s slow` has mypy, and runs this")
+    pytest.importorskip("mypy", reason="`nox -s exhaustive` has mypy, and runs this")
     for page in PAGES:
         text, _, rest = page.read_text(encoding="utf-8").partition(_ONE_COROUTINE)
         blocks = _BLOCK.findall(text)

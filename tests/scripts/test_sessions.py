@@ -13,6 +13,8 @@ from unittest import mock
 
 import pytest
 
+pytestmark = pytest.mark.timeout(300)  # a test starts pytest up to six times
+
 ROOT = Path(__file__).parents[2]
 #: The sessions that .ci/run must call, besides `tests`, for each test to run once.
 IN_CI = ("exhaustive", "released", "upgrade")
@@ -28,7 +30,7 @@ def sessions(monkeypatch):
     monkeypatch.setattr("nox.registry._REGISTRY", {})
     monkeypatch.setattr(shutil, "which", lambda name: None)  # nothing is prepared for npm
     os.environ.pop("UV_CONSTRAINT", None)
-    return runpy.run_path("noxfile.py")
+    return runpy.run_path(str(ROOT / "noxfile.py"))
 
 
 @pytest.fixture
