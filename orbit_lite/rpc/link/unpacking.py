@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from io import BytesIO
 from weakref import WeakValueDictionary
 
 from orbit_lite.rpc.wire.compression import STEP, decompress
@@ -73,13 +74,13 @@ class Unpacker:
 
     async def unpack(self, packed: bytes, max_size: int) -> bytes:
         """Return the content of a compressed message. Raises ResourceExhausted and Internal like `decompress`."""
-        pieces: list[bytes] = []
+        content = BytesIO()  # unlike a join of pieces, it needs no second copy
         async with self._lock:
             steps = decompress(packed, max_size)
             while True:
                 await self._turns.take()
                 piece = next(steps, None)
                 if piece is None:
-                    return b"".join(pieces)
+                    return content.getvalue()
                 self._turns.spend(len(piece) + _EACH)
-                pieces.append(piece)
+                content.write(piece)

@@ -27,8 +27,6 @@ ACCEPTED = f"{IDENTITY},{DEFLATE},{GZIP}" if HAS_GZIP else IDENTITY
 WORTH_IT = 256
 #: Bytes that one step unpacks: about a millisecond of work.
 STEP = 1 << 18
-#: A message above _LARGE bytes may be at most _RATIO times as large as its compressed form.
-_LARGE, _RATIO = 4 << 20, 100
 _GZIP_BITS = 31  # zlib's value for exactly one gzip member
 _EITHER_BITS = 47  # the same, or the zlib format, which gRPC calls deflate
 
@@ -50,25 +48,25 @@ def compress(message: bytes, *, deflate: bool = False) -> bytes | None:
 def decompress(packed: bytes, max_size: int) -> Iterator[bytes]:
     """Yield the message in pieces of at most STEP bytes, so that other tasks can run between two pieces.
 
-    Raises ResourceExhausted above max_size and for a decompression bomb, Internal unless `packed` is one whole stream.
+    Raises ResourceExhausted above max_size, and Internal unless `packed` is one whole stream.
     """
     unpacker = zlib.decompressobj(wbits=_EITHER_BITS)
-    size, most = 0, max(_LARGE, _RATIO * len(packed))
+    source = memoryview(packed)
+    size = taken = 0
     try:
         while not unpacker.eof:
-            piece = unpacker.decompress(packed, min(STEP, max_size + 1 - size))
-            packed = unpacker.unconsumed_tail
+            portion = source[taken : taken + STEP]  # zlib copies what it leaves of its input
+            piece = unpacker.decompress(portion, min(STEP, max_size + 1 - size))
+            taken += len(portion) - len(unpacker.unused_data if unpacker.eof else unpacker.unconsumed_tail)
             size += len(piece)
             if size > max_size:
                 raise ResourceExhausted(
                     f"received message is larger than the limit of {max_size} bytes when decompressed", retryable=False
                 )
-            if size > most:
-                raise ResourceExhausted(f"received message is over {_RATIO} times as large as what was sent")
-            if not piece and not unpacker.eof:
+            if not piece and taken == len(packed) and not unpacker.eof:
                 raise Internal("received message is compressed and cut off")
             yield piece
     except zlib.error as error:
         raise Internal(f"received message cannot be decompressed: {error}") from error
-    if unpacker.unused_data:
+    if taken < len(packed):
         raise Internal("received message has bytes after its compressed content")

@@ -59,3 +59,16 @@ async def test_an_invalid_message_does_not_delay_others() -> None:
         with pytest.raises(Internal):
             await unpacker.unpack(b"no gzip", TURN)
     assert await unpacker.unpack(gzip.compress(b"x"), TURN) == b"x"
+
+
+async def test_a_message_is_unpacked_without_a_second_copy() -> None:
+    tracemalloc = pytest.importorskip("tracemalloc", reason="PyPy does not trace its memory")
+    size = 16 << 20
+    packed = gzip.compress(bytes(size), 1)
+    tracemalloc.start()
+    try:
+        assert len(await Unpacker(asyncio.get_running_loop()).unpack(packed, size)) == size
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 1.3 * size

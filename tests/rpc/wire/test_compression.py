@@ -67,10 +67,20 @@ def test_the_limit_holds_for_the_content() -> None:
 def test_a_bomb_is_given_up_long_before_its_end() -> None:
     bomb = gzip.compress(bytes(200 * MIB), 9)
     taken: list[int] = []
-    with pytest.raises(ResourceExhausted, match="100 times"):
-        taken.extend(len(piece) for piece in decompress(bomb, 1 << 32))
+    with pytest.raises(ResourceExhausted, match="larger than the limit"):
+        taken.extend(len(piece) for piece in decompress(bomb, 16 * MIB))
     assert max(taken) <= MIB
-    assert sum(taken) <= len(bomb) * 100 + MIB
+    assert sum(taken) <= 16 * MIB
+
+
+@pytest.mark.parametrize("level", [0, 9], ids=["stored", "a thousand to one"])
+def test_a_message_within_the_limit_is_unpacked_however_well_it_was_packed(level: int) -> None:
+    message = bytes(6 * MIB)
+    packed = gzip.compress(message, level)
+    assert unpacked(packed, len(message)) == message
+    for broken in (packed[:-1], packed + bytes(MIB)):
+        with pytest.raises(Internal):
+            unpacked(broken, len(message))
 
 
 @given(st.binary(max_size=300), st.data())
