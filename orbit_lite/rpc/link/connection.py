@@ -3,6 +3,9 @@
 Clients and servers use the same class. A server receives each new request through `accept`; a client opens streams with
 `open_stream`. However the connection ends (one side closes it, the peer breaks the protocol or is silent for too long),
 every stream is told. A defect in this code ends one connection, never the process.
+
+An event loop may rest between two `run_until_complete`, or be blocked, while a connection ends. A call that was sent
+there would fail, and nobody could say that it did not run. So after a rest, new calls wait until all is read.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from orbit_lite.rpc.link.inbox import Inbox
 from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.outbox import Outbox
 from orbit_lite.rpc.link.settings import ConnectionSettings, client_memory
-from orbit_lite.rpc.link.sockets import disconnect, last_words, peer_of, read_buffer, tune
+from orbit_lite.rpc.link.sockets import disconnect, has_unread, last_words, peer_of, read_buffer, tune
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.link.unpacking import Unpacker
@@ -45,6 +48,12 @@ RETIREMENT = 0.5
 FAREWELL = 5.0
 #: Seconds during which a connection opens fewer streams after the peer refused one.
 REFUSAL = 1.0
+#: Seconds without a read that count as a rest, on a connection without calls.
+IDLE_REST = 0.001
+#: The same with calls. It is longer, since a busy loop nearly always finds replies unread.
+BUSY_REST = 0.05
+#: Most turns of the loop that calls wait after a rest: enough to read a full socket, though the peer goes on sending.
+MAX_CATCH_UP_TURNS = 32
 #: The peer before the connection is made.
 NOBODY = Peer()
 #: For servers' connections, which open no streams.
@@ -63,7 +72,9 @@ class Connection(asyncio.BufferedProtocol):
     __slots__ = (
         "_accept",
         "_buffer",
+        "_current_at",
         "_expiry",
+        "_is_behind",
         "_is_ready",
         "_keep_alive",
         "_news",
@@ -159,6 +170,8 @@ class Connection(asyncio.BufferedProtocol):
         #: Messages that the peer has begun and not completed.
         self.unfinished = Backlog(load=load)
         self._is_ready = False
+        self._current_at = self.made_at  # up to this time, the loop has read the connection without a rest
+        self._is_behind = False  # whether new calls wait for what has arrived during a rest
         self._news = Watchers()  # woken when `_is_ready`, `ended` or `has_closed` changes
         self._places = Places(self._free_places) if settings.client else _NO_PLACES
         self._expiry = Expiry(self.loop, self._exchanges) if settings.client else None
@@ -297,6 +310,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         now = self.last_received = self.loop.time()
+        if now - self._current_at < (BUSY_REST if self.streams else IDLE_REST):  # else the end may follow these bytes
+            self._current_at = now
         if self.ended is None:
             self.inbox.receive(self._buffer[:nbytes], now)
 
@@ -366,6 +381,8 @@ class Connection(asyncio.BufferedProtocol):
         expires, max_size: see `Exchange`.
         """
         outbox, places = self.outbox, self._places
+        if self.loop.time() - self._current_at >= IDLE_REST and self._has_to_catch_up():
+            return None
         if not FAST or outbox.is_paused or self.has_left or places.waiters or places.offers:
             return None
         stream_id = self.h2.open_whole(headers, data)
@@ -379,6 +396,24 @@ class Connection(asyncio.BufferedProtocol):
         outbox.sent(is_last=True)
         return exchange
 
+    def _has_to_catch_up(self) -> bool:
+        """Return whether new calls have to wait, because something has arrived during a rest and is still unread."""
+        now = self.loop.time()
+        if self._is_behind or now - self._current_at < (BUSY_REST if self.streams else IDLE_REST):
+            return self._is_behind
+        self._catch_up(MAX_CATCH_UP_TURNS)
+        return self._is_behind
+
+    def _catch_up(self, turns: int) -> None:
+        """Look in each turn of the loop whether all is read, and then let the waiting calls go on."""
+        transport = self._transport
+        self._is_behind = turns > 0 and not self.has_left and transport is not None and has_unread(transport)
+        if self._is_behind:
+            self.loop.call_soon(self._catch_up, turns - 1)
+        else:
+            self._current_at = self.loop.time()
+            self._places.offer()
+
     def _exchanges(self) -> list[Exchange]:
         return [one for one in self.streams.values() if isinstance(one, Exchange)]
 
@@ -388,6 +423,7 @@ class Connection(asyncio.BufferedProtocol):
         headers: called when they are sent, since they contain the remaining time; its exceptions pass through. Raises
         ConnectionEnded with `processed` False: nothing was sent.
         """
+        self._has_to_catch_up()  # no place is free meanwhile
         await self._places.take()
         if self.has_left:
             raise self.departure()
@@ -604,7 +640,7 @@ class Connection(asyncio.BufferedProtocol):
         """Return how many streams may be opened now. A connection that takes no more calls lets none wait."""
         if self.has_left:
             return LAST_STREAM_ID
-        return 0 if self.outbox.is_paused else self.h2.free_streams
+        return 0 if self.outbox.is_paused or self._is_behind else self.h2.free_streams
 
     # ---------------------------------------------------------------- keep-alive
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _socket
 import asyncio
 import os
 import socket
@@ -12,7 +13,7 @@ from weakref import WeakKeyDictionary
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.settings import ConnectionSettings
 
-__all__ = ["disconnect", "last_words", "peer_of", "read_buffer", "tune"]
+__all__ = ["disconnect", "has_unread", "last_words", "peer_of", "read_buffer", "tune"]
 
 #: Bytes that are read at once.
 READ_SIZE = 256 * 1024
@@ -30,6 +31,23 @@ def read_buffer(loop: asyncio.AbstractEventLoop) -> memoryview:
     if buffer is None:
         buffer = _read_buffers[loop] = memoryview(bytearray(READ_SIZE))
     return buffer
+
+
+def has_unread(transport: asyncio.BaseTransport) -> bool:
+    """Return whether the system holds bytes of a connection, or its end, that the event loop has not read."""
+    held = transport.get_extra_info("socket")
+    if held is None or held.fileno() < 0:
+        return False
+    # asyncio's wrapper cannot receive, and gevent's sockets would watch the descriptor.
+    same = _socket.socket(held.family, held.type, held.proto, held.fileno())
+    try:
+        same.setblocking(False)
+        same.recv(1, socket.MSG_PEEK)
+    except OSError as error:
+        return not isinstance(error, BlockingIOError)
+    finally:
+        same.detach()
+    return True
 
 
 def last_words(transport: asyncio.BaseTransport, buffer: memoryview) -> Iterator[memoryview]:

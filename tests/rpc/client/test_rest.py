@@ -1,0 +1,111 @@
+"""A connection ends while the client's event loop does not run. The next call dials again, and does not fail."""
+
+import asyncio
+import socket
+import struct
+import threading
+import time
+from contextlib import ExitStack
+
+import pytest
+from betterproto.lib.google.protobuf import StringValue
+from grpclib.const import Cardinality, Handler
+
+import orbit_lite.grpcio as grpc
+from orbit_lite.rpc import Channel, ConnectionPool, Server
+from orbit_lite.rpc.link.connection import BUSY_REST
+
+PATH = "/test.Echo/Call"
+SHAPE = Cardinality.STREAM_STREAM
+
+
+class Peer:
+    """An echo server whose loop runs in another thread. calls: how many it has served."""
+
+    def __init__(self, loop):
+        self.loop = loop
+        self.calls = 0
+        self.server = Server([self])
+
+    def __mapping__(self):
+        return {PATH: Handler(self.echo, SHAPE, StringValue, StringValue)}
+
+    async def echo(self, call):
+        self.calls += 1
+        async for message in call:
+            await call.send_message(message)
+
+    def run(self, work):
+        return asyncio.run_coroutine_threadsafe(work, self.loop).result(30)
+
+    async def end_connection(self, how):
+        (connection,) = self.server._connections
+        if how == "going away":
+            connection.go_away(final=True)
+            return
+        if how == "closed":
+            connection.close()
+        elif how == "reset":
+            held = connection.outbox.transport.get_extra_info("socket")
+            held.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            connection.abort()
+        else:
+            connection.ping()  # so that the end is not the first thing to read
+            connection.abort()
+        await connection.wait_closed()
+
+
+@pytest.fixture
+def peer():
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    peer = Peer(loop)
+    peer.run(peer.server.start("127.0.0.1", 0))
+    yield peer
+    peer.run(peer.server.__aexit__(None, None, None))
+    loop.call_soon_threadsafe(loop.stop)
+    thread.join()
+    loop.close()
+
+
+async def ask(channel, shape, turns):
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    request = StringValue("hello")
+    if isinstance(channel, grpc.aio.Channel):
+        if shape == "unary":
+            return StringValue().parse(await channel.unary_unary(PATH)(bytes(request)))
+        return StringValue().parse(await channel.stream_unary(PATH)(iter([bytes(request)])))
+    if shape == "unary":
+        return await channel.unary_unary(PATH, request, StringValue)
+    async with channel.request(PATH, SHAPE, StringValue, StringValue) as call:
+        await call.send_all([request])
+        (reply,) = [reply async for reply in call]
+    return reply
+
+
+@pytest.mark.systems
+@pytest.mark.parametrize("how", ["closed", "dropped", "reset", "going away"])
+@pytest.mark.parametrize("kind", ["channel", "pool", "grpcio"])
+def test_a_call_after_a_rest_uses_a_new_connection(peer, kind, how):
+    target = f"127.0.0.1:{peer.server.port}"
+
+    async def connect():
+        if kind == "pool":
+            pool = ConnectionPool()
+            stack.callback(lambda: runner.run(pool.close()))
+            return pool.channel(target, retry=False)
+        return Channel.from_url(target) if kind == "channel" else grpc.aio.insecure_channel(target)
+
+    with asyncio.Runner() as runner, ExitStack() as stack:  # the other connections end with the loop
+        channel = runner.run(connect())
+        runner.run(ask(channel, "unary", 0))
+        rounds = [("unary", 0), ("stream", 0), ("unary", 1), ("stream", 1)]
+        for shape, turns in rounds:
+            while peer.server.connections > 1:
+                runner.run(asyncio.sleep(0.001))
+            peer.run(peer.end_connection(how))
+            time.sleep(BUSY_REST)
+            assert runner.run(ask(channel, shape, turns)) == StringValue("hello")
+    assert peer.calls == 1 + len(rounds)
