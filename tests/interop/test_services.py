@@ -6,6 +6,7 @@ import asyncio
 import importlib
 import json
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from importlib.resources import files
 from typing import Any
 
@@ -254,27 +255,23 @@ async def test_a_node_is_administered(node: OrbitNode, messages: Messages) -> No
         assert drained.finished_calls == 0
 
 
-async def test_every_method_of_a_node_understands_an_empty_request(node: OrbitNode, messages: Messages) -> None:
+async def test_every_method_of_a_node_understands_an_empty_request(node: OrbitNode) -> None:
     """Nothing crashes, nothing hangs: an answer, or a status that says what is missing."""
     grpc = importlib.import_module("grpc")
     mistakes = {"UNKNOWN", "INTERNAL", "UNIMPLEMENTED"}
     assert node.server is not None
-    async with connection(node.port) as channel:
+
+    def status_of(path: str) -> str:
+        """Use the blocking API: if a write comes after the deadline, grpc.aio replaces the status by INTERNAL."""
+        call = channel.stream_stream(path)(iter([b""]), timeout=0.2)  # on the wire, all shapes are alike
+        with suppress(grpc.RpcError):
+            list(call)
+        return str(call.code().name)
+
+    with grpc.insecure_channel(f"127.0.0.1:{node.port}") as channel:
+        await asyncio.to_thread(grpc.channel_ready_future(channel).result, 30)
         for path in sorted(node.server.methods, key=lambda path: path.endswith("/Drain")):
-            service, _, name = path[1:].partition("/")
-            descriptor = messages.pool.FindServiceByName(service).FindMethodByName(name)
-            request = messages.factory.GetMessageClass(descriptor.input_type)()
-            method = messages.method(channel, path[1:])
-            call = method(iter([request]) if descriptor.client_streaming else request, timeout=0.2)
-            try:
-                if descriptor.server_streaming:
-                    async for _ in call:
-                        pass
-                else:
-                    await call
-            except grpc.RpcError:
-                pass
-            assert (await call.code()).name not in mistakes, path
+            assert await asyncio.to_thread(status_of, path) not in mistakes, path
 
 
 async def test_the_services_reflect_themselves_to_grpcios_client(server: Server) -> None:
