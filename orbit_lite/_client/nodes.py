@@ -34,7 +34,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Attempt
 from orbit_lite.model._retries import Caller, Retries
-from orbit_lite.rpc import ConnectionPool, Endpoint, PooledChannel, current_deadline
+from orbit_lite.rpc import ConnectionPool, DeadlineExceeded, Endpoint, PooledChannel, current_deadline
 from orbit_lite.services.actors._probes import ShardDescription, describe
 from orbit_lite.services.actors.peer import INVOKE
 
@@ -333,22 +333,30 @@ class Failover:
         self._key = key
         self._sent = sent
         self._tried: set[Way[ShardedPeer]] = set()
+        self._retried: OrbitError | None = None  # the error before the last attempt
         self.retries = Retries(Caller.CLIENT, nodes.pool.policy.failover, _within_scope(deadline), repeat)
         if nodes.rules is not None and (rule := nodes.rules.retry) is not None:
             self.retries.backoff, self.retries.policy = rule.backoff, (rule.attempts, rule.codes)
 
     async def after(self, way: Way[ShardedPeer], error: OrbitError) -> Way[ShardedPeer]:
-        """Return the node for the next attempt, after any pause. Raises the call's error if there is none."""
+        """Return the node for the next attempt, after any pause. Raises the call's error if there is none.
+
+        A retry that could not be sent before the deadline does not count: the error before it says what is wrong.
+        """
+        is_unsent = isinstance(error, DeadlineExceeded) and error.executed is Executed.NO
+        if self._retried is not None and is_unsent and monotonic() >= self.retries.deadline:
+            raise self.retries.final(self._retried) from None
         self._learn(way, error)
         following = None
         if self.retries.allow(error, monotonic()) and not self._is_wrong_address(way, error):
             self._tried.add(way)
             with suppress(ConnectError):
                 following = await self._choose(error)
-        if following is None:
+        if following is None or monotonic() >= self.retries.deadline:  # a pause may last longer than planned
             raise self.retries.final(error)
         _log.info("the call is retried after an error: %s", error, extra={"code": error.orb_code})
         self._sent = monotonic()
+        self._retried = error
         return following
 
     async def _choose(self, error: OrbitError) -> Way[ShardedPeer] | None:

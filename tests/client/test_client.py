@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from typing import Any
 
 import pytest
 
 from orbit_lite._actors.calls.routing import refuse_repeat
+from orbit_lite._client.nodes import Failover
 from orbit_lite.actors import actor
 from orbit_lite.backoff import Backoff
 from orbit_lite.converters.actors import home_field, write_result
@@ -210,6 +211,27 @@ async def test_a_durable_actor_gets_a_call_again_that_may_have_run(start: Any) -
         assert bad.ids == good.ids
         await call(client)
     assert len(set(good.ids)) == 2
+
+
+@pytest.mark.parametrize("stalled", ["_choose", "after"])
+async def test_a_retry_that_misses_the_deadline_leaves_the_last_error(start: Any, monkeypatch, stalled: str) -> None:
+    node = await start("a")
+    step = getattr(Failover, stalled)
+
+    async def stall(failover: Failover, *arguments: Any) -> Any:
+        """Lose the rest of the time, as a busy machine may."""
+        way = await step(failover, *arguments)
+        failover.retries.deadline = time.monotonic()
+        deadlines.enter_context(deadline_scope(Deadline(failover.retries.deadline)))
+        return way
+
+    async with OrbitClient(node.url) as client:
+        assert await call(client) == "a"
+        node.error = DrainingError("it is stopping", executed=Executed.NO)
+        monkeypatch.setattr(Failover, stalled, stall)
+        with ExitStack() as deadlines, pytest.raises(DrainingError):
+            await call(client)
+    assert node.calls == 2
 
 
 async def test_a_client_goes_on_trying_until_the_calls_time_is_over(

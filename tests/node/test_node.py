@@ -29,7 +29,7 @@ from orbit_lite.errors import (
 from orbit_lite.model import AddressableReference, InvocationRequest, Message, NodeId, NodeStatus
 from orbit_lite.node import NodeConfig, NodeState, OrbitClient, OrbitNode
 from orbit_lite.node.settings.loading import Reload
-from orbit_lite.rpc import Channel, FailedPrecondition
+from orbit_lite.rpc import Channel, FailedPrecondition, TransportConfig
 from orbit_lite.services import AdminClient, Announcement, HealthClient, NodeReport, ServingStatus
 from orbit_lite.services.actors.stream import OPEN_STREAM
 from orbit_lite.telemetry import configure_logging
@@ -197,8 +197,8 @@ async def test_a_drain_that_is_asked_for_by_rpc_does_not_wait_for_itself(start: 
         summary = await AdminClient(channel).drain(2.0, timeout=30.0)
         assert summary.cancelled_calls == 0
         assert await HealthClient(channel).check("") is ServingStatus.NOT_SERVING
-        with pytest.raises(NetworkError):
-            async with OrbitClient(node.url, request_timeout=2.0) as client:
+        with pytest.raises(NetworkError):  # with retries, the deadline could pass while one is on its way
+            async with OrbitClient(node.url, config=TransportConfig(retry_attempts=0)) as client:
                 await client.actor("Tally", "a").invoke("add", 1)
     assert node.info.status is NodeStatus.DRAINING
 
