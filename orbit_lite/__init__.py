@@ -1,4 +1,4 @@
-"""Durable actors and transactions on a gRPC and Raft network layer, in pure Python, wire-compatible with Orbit-RS.
+"""gRPC, Raft, durable actors and workflows in pure Python, wire-compatible with Orbit-RS.
 
 Public names load on first use, so importing the package stays cheap.
 """
