@@ -67,6 +67,12 @@ nav:
       - Testing: app/testing.md
       - Simulation: app/simulation.md
       - Recipes:
+          - A saga: app/saga.md
+          - Your own SQL database: app/sql-database.md
+          - Coming from Celery: app/celery.md
+          - Fan-out: app/fan-out.md
+          - Change a workflow: app/change-a-workflow.md
+          - A failed run: app/failed-run.md
           - Operate workflows: app/operate-workflows.md
           - Two-phase commit: app/two-phase-commit.md
           - Longer examples: examples/README.md
@@ -101,6 +107,8 @@ nav:
       - Converters: reference/converters.md
       - gRPC services: reference/services.md
       - Actors: reference/actors.md
+      - Workflows and queues: reference/workflows.md
+      - Testing: reference/testing.md
       - Clusters: reference/clusters.md
       - PostgreSQL: reference/postgresql.md
       - Backups and exports: reference/backups.md

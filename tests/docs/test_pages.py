@@ -59,10 +59,14 @@ RELEASED = sorted((ROOT / "tests/release/programs").glob("*/*.md"))
 NEEDS = {
     "orbit-lite generate": "grpc_tools",
     "shop_proto": "grpc_tools",
+    "from celery": "celery",
     "from django": "django",
+    "--actors members:setup": "django",
     "from fastapi": "fastapi",
     "from flask": "flask",
     "from pydantic": "pydantic",
+    "from sqlalchemy": "sqlalchemy",
+    "from ledger": "sqlalchemy",
     "pytest -q test_web.py": "fastapi",
     "python -m nested": "nest_asyncio",  # -m gives it a process of its own, since it patches asyncio for good
     "from opentelemetry": "opentelemetry",
