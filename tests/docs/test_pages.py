@@ -219,7 +219,8 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
                 module = name or f"{page.parent.name}_{page.stem}_{number}.py"
                 (tmp_path / module).write_text(code, "utf-8")
     (tmp_path / "typed_calls.py").write_text((ROOT / "tests/actors/typed_calls.py").read_text("utf-8"), "utf-8")
-    without_types = "[mypy]\n[mypy-grpc,grpc_health.*,nest_asyncio]\nignore_missing_imports = True\n"  # they ship none
+    untyped = "celery,grpc,grpc_health.*,nest_asyncio"  # these libraries ship no types
+    without_types = f"[mypy]\n[mypy-{untyped}]\nignore_missing_imports = True\n"
     (tmp_path / "mypy.ini").write_text(without_types, "utf-8")
     lenient = ["--allow-untyped-defs", "--allow-incomplete-defs", "--allow-untyped-calls"]
     mypy = [sys.executable, "-m", "mypy", "--strict", *lenient, "--config-file=mypy.ini", "--cache-dir=cache"]
