@@ -70,15 +70,15 @@ nav:
           - A saga: app/saga.md
           - Your own SQL database: app/sql-database.md
           - Coming from Celery: app/celery.md
-          - Fan-out: app/fan-out.md
-          - Change a workflow: app/change-a-workflow.md
+          - A fan-out over many files: app/fan-out.md
+          - Change and test a workflow: app/change-a-workflow.md
           - A failed run: app/failed-run.md
           - Operate workflows: app/operate-workflows.md
           - Two-phase commit: app/two-phase-commit.md
           - Longer examples: examples/README.md
   - Clusters:
       - Form a cluster: cluster/form-a-cluster.md
-      - Secure a cluster: cluster/certificates.md
+      - Certificates and access: cluster/certificates.md
       - systemd, Docker and Kubernetes: operations/README.md
       - Watch a cluster: cluster/watch-a-cluster.md
       - The admin page: cluster/admin-page.md
@@ -99,7 +99,7 @@ nav:
           - Something is stuck: cluster/stuck.md
           - See and repair data: cluster/repair-data.md
           - Export and import actors: cluster/export.md
-          - Lost nodes and disks: cluster/recover.md
+          - Nodes or disks are lost: cluster/recover.md
   - Reference:
       - Glossary: glossary.md
       - gRPC: reference/grpc.md
@@ -107,11 +107,10 @@ nav:
       - Converters: reference/converters.md
       - gRPC services: reference/services.md
       - Actors: reference/actors.md
-      - Workflows and queues: reference/workflows.md
-      - Testing: reference/testing.md
+      - Workflows: reference/workflows.md
       - Clusters: reference/clusters.md
       - PostgreSQL: reference/postgresql.md
-      - Backups and exports: reference/backups.md
+      - Backups: reference/backups.md
       - Keys of the directory: reference/etcd-keys.md
       - Command line: reference/cli.md
       - Configuration: reference/configuration.md
