@@ -39,6 +39,10 @@ SEED = os.environ.setdefault("PYTHONHASHSEED", "0")
 # Once a test has used grpcio, its fork handlers crash some children of later tests, also on their way to `exec`.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 
+# The path of a Unix socket has at most 103 bytes on macOS, whose own temporary folder takes half of them.
+if sys.platform == "darwin":
+    os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", "/tmp")  # noqa: S108  # pytest makes a private folder there
+
 # Hypothesis mixes the constants of all imported modules into its draws, and has no setting against that. The examples
 # of a test would depend on the tests that ran before it.
 pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda path: False)
@@ -60,7 +64,7 @@ _TESTS = Path(__file__).parent
 #: The markers that noxfile.py gives to `--files-with`.
 _SESSION_MARKERS = {
     *("quick", "smoke", "bench", "compat", "released", "upgrade"),
-    *("pypy", "newest", "subclassed", "plain", "eager", "uvloop"),
+    *("pypy", "newest", "subclassed", "plain", "eager", "uvloop", "systems"),
 }
 
 _FUZZ_UNTIL = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "inf"))
@@ -254,7 +258,7 @@ class Authority:
         self._serials = count(1)
         self._pair = sign(Subject(name="authority", serial=next(self._serials), expires=_now() + 9 * _DAY), _now())
         self.roots = folder / "roots.pem"
-        self.roots.write_text(self._pair.certificate)
+        self.roots.write_text(self._pair.certificate, encoding="utf-8")
 
     def issue(
         self,
@@ -279,8 +283,8 @@ class Authority:
         folder.mkdir(exist_ok=True)
         issued = Certificate(folder / "certificate.pem", folder / "key.pem", self.roots)
         issued.key.touch(0o600)
-        issued.key.write_text(pair.key)
-        issued.certificate.write_text(pair.certificate)
+        issued.key.write_text(pair.key, encoding="utf-8")
+        issued.certificate.write_text(pair.certificate, encoding="utf-8")
         return issued
 
 

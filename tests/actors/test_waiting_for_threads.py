@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import OrbitNode, actor, workflow
+from tests import needs
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy, pytest.mark.plain]
 
@@ -184,7 +185,7 @@ print(len(mailer.begun))
 """
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="it sends SIGINT")
+@needs.signals
 @pytest.mark.parametrize("program", ["script", "server"])
 async def test_ctrl_c_begins_no_waiting_step(program, pytestconfig):
     process = await asyncio.create_subprocess_exec(

@@ -16,6 +16,7 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import LiteCommand, LogEntry
 from orbit_lite.raft import StoreCorrupt
 from orbit_lite.storage.rows import _dump_entries
+from tests import needs
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
@@ -66,6 +67,11 @@ def test_a_moment_has_the_entries_up_to_it(tmp_path):
     assert ranges(tmp_path) == [(1000, 7000)]
     with pytest.raises(NotKept):
         indices(tmp_path, 7001)
+
+
+@needs.posix_files
+def test_only_the_owner_can_read_the_archive(tmp_path):
+    filled(tmp_path)
     assert {stat.S_IMODE(path.stat().st_mode) for path in tmp_path.glob("[ac]*")} == {0o600}
 
 
@@ -140,9 +146,9 @@ def test_a_killed_write_is_no_damage_and_a_doubt_where_no_sizes_were_saved(tmp_p
     _, last = filled(tmp_path).segments()[-1]
     last.write_bytes(last.read_bytes() + last.read_bytes()[:20])
     assert damage(tmp_path) == ([], [])
-    manifest = json.loads((tmp_path / "archive.json").read_text())
+    manifest = json.loads((tmp_path / "archive.json").read_text(encoding="utf-8"))
     del manifest["sizes"]
-    (tmp_path / "archive.json").write_text(json.dumps(manifest))
+    (tmp_path / "archive.json").write_text(json.dumps(manifest), encoding="utf-8")
     assert "its backup was killed, or it is cut short" in damage(tmp_path)[1][0]
     assert indices(tmp_path, None) == list(range(11, 71))
 
@@ -182,7 +188,7 @@ def test_the_segments_of_another_cluster_count_as_damage(tmp_path):
 
 def test_a_newer_format_is_no_damage(tmp_path):
     filled(tmp_path)
-    (tmp_path / "archive.json").write_text(json.dumps({"format": 2}))
+    (tmp_path / "archive.json").write_text(json.dumps({"format": 2}), encoding="utf-8")
     with pytest.raises(ConfigurationError, match="too old"):
         ArchiveWriter(tmp_path)
     (tmp_path / "archive.json").write_text("{")
@@ -193,7 +199,7 @@ def test_a_newer_format_is_no_damage(tmp_path):
 def test_a_damaged_manifest_costs_no_segment(tmp_path):
     segments = filled(tmp_path).segments()
     manifest = tmp_path / "archive.json"
-    manifest.write_text(manifest.read_text().replace("bank", "bonk"))
+    manifest.write_text(manifest.read_text(encoding="utf-8").replace("bank", "bonk"), encoding="utf-8")
     with pytest.raises(StoreCorrupt):
         ArchiveWriter(tmp_path)
     assert all(path.exists() for _, path in segments)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 import random
 import stat
 from collections.abc import Iterator
@@ -37,6 +36,7 @@ from orbit_lite.storage import (
     restore_machines,
 )
 from orbit_lite.testing.log_store_contract import CONFIGURATION, entries_of, meta_of, put_snapshot, snapshot_of
+from tests import needs
 
 pytestmark = [pytest.mark.pypy, pytest.mark.quick]
 
@@ -73,7 +73,7 @@ def test_a_file_that_is_open_gets_the_same_bytes(store: MemoryLogStore, tmp_path
     assert out.getvalue() == (tmp_path / "backup").read_bytes()
 
 
-@pytest.mark.skipif(os.name != "posix", reason="modes are POSIX's")
+@needs.posix_files
 def test_only_the_owner_may_read_a_backup(store: MemoryLogStore, tmp_path: Path) -> None:
     export_snapshot(store, tmp_path / "backup")
     assert stat.S_IMODE((tmp_path / "backup").stat().st_mode) == 0o600

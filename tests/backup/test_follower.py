@@ -92,7 +92,7 @@ class Backup:
         out.parent.mkdir()
         with open_moment(self.folder, Until(moment), QUIET) as opened:
             export_moment(opened, ["Account"], [], out, QUIET)
-        return int(out.read_text().partition('"cents":')[2].partition("}")[0])
+        return int(out.read_text(encoding="utf-8").partition('"cents":')[2].partition("}")[0])
 
 
 @pytest.fixture

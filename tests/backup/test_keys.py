@@ -51,7 +51,7 @@ def test_no_temporary_file_holds_a_plain_key_or_its_password(tmp_path, monkeypat
 
     def look_after(*arguments, **options):
         done = run(*arguments, **options)
-        seen.extend(path.read_text() for path in tmp_path.rglob("*") if path.is_file())
+        seen.extend(path.read_text(encoding="utf-8") for path in tmp_path.rglob("*") if path.is_file())
         assert "BEGIN PRIVATE KEY" not in "".join(seen)
         assert options["env"][signing._PASSWORD] not in "".join(seen)
         return done

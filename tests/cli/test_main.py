@@ -16,6 +16,7 @@ import pytest
 
 import orbit_lite
 from orbit_lite.cli.main import cli, main
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -136,7 +137,7 @@ def test_a_terminal_that_cannot_show_a_character_gets_an_escape(node: dict[str, 
         assert (told.stdout, told.stderr) == (expected, "")
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGINT to send")
+@needs.signals
 def test_ctrl_c_ends_with_130_and_no_traceback(start: Callable[..., Any], node: dict[str, Any]) -> None:
     process = start("health", "--watch", "-e", node["url"])
     assert process.stdout.readline() == "SERVING\n"

@@ -11,8 +11,9 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite.cli.demo.bank import Account
+from tests import needs
 
-pytestmark = [pytest.mark.skipif(sys.platform == "win32", reason="needs pipes and owners"), pytest.mark.slow]
+pytestmark = [needs.posix_files, pytest.mark.slow]
 SERVICE = 61234
 WRITERS = [("backup", "--replace"), ("actors", "export"), ("raft", "snapshot", "--replace", "--out")]
 

@@ -4,7 +4,6 @@ import asyncio
 import contextvars
 import gc
 import inspect
-import os
 import re
 import signal
 import subprocess
@@ -39,11 +38,11 @@ from orbit_lite import (
     workflow,
 )
 from orbit_lite.rpc.client._loop_thread import LoopThread
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
 PATIENCE = 60
-needs_posix = pytest.mark.skipif(os.name != "posix", reason="needs fork and signals")
 #: What the actors have begun and ended.
 seen = SimpleQueue()
 
@@ -282,7 +281,7 @@ async def test_a_coroutine_is_told_what_to_do(orbit, tills):
     assert await asyncio.to_thread(tills[0].balance) == 0
 
 
-@needs_posix
+@needs.fork
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_ctrl_c_cancels_the_call_and_the_client_goes_on(orbit, tills, in_transaction):
     def interrupt():
@@ -354,7 +353,7 @@ print(*values)
 
 
 @pytest.mark.slow
-@needs_posix
+@needs.fork
 def test_a_module_level_client_works_in_forked_children_and_lets_the_program_end(url):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", PROGRAM, url]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE, check=False)

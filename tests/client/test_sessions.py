@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import os
 import subprocess
 import sys
 import threading
@@ -18,6 +17,7 @@ from orbit_lite import ConfigurationError, Executed, OrbitClient, OrbitNode, act
 from orbit_lite.errors import ConnectError, TimeoutError
 from orbit_lite.rpc import Channel, ConnectionPool
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
+from tests import needs
 
 
 @dataclass
@@ -178,8 +178,6 @@ def test_deadlines_hold_in_a_loop_with_another_clock():
 
 # ---------------------------------------------------------------- fork
 
-needs_fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
-
 
 async def printed_by(program, *arguments):
     """Run a function of forking.py in a new process, and return the words that it prints."""
@@ -189,7 +187,7 @@ async def printed_by(program, *arguments):
     return done.stdout.split()
 
 
-@needs_fork
+@needs.fork
 async def test_forked_children_have_their_own_call_ids(node, monkeypatch):
     ids, handle = [], node.actors.handle
 
@@ -203,19 +201,19 @@ async def test_forked_children_have_their_own_call_ids(node, monkeypatch):
     assert len(set(ids)) == 6
 
 
-@needs_fork
+@needs.fork
 @pytest.mark.parametrize("kind", ["asyncio", "uvloop"])
 async def test_a_child_leaves_its_parents_connections_and_transaction_alone(node, kind):
     pytest.importorskip(kind)
     assert await printed_by("inside_a_transaction", node.url, kind) == ["child", "1", "parent", "20", "dials", "1", "1"]
 
 
-@needs_fork
+@needs.fork
 async def test_a_node_that_was_made_before_a_fork_starts_once_and_serves_only_its_process():
     assert await printed_by("with_a_node", "") == ["refused", "NO", "1", "stopped"]
 
 
-@needs_fork
+@needs.fork
 async def test_a_node_with_files_starts_only_in_the_process_that_made_it(tmp_path):
     assert await printed_by("with_a_node", tmp_path) == ["stopped", "refused", "NO", "1"]
 

@@ -22,7 +22,7 @@ def main() -> None:
         protoc = [sys.executable, "-m", "grpc_tools.protoc", f"-I{HERE}", "features.proto"]
         options = [f"--python_betterproto_out={folder}", f"--descriptor_set_out={HERE / 'features.binpb'}"]
         subprocess.run([*protoc, *options, "--include_imports"], check=True, env=os.environ | {"PATH": path})
-        module = (Path(folder) / "orbit/test/features/__init__.py").read_text()
+        module = (Path(folder) / "orbit/test/features/__init__.py").read_text(encoding="utf-8")
     (HERE / "gen").mkdir(exist_ok=True)
     (HERE / "gen/features.py").write_text(f"# mypy: ignore-errors\n{module}")
 

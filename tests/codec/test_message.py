@@ -37,7 +37,7 @@ CLASSES = ("Scalars", "Optionals", "Repeated", "Maps", "Choice", "Tree", "WellKn
 @pytest.fixture(scope="session")
 def lean() -> ModuleType:
     """Return the module `features` with codec.Message as the base of its messages, as scripts/generate does it."""
-    source = GENERATED.read_text().replace("(betterproto.Message)", "(Message)")
+    source = GENERATED.read_text(encoding="utf-8").replace("(betterproto.Message)", "(Message)")
     spec = importlib.util.spec_from_loader("orbit_test_lean_features", loader=None)
     assert spec is not None
     module = importlib.util.module_from_spec(spec)

@@ -11,7 +11,6 @@ import asyncio
 import inspect
 import io
 import os
-import pty
 import re
 import select
 import shlex
@@ -61,7 +60,7 @@ class Program:
 
     def __init__(self, command: str, *, typed: bool = False) -> None:
         self.output = ""
-        self._end, write = pty.openpty() if typed else os.pipe()
+        self._end, write = os.openpty() if typed else os.pipe()
         with Path("errors.log").open("ab") as errors:
             self.process = subprocess.Popen(
                 ["sh", "-c", f"exec env {command}"],

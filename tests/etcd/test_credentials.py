@@ -141,7 +141,9 @@ async def test_certificates_as_tutorials_make_them_are_trusted_on_every_python(
         openssl(f"req {new(name)} -out request")
         signer = f"-CA {issuer}.pem -CAkey {issuer}.key -set_serial 1"
         openssl(f"x509 -req -in request {signer} -extfile extension -out {name}.pem")
-    (tmp_path / "chain.pem").write_text((tmp_path / "etcd.pem").read_text() + (tmp_path / "middle.pem").read_text())
+    (tmp_path / "chain.pem").write_text(
+        (tmp_path / "etcd.pem").read_text(encoding="utf-8") + (tmp_path / "middle.pem").read_text(encoding="utf-8")
+    )
     options = [f"--cert-file={tmp_path}/chain.pem", f"--key-file={tmp_path}/etcd.key"]
     async with LocalEtcd(tmp_path, program=program, election_timeout=0.1, options=options, tls=True) as server:
         for trusted in ("root", "middle"):

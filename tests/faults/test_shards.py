@@ -6,7 +6,6 @@ import asyncio
 import os
 import random
 import signal
-import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,15 +17,16 @@ from orbit_lite._demo.sample import make_sample
 from orbit_lite.cli.demo.play import Limits, play
 from orbit_lite.cli.demo.progress import Progress
 from orbit_lite.cli.demo.report import Report
+from tests import needs
 
-pytestmark = [pytest.mark.crash, pytest.mark.skipif(sys.platform != "linux", reason="finds the shards in /proc")]
+pytestmark = [pytest.mark.crash, needs.linux]
 
 
 def children(parent: int) -> list[int]:
     found = []
     for file in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):
-            if int(file.read_text().rpartition(")")[2].split()[1]) == parent:
+            if int(file.read_text(encoding="utf-8").rpartition(")")[2].split()[1]) == parent:
                 found.append(int(file.parent.name))
     return found
 

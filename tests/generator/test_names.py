@@ -130,8 +130,12 @@ def test_a_type_checker_passes_the_output_and_finds_a_wrong_use(make, checker):
         pytest.skip("pyright needs node")
     default, none = (make(AWKWARD.read_text(encoding="utf-8"), nullable=style).folder for style in (False, True))
     root, name = default.parent, default.name
-    (root / "use.py").write_text(f"from {name}.awkward.in_ import Order\nOrder(int=1, list=[2])\nOrder(int='x')\n")
-    (root / "enums.py").write_text(f"from {none.name}.awkward.in_ import None_, Order\nOrder(from_=None_.True_)\n")
+    (root / "use.py").write_text(
+        f"from {name}.awkward.in_ import Order\nOrder(int=1, list=[2])\nOrder(int='x')\n", encoding="utf-8"
+    )
+    (root / "enums.py").write_text(
+        f"from {none.name}.awkward.in_ import None_, Order\nOrder(from_=None_.True_)\n", encoding="utf-8"
+    )
     options = ["--strict"] if checker == "mypy" else ["--pythonpath", sys.executable, "--outputjson"]
     command = [sys.executable, "-m", checker, *options, name, none.name, "use.py", "enums.py"]
     said = subprocess.run(command, cwd=root, capture_output=True, text=True).stdout

@@ -3,13 +3,14 @@
 import json
 import socket
 import ssl
-import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
 from queue import Queue
 
 import pytest
+
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -45,16 +46,20 @@ def relay():
         yield start
 
 
-def test_each_form_of_target_reaches_the_server(sides, tmp_path_factory):
+def test_each_form_of_target_reaches_the_server(sides):
     port = sides.serve(echo, at="localhost:0")
     targets = [f"{form}:{port}" for form in ("localhost", "dns:localhost", "dns:///127.0.0.1", "ipv4:127.0.0.1")]
-    path = tmp_path_factory.mktemp("s")
-    for name in [f"unix:{path}/a", f"unix://{path}/b", f"unix-abstract:{path}"][: 3 if sys.platform == "linux" else 2]:
-        sides.serve(echo, at=name)
-        targets.append(name)
     assert [sides.stub(target=target)(target.encode()).decode() for target in targets] == targets
     with pytest.raises(RuntimeError, match="Failed to bind"):
         sides.serve(echo, at=f"localhost:{port}", options=[("grpc.so_reuseport", 0)])
+
+
+@pytest.mark.parametrize("scheme", ["unix:", "unix://", pytest.param("unix-abstract:", marks=needs.linux)])
+@needs.unix_sockets
+def test_each_form_of_a_unix_socket_reaches_the_server(sides, tmp_path_factory, scheme):
+    target = f"{scheme}{tmp_path_factory.mktemp('s')}/a"
+    sides.serve(echo, at=target)
+    assert sides.stub(target=target)(b"hello") == b"hello"
 
 
 def test_a_call_fails_at_once_or_waits_for_the_server(sides, reserve_port):

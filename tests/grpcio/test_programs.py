@@ -1,12 +1,13 @@
 """Whole programs: how they get this package, and the places where grpcio cannot run."""
 
-import os
 import subprocess
 import sys
 from importlib.util import find_spec
 from textwrap import dedent
 
 import pytest
+
+from tests import needs
 
 ECHO = """
 import grpc, os, threading, time
@@ -94,7 +95,7 @@ def test_generated_files_run_unchanged(run, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+@needs.fork
 @pytest.mark.parametrize("has_gevent", [False, True])
 def test_parent_and_child_go_on_using_a_channel_after_a_fork(run, has_gevent):
     if has_gevent and find_spec("gevent") is None:

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from orbit_lite.node.process import process_samples, shard_count
+from tests import needs
 
 pytestmark = pytest.mark.newest
 
@@ -24,7 +25,7 @@ def test_a_process_tells_versions_cpu_time_and_memory() -> None:
     assert all(found[name] > number for name, number in least.items())
 
 
-@pytest.mark.skipif(os.name != "posix", reason="other systems have one shard")
+@needs.unix_sockets
 @pytest.mark.parametrize(("quota", "count"), [("max 100000", 8), ("250000 100000", 2), ("50000 100000", 1)])
 def test_auto_makes_a_shard_for_each_core_that_the_container_may_use(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quota: str, count: int

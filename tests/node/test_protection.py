@@ -256,7 +256,9 @@ async def test_commands_and_clients_take_the_files_of_another_ca(
 ) -> None:
     issued, bundle = authority.issue(uri("ann", "client+operator")), tmp_path / "ann.pem"
     bundle.touch(0o600)
-    bundle.write_text("\n".join(path.read_text() for path in (issued.key, issued.certificate, issued.roots)))
+    bundle.write_text(
+        "\n".join(path.read_text(encoding="utf-8") for path in (issued.key, issued.certificate, issued.roots))
+    )
     assert await asyncio.to_thread(main, ["status", "--cluster-file", str(bundle), "-e", node.url]) == 0
     async with OrbitClient(node.url, cluster_file=bundle) as client:
         assert await client.actor(Greeter, "x").caller() == "ann (client, operator)"

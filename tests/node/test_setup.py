@@ -56,7 +56,7 @@ def broken(registry):
 @pytest.fixture
 def shop(tmp_path, monkeypatch):
     name = f"shop_{uuid4().hex}"
-    (tmp_path / f"{name}.py").write_text(SHOP)
+    (tmp_path / f"{name}.py").write_text(SHOP, encoding="utf-8")
     (tmp_path / f"{name}.txt").touch()
     monkeypatch.syspath_prepend(tmp_path)
     yield name
@@ -69,7 +69,7 @@ async def test_a_function_gives_a_class_what_it_needs_and_cleans_up_after_the_ac
         assert await node.actor("Till", "a").invoke("ask") == [0, True]
         await node.drain()
     closed = [] if form in ("plain", "coroutine") else ["closed"]
-    assert (tmp_path / f"{shop}.txt").read_text().split() == ["deactivated", *closed]
+    assert (tmp_path / f"{shop}.txt").read_text(encoding="utf-8").split() == ["deactivated", *closed]
 
 
 @pytest.mark.parametrize("carrier", ["thread", pytest.param("process", marks=pytest.mark.slow)])
@@ -77,7 +77,7 @@ async def test_each_shard_runs_it_in_its_own_event_loop(shop, tmp_path, carrier)
     async with OrbitNode(port=0, actor_modules=(f"{shop}:manager",), shards=2, shard_carrier=carrier) as node:
         answers = {tuple(await node.actor("Till", key).invoke("ask")) for key in range(24)}
     assert answers == {(0, True), (1, True)}
-    assert (tmp_path / f"{shop}.txt").read_text().count("closed") == 2
+    assert (tmp_path / f"{shop}.txt").read_text(encoding="utf-8").count("closed") == 2
 
 
 @pytest.mark.parametrize(
@@ -92,4 +92,4 @@ async def test_each_shard_runs_it_in_its_own_event_loop(shop, tmp_path, carrier)
 async def test_a_faulty_setup_stops_the_start_and_earlier_ones_clean_up(shop, tmp_path, name, message):
     with pytest.raises(ConfigurationError, match=message):
         await OrbitNode(port=0, actor_modules=(f"{shop}:generator", f"{shop}:{name}")).start()
-    assert (tmp_path / f"{shop}.txt").read_text() == "closed\n"
+    assert (tmp_path / f"{shop}.txt").read_text(encoding="utf-8") == "closed\n"

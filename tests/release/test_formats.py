@@ -90,7 +90,7 @@ def formats(files):
         "name": json.loads((files / "bank/identity.json").read_bytes()),
         "backup": (line, shape(json.loads(backup[8 : 8 + int.from_bytes(backup[:8])]))),
         **{
-            name: re.findall(r"^(\w+:|-----BEGIN .*)", (files / name).read_text(), re.MULTILINE)
+            name: re.findall(r"^(\w+:|-----BEGIN .*)", (files / name).read_text(encoding="utf-8"), re.MULTILINE)
             for name in ("client.pem", "bank/cluster.pem", "bank/authority.pem")
         },
     }

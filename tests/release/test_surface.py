@@ -166,8 +166,8 @@ def test_a_record_has_what_is_new_and_the_programs_of_the_pages_and_never_change
     monkeypatch.setattr(surface, "RECORDS", records)
     monkeypatch.setattr(surface, "offered", lambda pages: {Fact("name", "orbit_lite.Old"), Fact("setting", "a", "off")})
     assert [surface.main(["record", "2"]) for _ in range(2)] == [0, 2]
-    assert (records / "2.txt").read_text() == "setting a: off\n"
-    assert (tmp_path / "programs/2/README.md").read_text() == "```python\nprint(1)\n```\n"
+    assert (records / "2.txt").read_text(encoding="utf-8") == "setting a: off\n"
+    assert (tmp_path / "programs/2/README.md").read_text(encoding="utf-8") == "```python\nprint(1)\n```\n"
 
 
 @pytest.fixture
@@ -212,7 +212,7 @@ def test_new_members_and_parameters_of_an_internal_class_are_not_recorded(monkey
     monkeypatch.setattr(surface, "RECORDS", records)
     monkeypatch.setattr(surface, "read_pages", lambda root: PAGES)
     assert surface.main(["record", "next"]) == 0
-    assert [line for line in (records / "next.txt").read_text().splitlines() if "burnish" in line] == [
+    assert [line for line in (records / "next.txt").read_text(encoding="utf-8").splitlines() if "burnish" in line] == [
         "call orbit_lite.Channel.burnish: ()",
         "call orbit_lite.codec.generated.ServiceBase.burnish: ()",
     ]

@@ -106,7 +106,7 @@ class Cluster:
         assert await asyncio.to_thread(process.wait, PATIENCE) == 0
 
     def successes(self, name):
-        return Counter((self.folder / f"{name}.out").read_text().splitlines())
+        return Counter((self.folder / f"{name}.out").read_text(encoding="utf-8").splitlines())
 
     async def progress(self, kinds, calls=8):
         """Wait until each client has made more calls of each kind."""
@@ -139,7 +139,7 @@ class Cluster:
         await self.until(f"{names} log {text!r}", is_there)
 
     def log(self, name):
-        return (self.folder / f"{name}.log").read_text()
+        return (self.folder / f"{name}.log").read_text(encoding="utf-8")
 
 
 @pytest.fixture
@@ -148,7 +148,9 @@ def cluster(tmp_path, reserve_port):
         cluster = Cluster(tmp_path, reserve_port, ends)
         yield cluster
     for log in sorted(tmp_path.glob("*.log")):
-        print(f"===== {log.name}", *log.read_text().splitlines()[-60:], sep="\n")  # shown if the test has failed
+        print(
+            f"===== {log.name}", *log.read_text(encoding="utf-8").splitlines()[-60:], sep="\n"
+        )  # shown if the test has failed
 
 
 def serve(cluster, name, code, *options, **variables):

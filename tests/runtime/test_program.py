@@ -33,7 +33,7 @@ FILES = {
 def program(tmp_path):
     (tmp_path / "app" / "site-packages").mkdir(parents=True)
     for name, text in FILES.items():
-        (tmp_path / "app" / name).write_text(text)
+        (tmp_path / "app" / name).write_text(text, encoding="utf-8")
     return tmp_path / "app"
 
 
@@ -51,6 +51,6 @@ def test_folders_line_ends_and_archives_do_not_count(program, tmp_path):
 @pytest.mark.parametrize("name", FILES)
 def test_only_the_loaded_files_of_the_application_count(program, name):
     before = digest_of(program)
-    (program / name).write_text(FILES[name] + "CHANGED = True\n")
+    (program / name).write_text(FILES[name] + "CHANGED = True\n", encoding="utf-8")
     is_deploy = name in ("__main__.py", "settings.py", "site-packages/shop.py")
     assert (digest_of(program) != before) == is_deploy

@@ -36,6 +36,7 @@ from benchmarks.results import Results, Spread, percentile, ratio_of
 from benchmarks.run import Run
 from orbit_lite.testing.etcd import find_etcd
 from orbit_proto.orbit import lite
+from tests import needs
 
 OURS, REFERENCE = "orbit-lite", "grpc.aio"
 TINY = "tiny, 16 in flight"
@@ -283,7 +284,7 @@ def test_a_quick_run_of_live_updates_measures_all_its_targets() -> None:
 @pytest.mark.bench
 @pytest.mark.slow
 @pytest.mark.timeout(400)  # it starts about 30 processes, one after the other
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells the peak memory of a process")
+@needs.linux
 def test_a_quick_run_of_data_measures_each_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(data, "QUICK_MANY", 100)
     run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)

@@ -17,6 +17,7 @@ from orbit_lite.security._signing import tools as signing
 from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.certificates import Pair
 from orbit_lite.security.cluster_file import ClusterFile
+from tests import needs
 
 pytestmark = [pytest.mark.newest, pytest.mark.quick]
 
@@ -35,14 +36,14 @@ exec "{openssl}" "$@"
 """
 
 
-@pytest.fixture(params=["openssl", "like LibreSSL", "cryptography"], autouse=True)
+@pytest.fixture(params=["openssl", pytest.param("like LibreSSL", marks=needs.shell), "cryptography"], autouse=True)
 def _program(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[None]:
     """Let only one of the programs sign."""
     wanted = request.param
     if wanted != "cryptography" and shutil.which("openssl") is None:
         pytest.skip("there is no openssl program")
     if wanted == "like LibreSSL":
-        (tmp_path / "openssl").write_text(LIKE_LIBRESSL.format(openssl=shutil.which("openssl")))
+        (tmp_path / "openssl").write_text(LIKE_LIBRESSL.format(openssl=shutil.which("openssl")), encoding="utf-8")
         (tmp_path / "openssl").chmod(0o755)
         monkeypatch.setenv("PATH", str(tmp_path))
     if wanted == "cryptography":

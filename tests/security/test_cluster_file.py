@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import ssl
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -16,6 +14,7 @@ from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.model import Identity, Role
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile, blocks, read_private
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -54,7 +53,7 @@ def test_openssl_takes_the_file_for_key_certificate_and_authorities(file: Cluste
     assert len(context.get_ca_certs()) == 1
 
 
-@pytest.mark.skipif(os.name != "posix", reason="needs the permissions of POSIX")
+@needs.posix_files
 def test_a_file_that_others_can_read_is_refused(file: ClusterFile, tmp_path: Path) -> None:
     path = tmp_path / "cluster.pem"
     file.write(path)
@@ -64,7 +63,7 @@ def test_a_file_that_others_can_read_is_refused(file: ClusterFile, tmp_path: Pat
         ClusterFile.read(path)
 
 
-@pytest.mark.skipif(os.name != "posix", reason="needs links")
+@needs.posix_files
 def test_nobody_can_prepare_a_place_for_a_key(file: ClusterFile, tmp_path: Path) -> None:
     """In a folder that all may write to, such as /tmp."""
     theirs = tmp_path / "theirs"
@@ -72,7 +71,7 @@ def test_nobody_can_prepare_a_place_for_a_key(file: ClusterFile, tmp_path: Path)
     for name in ("cluster.pem.new", "cluster.pem"):
         (tmp_path / name).symlink_to(theirs)
     file.write(tmp_path / "cluster.pem")
-    assert theirs.read_text() == ""
+    assert theirs.read_text(encoding="utf-8") == ""
     assert ClusterFile.read(tmp_path / "cluster.pem") == file
 
 
@@ -107,7 +106,7 @@ def test_a_damaged_file_is_refused_and_not_repeated(file: ClusterFile, cut: int,
     assert not any(line in problem for line in file.key.splitlines() if line)
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="has no file modes")
+@needs.posix_files
 def test_the_group_may_read_a_secret_that_kubernetes_has_mounted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

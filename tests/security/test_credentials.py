@@ -18,6 +18,7 @@ from orbit_lite.errors import AuthenticationError, ConfigurationError
 from orbit_lite.model import Identity, Role
 from orbit_lite.security._signing.tools import BACKDATED
 from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -98,14 +99,17 @@ def test_a_client_with_a_token_needs_only_the_authorities(authority: Any) -> Non
 
 @pytest.fixture
 def place(authority: Any, tmp_path: Path) -> CredentialFiles:
-    """Files as Kubernetes mounts them: a link to a folder, which is replaced as a whole."""
+    issued = authority.issue(NODE.uri, into=tmp_path / "1")
+    return CredentialFiles(certificate=issued.certificate, key=issued.key, roots=issued.roots)
+
+
+@needs.posix_files
+def test_a_link_to_new_files_is_noticed(authority: Any, tmp_path: Path) -> None:
+    """As Kubernetes mounts them: a link to a folder, which is replaced as a whole."""
     authority.issue(NODE.uri, into=tmp_path / "1")
-    (tmp_path / "now").symlink_to("1")
     folder = tmp_path / "now"
-    return CredentialFiles(certificate=folder / "certificate.pem", key=folder / "key.pem", roots=authority.roots)
-
-
-def test_a_link_to_new_files_is_noticed(authority: Any, place: CredentialFiles, tmp_path: Path) -> None:
+    folder.symlink_to("1")
+    place = CredentialFiles(certificate=folder / "certificate.pem", key=folder / "key.pem", roots=authority.roots)
     credentials = ClusterCredentials(place, "bank")
     before = credentials.for_server()
     assert not credentials.refresh()
@@ -122,7 +126,7 @@ def _other_key(authority: Any, folder: Path) -> None:
 
 def _half(_: Any, folder: Path) -> None:
     path = folder / "certificate.pem"
-    path.write_text(path.read_text()[:300])
+    path.write_text(path.read_text(encoding="utf-8")[:300], encoding="utf-8")
 
 
 def _open_to_all(_: Any, folder: Path) -> None:
@@ -138,7 +142,7 @@ def _open_to_all(_: Any, folder: Path) -> None:
         (lambda _, folder: (folder / "key.pem").unlink(), "No such file"),
         (lambda _, folder: (folder / "key.pem").write_text(""), "no usable PEM"),
         (lambda authority, folder: authority.issue(NODE.uri, days=-1, into=folder), "certificate has expired"),
-        (_open_to_all, "everybody can read the key"),
+        pytest.param(_open_to_all, "everybody can read the key", marks=needs.posix_files),
     ],
 )
 def test_a_bad_file_keeps_the_old_certificate_and_says_so_once(  # noqa: PLR0917  # fixtures

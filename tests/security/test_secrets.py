@@ -57,7 +57,7 @@ async def test_they_show_nowhere(authority: Any, tmp_path: Path, caplog: pytest.
                 shown += reprs()
         shown += [f"{sample.series} {sample.value}" for sample in node.samples()]
     shown += [record.getMessage() for record in caplog.records]
-    key = issued.key.read_text().splitlines()[1]
+    key = issued.key.read_text(encoding="utf-8").splitlines()[1]
     assert len(shown) > 100
     for secret in (key, TOKEN, WRONG):
         assert not [text[:300] for text in shown if secret in text]
@@ -88,7 +88,10 @@ async def test_what_makes_certificates_shows_neither_keys_nor_invitations(
         shown += reprs()
         shown += [f"{sample.series} {sample.value}" for sample in node.samples()]
     shown += [record.getMessage() for record in caplog.records]
-    keys = [path.read_text().split("PRIVATE KEY-----")[1].strip() for path in (file, *(tmp_path / "1").glob("*.pem"))]
+    keys = [
+        path.read_text(encoding="utf-8").split("PRIVATE KEY-----")[1].strip()
+        for path in (file, *(tmp_path / "1").glob("*.pem"))
+    ]
     assert len(keys) == 3
     for secret in (contact.token.secret, wrong.secret, renewed.key.splitlines()[1], *(key[:60] for key in keys)):
         assert not [text[:300] for text in shown if secret in text]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from orbit_lite.model import LiteCommand, LiteKind, LogEntry, NodeId
 from orbit_lite.raft import HardState, Stored, StoreFailed
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage import mark as mark_module
+from tests import needs
 
 
 def entry(index: int, term: int = 1, text: bytes = b"x" * 50) -> LogEntry:
@@ -153,7 +153,7 @@ while True:
 
 @pytest.mark.same_everywhere
 @pytest.mark.slow
-@pytest.mark.skipif(not hasattr(signal, "SIGKILL"), reason="the system has no SIGKILL")
+@needs.signals
 @pytest.mark.timeout(180)  # it starts six processes
 def test_nothing_acknowledged_is_lost_when_the_process_is_killed(tmp_path: Path) -> None:
     """The process is killed while it appends, moves the write-ahead log into the database, or writes a snapshot."""

@@ -26,6 +26,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.trust import check_store, store_name
 from orbit_lite.storage import SqliteLogStore
 from orbit_lite.testing.log_store_contract import meta_of, put_snapshot
+from tests import needs
 
 
 def entry(index: int, term: int = 1, text: bytes = b"x" * 50) -> LogEntry:
@@ -127,7 +128,7 @@ def test_the_files_do_not_grow_with_history(tmp_path: Path) -> None:
     assert max(sizes[20:]) <= max(sizes[10:20])
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="rights are kept in another way there")
+@needs.posix_files
 def test_nobody_else_may_look_into_a_store(tmp_path: Path) -> None:
     SqliteLogStore.open(tmp_path / "above" / "store").close()
     assert (tmp_path / "above" / "store").stat().st_mode & 0o777 == 0o700

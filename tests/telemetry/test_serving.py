@@ -88,7 +88,7 @@ def test_each_line_of_each_shard_is_written_once_as_the_application_says(tmp_pat
         finally:
             node.terminate()
 
-    lines = (tmp_path / "stderr").read_text().splitlines()
+    lines = (tmp_path / "stderr").read_text(encoding="utf-8").splitlines()
     events = [json.loads(line) for line in lines if line.startswith("{")]
     assert orders_in(lines) == list(range(ORDERS))
     assert orders_in(line for line in lines if line.startswith("OWN ")) == (
@@ -98,6 +98,6 @@ def test_each_line_of_each_shard_is_written_once_as_the_application_says(tmp_pat
     assert sorted(event["reference"] for event in events if "reference" in event) == sorted(references)
     assert sum("(reference " in line for line in lines) == ORDERS
     if configuration in ("dictConfig", "own handlers"):
-        in_file = (tmp_path / "shop.log").read_text()
+        in_file = (tmp_path / "shop.log").read_text(encoding="utf-8")
         assert orders_in([in_file]) == list(range(ORDERS))
         assert in_file.count("(reference ") == (ORDERS if configuration == "dictConfig" else 0)

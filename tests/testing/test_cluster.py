@@ -11,6 +11,7 @@ import pytest
 from orbit_lite import ActorContext, InvocationFailed, actor
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.testing import MemoryCluster, virtual_time
+from tests import needs
 
 
 @dataclass
@@ -128,7 +129,7 @@ def test_an_unknown_node_is_named_and_so_are_the_known_ones(cluster: MemoryClust
     again.close()
 
 
-@pytest.mark.skipif(not hasattr(signal, "SIGUSR1"), reason="asyncio handles signals only on Unix")
+@needs.signals
 def test_an_application_under_test_can_handle_signals():
     seen = []
 

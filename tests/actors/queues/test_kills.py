@@ -34,7 +34,7 @@ async def test_a_queue_keeps_its_limits_and_finishes_every_job(tmp_path):
                 await node.kill()
                 await node.start()
             assert [await run.result(PATIENCE) for run in runs] == [*range(3 * JOBS)]
-    lines = [*map(int, log.read_text().split())]
+    lines = [*map(int, log.read_text(encoding="utf-8").split())]
     moments = [Counter(job % KEYS for job in {*lines[:at]} & {*lines[at:]}) for at in range(len(lines))]
     assert max(running.total() for running in moments) == 4
     assert max(max(running.values(), default=0) for running in moments) == 2

@@ -43,7 +43,7 @@ async def check(shop, access, charges):
         await order.approve()
         keys += await access.get_run(order.fulfil, "run").result(PATIENCE * 5)
         assert (await order.count(), await access.actor(shop.Till, key).count()) == (3 * shop.ROUNDS, 2 * shop.ROUNDS)
-    assert sorted(keys) == sorted({*charges.read_text().split()})
+    assert sorted(keys) == sorted({*charges.read_text(encoding="utf-8").split()})
     assert len(keys) == len(KEYS) * shop.ROUNDS
 
 
@@ -109,7 +109,7 @@ async def test_each_step_takes_effect_once_after_kill_9(shop, store, state, tmp_
     charges.touch()
 
     async def charged(count):
-        while len({*charges.read_text().split()}) < count:  # noqa: ASYNC110  # another process writes it
+        while len({*charges.read_text(encoding="utf-8").split()}) < count:  # noqa: ASYNC110  # another process writes it
             await asyncio.sleep(0.005)
 
     async with Cluster(1, "shop", tmp_path, settings=settings) as cluster:

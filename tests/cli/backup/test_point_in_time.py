@@ -8,7 +8,6 @@ import random
 import shlex
 import shutil
 import subprocess
-import sys
 import time
 from datetime import UTC, datetime
 
@@ -19,6 +18,7 @@ from orbit_lite._backup.until import Until
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import ParseError
 from orbit_lite.security._signing.tools import can_sign
+from tests import needs
 
 NAMES = ("ann", "bob", "cy", "di")
 #: The log is compacted all the time, and nothing trails a snapshot but what the backup needs.
@@ -54,7 +54,7 @@ def test_a_time_says_which_zone_was_assumed(in_berlin, text, utc, shown):
     assert Until.parse(until.show(until.unix_ms)).unix_ms == until.unix_ms
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs GNU date")
+@needs.linux
 @pytest.mark.parametrize("seconds", [1_798_289_940, 1_798_240_000, 1_780_654_000, 1_792_888_200, 1_792_891_800])
 def test_the_output_of_date_is_read(in_berlin, seconds):
     """The last two have the same local time."""

@@ -19,6 +19,7 @@ from orbit_lite._backup import online, take
 from orbit_lite._store.sqlite import receiving
 from orbit_lite.raft import RaftConfig, StoreCorrupt, _streams
 from orbit_lite.storage import read_backup
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -147,7 +148,7 @@ async def test_a_backup_deletes_what_a_killed_one_has_left_but_not_the_file_of_a
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform == "win32", reason="needs pipes")
+@needs.posix_files
 async def test_pipes_store_no_state_and_a_killed_restore_can_be_repeated(node, command):
     Path("tmp").mkdir()
     variables = os.environ | {"TMPDIR": str(Path("tmp").absolute())}

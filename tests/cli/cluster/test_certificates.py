@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,12 +12,13 @@ import pytest
 
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.cluster_file import ClusterFile
+from tests import needs
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(240),
     pytest.mark.skipif(not can_sign(), reason="needs openssl or cryptography"),
-    pytest.mark.skipif(not sys.platform.startswith("linux"), reason="needs the addresses 127.0.0.2 to 127.0.0.4"),
+    needs.loopback_addresses,
 ]
 
 ACTORS = """
@@ -110,7 +110,7 @@ def test_the_authority_is_replaced_while_both_count(orbit: Any, machines: Machin
     assert orbit("cert", "export", client, "-e", url).err == ""
     old = ClusterFile.read(client)
     assert orbit("cert", "export", "--ca", tmp_path / "ca.crt", "-e", url).status == 0
-    assert (tmp_path / "ca.crt").read_text().strip() == old.roots[0]
+    assert (tmp_path / "ca.crt").read_text(encoding="utf-8").strip() == old.roots[0]
     assert orbit("cert", "revoke", "wbe", "-e", url).status == 1, "a typo must not look like success"
     assert "certificate  valid for 89 d" in orbit("status", "-e", url).out
     assert "signs from now on\nrenew before --finish: web\n" in orbit("cert", "rotate-ca", "-e", url).out

@@ -120,7 +120,7 @@ def test_a_node_joins_and_is_removed_and_one_that_does_not_exist_is_never_added(
     told = orbit("raft", "add", newcomer.name, newcomer.url, "-e", leader.url)  # as it asked for itself
     assert (told.status, told.out) == (0, f"{identity(newcomer)} is a voter\n")
     assert members(orbit, newcomer)[identity(newcomer)] is True
-    while not json.loads((newcomer.folder / "identity.json").read_text())["is_member"]:
+    while not json.loads((newcomer.folder / "identity.json").read_text(encoding="utf-8"))["is_member"]:
         time.sleep(0.05)  # without this note, it would ask to join again after its removal
 
     told = orbit("raft", "add", "phantom", newcomer.url, "-e", leader.url)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import resource
 import signal
 import subprocess
 import sys
@@ -16,6 +15,7 @@ import pytest
 
 from orbit_lite._admin import rounds
 from orbit_lite.model import NodeId
+from tests import needs
 
 Orbit = Callable[..., Any]
 
@@ -62,10 +62,12 @@ def test_drain_and_remove_keep_the_majority_unless_forced(
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="only Linux sets the limits of another process")
+@needs.linux
 def test_a_node_exits_once_it_can_write_again_and_then_starts_well(
     orbit: Orbit, start_raft: Any, make_nodes: Any, leader_of: Any, tmp_path: Path
 ) -> None:
+    import resource
+
     (node,) = nodes = make_nodes(tmp_path, "n1")
     process = start_raft(node, nodes)
     leader_of(node)

@@ -279,7 +279,7 @@ async def test_parents_and_children_go_on_after_restores(orbit, tmp_path, monkey
 async def test_a_failed_run_with_a_key_is_exported_and_imported(orbit, tmp_path, monkeypatch):
     async with OrbitNode(port=0, actors=[Parcel]) as old, OrbitNode(port=0, actors=[Parcel]) as new:
         await until(await old.launch(old.actor(Parcel, "p", idempotency_key="k").forward, "child", -1), "failed")
-        (tmp_path / "export").write_text((await asker(orbit, old)("actors", "export")).out)
+        (tmp_path / "export").write_text((await asker(orbit, old)("actors", "export")).out, encoding="utf-8")
         told = await asker(orbit, new)("actors", "import", tmp_path / "export")
         assert told.status == 0, told.err
         monkeypatch.setenv("SCALES_ARE_MENDED", "1")

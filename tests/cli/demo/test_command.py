@@ -14,6 +14,8 @@ from typing import Any
 
 import pytest
 
+from tests import needs
+
 Orbit = Callable[..., Any]
 Start = Callable[..., Any]
 
@@ -55,7 +57,7 @@ def test_no_transfer_is_lost_or_doubled_when_nodes_are_killed(
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="finds the nodes through /proc")
+@needs.linux
 def test_kept_nodes_answer_until_the_demo_is_ended_and_leave_nothing(
     orbit: Orbit, start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -70,7 +72,7 @@ def test_kept_nodes_answer_until_the_demo_is_ended_and_leave_nothing(
     nodes = [
         int(pid)
         for task in Path(f"/proc/{process.pid}/task").iterdir()
-        for pid in task.joinpath("children").read_text().split()
+        for pid in task.joinpath("children").read_text(encoding="utf-8").split()
     ]
     assert len(nodes) == 2
     process.send_signal(signal.SIGTERM)

@@ -67,7 +67,7 @@ def protos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder = tmp_path / "protos"
     folder.mkdir()
     for name, text in (("shop", SHOP), ("money", MONEY), ("service", SERVICE)):
-        (folder / f"{name}.proto").write_text(text)
+        (folder / f"{name}.proto").write_text(text, encoding="utf-8")
     return folder
 
 
@@ -143,7 +143,7 @@ def test_check_says_what_would_change_and_writes_nothing(orbit: Orbit, protos: P
     assert (told.status, told.out, told.err) == (0, "", "")
     assert orbit(*arguments).out == ""
 
-    (protos / "money.proto").write_text(MONEY.replace("cents", "pence"))
+    (protos / "money.proto").write_text(MONEY.replace("cents", "pence"), encoding="utf-8")
     before = Path("out/shop/v1/__init__.py").read_bytes()
     told = orbit(*arguments, "--check", "--json")
     assert (told.status, told.err) == (1, "")
@@ -163,7 +163,7 @@ def test_a_checkout_with_crlf_is_up_to_date_until_a_file_really_changes(orbit: O
     told = orbit(*arguments, "--check")
     assert (told.status, told.out) == (0, "")
 
-    (protos / "money.proto").write_text(commented.replace("cents", "pence"), newline="\r\n")
+    (protos / "money.proto").write_text(commented.replace("cents", "pence"), newline="\r\n", encoding="utf-8")
     assert "out/shop/v1/__init__.py: differs" in orbit(*arguments, "--check").out.replace("\\", "/")
 
 
@@ -173,17 +173,17 @@ def test_files_that_were_not_generated_are_left_alone(orbit: Orbit, protos: Path
     own.parent.mkdir(parents=True)
     own.write_text("ANSWER = 42\n")
     assert orbit("generate", "-I", protos, "-o", "out", "money.proto").status == 0
-    assert own.read_text() == "ANSWER = 42\n"
+    assert own.read_text(encoding="utf-8") == "ANSWER = 42\n"
 
     (protos / "own.proto").write_text('syntax = "proto3"; package shop; message Answer {}')
     told = orbit("generate", "-I", protos, "-o", "out", "own.proto")
     assert told.status == 1
     assert "'out/shop/__init__.py' was not generated, and is not overwritten" in told.err
-    assert own.read_text() == "ANSWER = 42\n"
+    assert own.read_text(encoding="utf-8") == "ANSWER = 42\n"
 
 
 def test_every_mistake_in_a_file_is_shown_with_its_line(orbit: Orbit, protos: Path) -> None:
-    (protos / "bad.proto").write_text(SHOP.replace("sint32", "sint33").replace("uint64", "uint65"))
+    (protos / "bad.proto").write_text(SHOP.replace("sint32", "sint33").replace("uint64", "uint65"), encoding="utf-8")
     told = orbit("generate", "-I", protos, "-o", "out", "bad.proto")
     assert (told.status, told.out) == (1, "")
     assert 'bad.proto:10:5: "sint33" is not defined.' in told.err
@@ -240,7 +240,7 @@ def test_a_descriptor_set_needs_no_protoc(orbit, tmp_path, monkeypatch):
     assert orbit(*arguments[:-1]).status == 2
     assert not (tmp_path / "out").exists()
     assert orbit(*arguments, codec / "features.binpb").status == 0
-    assert "class Scalars(" in (tmp_path / "out/orbit/test/features/__init__.py").read_text()
+    assert "class Scalars(" in (tmp_path / "out/orbit/test/features/__init__.py").read_text(encoding="utf-8")
 
 
 def test_a_part_of_a_package_does_not_replace_the_whole(orbit, protos, package):
@@ -257,4 +257,4 @@ def test_a_part_of_a_package_does_not_replace_the_whole(orbit, protos, package):
     told = orbit(*command, "money.proto")
     assert told.status == 0
     assert "loses the classes of shop.proto" in told.err
-    assert "class Order" not in Path(package, "shop/v1/__init__.py").read_text()
+    assert "class Order" not in Path(package, "shop/v1/__init__.py").read_text(encoding="utf-8")

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from orbit_lite.testing.simulation import SimulationConfig, run_seeds
+from tests import needs
 
 Orbit = Callable[..., Any]
 Start = Callable[..., Any]
@@ -60,13 +61,16 @@ def test_a_broken_rule_ends_it_with_the_seed_and_a_short_trace(orbit: Orbit, mon
 
 def busiest_child(pid: int) -> float:
     """Return the most seconds of CPU that a child of the process has used."""
-    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-    ticks = [int(Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()[11]) for child in children]
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="utf-8").split()
+    ticks = [
+        int(Path(f"/proc/{child}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()[11])
+        for child in children
+    ]
     return max(ticks, default=0) / os.sysconf("SC_CLK_TCK")
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not hasattr(signal, "pthread_sigmask"), reason="the system has no signals")
+@needs.signals
 @pytest.mark.parametrize("jobs", [1, 2])
 def test_sigterm_ends_it_without_a_word(start: Start, jobs: int) -> None:
     process = start("sim", "--json", "--seeds", 100_000, "--steps", 50, "--jobs", jobs)

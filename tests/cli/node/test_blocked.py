@@ -122,7 +122,7 @@ class Cluster:
         return task.result()
 
     def runs(self, method):
-        return (self.folder / method).read_text().split() if (self.folder / method).exists() else []
+        return (self.folder / method).read_text(encoding="utf-8").split() if (self.folder / method).exists() else []
 
     def go(self):
         (self.folder / "go").touch()

@@ -7,7 +7,6 @@ import json
 import re
 import signal
 import socket
-import sys
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -19,13 +18,12 @@ from orbit_lite import OrbitNode
 from orbit_lite.security import ClusterFile
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.clusters import remember
+from tests import needs
 
 Orbit = Callable[..., Any]
 Start = Callable[..., Any]
 
 NODE = ("serve", "--no-config", "-p", "0")
-
-posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such signals")
 
 
 def test_the_ready_line_tells_machines_where_the_node_is(orbit: Orbit, node: dict[str, Any]) -> None:
@@ -35,7 +33,7 @@ def test_the_ready_line_tells_machines_where_the_node_is(orbit: Orbit, node: dic
     assert orbit("health", "-e", node["url"]).status == 0
 
 
-@posix
+@needs.signals
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_drains_and_ends_the_node(start: Start, orbit: Orbit, number: signal.Signals) -> None:
     process = start(*NODE, "--node-id", "lonely", "--log-format", "text")
@@ -60,7 +58,7 @@ def test_a_node_ends_with_its_parent(start: Start) -> None:
 
 
 @pytest.mark.slow
-@posix
+@needs.signals
 def test_sighup_reads_the_log_level_anew(start: Start, tmp_path: Path) -> None:
     file = tmp_path / "orbit-lite.toml"
     file.write_text('[server]\nnode_id = "from-file"\n[logging]\nlevel = "info"\nformat = "json"\n')

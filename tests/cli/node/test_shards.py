@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import json
-import os
 from typing import Any
 
 import pytest
 
 from orbit_lite.cli.main import main
+from tests import needs
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.skipif(os.name != "posix", reason="shards need Unix sockets")
+@needs.unix_sockets
 def test_status_lists_the_shards_and_sigterm_ends_them_all(start: Any, capsys: pytest.CaptureFixture[str]) -> None:
     node = start("serve", "--no-config", "--shards", 2, "-p", 0, "--json")
     url = json.loads(node.stdout.readline())["url"]

@@ -112,7 +112,7 @@ async def test_a_user_who_may_not_create_tables_works_with_those_of_the_referenc
     url = f"postgresql://{user}@127.0.0.1:{postgres.port}/postgres?schema={schema}"
     with pytest.raises(ConfigurationError, match="permission denied"):
         await (await connect(url)).read("k")
-    [script] = re.findall(r"```text\n(CREATE TABLE.*?)```", REFERENCE.read_text(), re.DOTALL)
+    [script] = re.findall(r"```text\n(CREATE TABLE.*?)```", REFERENCE.read_text(encoding="utf-8"), re.DOTALL)
     postgres.sql(script.replace("orbit_default", schema).replace("TO orbit;", f"TO {user};"))
     store = await connect(url)
     assert await store.swap("k", 0, b"", await store.grant(60)) == 1

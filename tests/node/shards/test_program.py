@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import sys
@@ -17,8 +16,9 @@ import pytest
 from orbit_lite import OrbitNode, actor
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.node.shards.program import Named, export, load
+from tests import needs
 
-pytestmark = pytest.mark.skipif(os.name != "posix", reason="shards need Unix sockets")
+pytestmark = needs.unix_sockets
 
 LOCK = threading.Lock()
 

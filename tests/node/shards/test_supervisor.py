@@ -50,8 +50,9 @@ from orbit_lite.services import AdminClient
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.actors.stream import InvocationStream
 from orbit_lite.telemetry.families import HELP
+from tests import needs
 
-pytestmark = pytest.mark.skipif(os.name != "posix", reason="shards need Unix sockets")
+pytestmark = needs.unix_sockets
 
 ENTERED, GO_ON, CUT = threading.Event(), threading.Event(), threading.Event()
 ENDED: list[str] = []

@@ -34,6 +34,7 @@ from orbit_lite.rpc import (
     current_deadline,
     deadline_scope,
 )
+from tests import needs
 
 PATIENCE = 20.0  # seconds that a test waits for what must happen; never reached
 
@@ -425,7 +426,7 @@ def test_leaving_the_replies_cancels_the_call(channel: BlockingChannel, echo: Ec
     assert echo.cancelled.wait(PATIENCE)
 
 
-@pytest.mark.skipif(os.name != "posix", reason="pthread_kill")
+@needs.signals
 @pytest.mark.parametrize("method", ["say", "count", "join"])
 def test_ctrl_c_cancels_the_call(channel: BlockingChannel, echo: Echo, method: str) -> None:
     main = threading.get_ident()
@@ -550,7 +551,7 @@ def test_an_open_channel_that_is_dropped_warns_and_ends(port: int) -> None:
     until(lambda: not loop_threads())
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork")
+@needs.fork
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
 def test_a_forked_child_is_told_to_open_its_own(port: int) -> None:
     def child(opened: BlockingChannel, untouched: BlockingChannel) -> None:

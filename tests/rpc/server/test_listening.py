@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import resource
 import socket
 import sys
 
 import pytest
 
 from orbit_lite.rpc.server.listening import Listeners, most_files
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -37,7 +37,10 @@ async def test_connections_are_accepted_a_few_at_a_time_and_the_system_keeps_the
     await listeners.wait_closed()
 
 
+@needs.limits
 def test_the_number_of_files_is_the_processes_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    import resource
+
     assert most_files() in {resource.getrlimit(resource.RLIMIT_NOFILE)[0], None}
     monkeypatch.setattr(resource, "getrlimit", lambda _: (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
     assert most_files() is None

@@ -43,6 +43,7 @@ from orbit_lite.rpc import (
     current_deadline,
     deadline_scope,
 )
+from tests import needs
 
 if TYPE_CHECKING:
     from tests.rpc.conftest import RawPeer, Served
@@ -773,6 +774,7 @@ async def test_cancelling_serve_forever_closes_the_server(serve: Serve) -> None:
 # ---------------------------------------------------------------- addresses
 
 
+@needs.unix_sockets
 async def test_a_server_listens_on_several_addresses(serve: Serve, tmp_path: Path) -> None:
     path = str(tmp_path / "orbit.sock")
     served = await serve(echo_one)

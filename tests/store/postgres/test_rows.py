@@ -191,7 +191,7 @@ async def test_a_role_that_may_not_alter_tables_goes_on_and_is_told_the_way(conn
 
 async def test_nodes_that_race_for_unique_keys_in_any_order_have_one_winner_each_and_no_deadlock(connect, postgres):
     journals, draw = [(await connect())[0] for _ in range(4)], random.Random(1)
-    deadlocks = (postgres.folder / "log").read_text().count("deadlock detected")
+    deadlocks = (postgres.folder / "log").read_text(encoding="utf-8").count("deadlock detected")
     for round_ in range(10):
         claims = []
         for node, journal in enumerate(journals):
@@ -203,7 +203,7 @@ async def test_nodes_that_race_for_unique_keys_in_any_order_have_one_winner_each
         assert {type(result) for result in results} == {type(None), UniqueViolation}
         winners = [one.index_keys[0].key for (_, one), result in zip(claims, results, strict=True) if result is None]
         assert sorted(winners) == [bytes([round_, slug]) for slug in range(5)]
-    assert (postgres.folder / "log").read_text().count("deadlock detected") == deadlocks
+    assert (postgres.folder / "log").read_text(encoding="utf-8").count("deadlock detected") == deadlocks
 
 
 @pytest.mark.parametrize("was_taken", [False, True])

@@ -1,0 +1,21 @@
+"""Marks for tests that need what some system lacks: `@needs.fork` skips the test there, and says why.
+
+A mark is for what the test needs. Where the product should work and does not, the test stays, and fails.
+"""
+
+import os
+import socket
+import sys
+
+import pytest
+
+_IS_WINDOWS = sys.platform == "win32"
+
+signals = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no signals to send, such as SIGTERM and SIGSTOP")
+fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system can neither fork nor replace a process")
+unix_sockets = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="this Python has no Unix sockets")
+posix_files = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no modes, owners, FIFOs or links for every user")
+shell = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no POSIX shell, and no pseudo-terminals")
+limits = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no limits of resources to read or set")
+linux = pytest.mark.skipif(sys.platform != "linux", reason="it uses /proc, or something else that only Linux has")
+loopback_addresses = pytest.mark.skipif(sys.platform == "darwin", reason="macOS has no 127.0.0.2 unless it is added")
