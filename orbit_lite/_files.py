@@ -10,9 +10,22 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO
 
+from orbit_lite._system.files import (
+    check_name,
+    give_entry,
+    give_file,
+    owned_by_root,
+    patiently,
+    replace,
+    sync_directory,
+    sync_whole,
+    user_id,
+)
+from orbit_lite._system.shell import shell_word
 from orbit_lite.errors import IoError, OrbitError
 
 
@@ -21,6 +34,7 @@ def make_directory(path: Path, *, mode: int = 0o777) -> None:
     if not path.is_dir():
         if path.is_symlink() and not path.exists():  # its disk may not be mounted
             raise FileNotFoundError(errno.ENOENT, f"the link {path} leads to {path.readlink()}, which does not exist")
+        check_name(path)
         make_directory(path.parent)
         path.mkdir(mode, exist_ok=True)
         sync_directory(path.parent)
@@ -36,6 +50,8 @@ def replacing(path: Path, *, follows: bool = True) -> Iterator[IO[bytes]]:
     follows: a link leads to the file that is replaced, and a pipe or a device is written to. Else they are replaced.
     """
     old = None
+    if not os.path.lexists(path):
+        check_name(path)
     with suppress(FileNotFoundError):
         if follows and _is_planted(path):
             raise PermissionError(errno.EACCES, "it is another user's link or pipe, in a folder that all may write to")
@@ -51,25 +67,25 @@ def replacing(path: Path, *, follows: bool = True) -> Iterator[IO[bytes]]:
         with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             if old is not None and _may_give_away(path.parent):
                 with suppress(OSError):  # a file system without owners, or a container without the right
-                    os.fchown(file.fileno(), old.st_uid, old.st_gid)
+                    give_file(file.fileno(), old)
             yield file
             file.flush()
-            os.fsync(file.fileno())
-        draft.replace(path)
+            sync_whole(file.fileno())
+        replace(draft, path)
         sync_directory(path.parent)
     finally:
-        draft.unlink(missing_ok=True)
+        patiently(partial(draft.unlink, missing_ok=True))
 
 
 def _is_planted(path: Path) -> bool:
     about = path.lstat()
-    is_foreign = hasattr(os, "geteuid") and about.st_uid not in (0, os.geteuid())
+    is_foreign = about.st_uid not in (0, user_id())  # on Windows, each file seems to be root's
     return is_foreign and not stat.S_ISREG(about.st_mode) and bool(path.parent.stat().st_mode & stat.S_IWOTH)
 
 
 def _may_give_away(folder: Path) -> bool:
     """Return whether this is root, and owners in the folder mean something: in /tmp, anyone can plant a file."""
-    return hasattr(os, "geteuid") and os.geteuid() == 0 and not folder.stat().st_mode & stat.S_IWOTH
+    return user_id() == 0 and not folder.stat().st_mode & stat.S_IWOTH
 
 
 @contextmanager
@@ -83,31 +99,21 @@ def keeping_owner(folder: Path) -> Iterator[None]:
         depth = next(depth for depth, one in enumerate(nested) if os.path.exists(one))
         owner, top = nested[depth].stat(), nested[max(0, depth - 1)]
         is_needed = owner.st_uid != 0 and _may_give_away(nested[depth])
-        before = {path for path, _, _ in _owned_by_root(top)} if is_needed else set()
+        before = {path for path, _, _ in owned_by_root(top)} if is_needed else set()
     try:
         yield
     finally:
-        with as_io_error(top, f"Give it to its service: chown -R {owner.st_uid}:{owner.st_gid} {top}"):
-            for path, name, parent in _owned_by_root(top) if is_needed else ():
+        with as_io_error(top, f"Give it to its service: chown -R {owner.st_uid}:{owner.st_gid} {shell_word(top)}"):
+            for path, name, parent in owned_by_root(top) if is_needed else ():
                 if path not in before:
-                    os.chown(name, owner.st_uid, owner.st_gid, dir_fd=parent, follow_symlinks=False)
-
-
-def _owned_by_root(top: Path) -> Iterator[tuple[Path, str, int]]:
-    """Yield root's folders and files, each with its name and its folder's descriptor. No link leads elsewhere."""
-    for folder, _, names, descriptor in os.fwalk(top) if top.is_dir() else ():
-        for name in (".", *names):
-            with suppress(FileNotFoundError):
-                about = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
-                if about.st_uid == 0 and (name == "." or about.st_nlink == 1):
-                    yield Path(folder, name), name, descriptor
+                    give_entry(name, parent, owner)
 
 
 def put_in_place(draft: Path, path: Path) -> None:
     """Make a closed file durable, and then give it the name `path`, durably. Raises OSError."""
     with draft.open("r+b") as file:
-        os.fsync(file.fileno())
-    draft.replace(path)
+        sync_whole(file.fileno())
+    replace(draft, path)
     sync_directory(path.parent)
 
 
@@ -115,18 +121,6 @@ def free_bytes(folder: Path) -> int:
     """Return the room on a folder's disk; any amount if its file system does not tell. Raises OSError."""
     usage = shutil.disk_usage(folder)
     return usage.free if usage.total else sys.maxsize
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Windows does that itself, and cannot open directories."""
-    try:
-        descriptor = os.open(path, os.O_RDONLY)
-    except PermissionError:
-        return
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager

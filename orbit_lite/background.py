@@ -9,7 +9,6 @@ from __future__ import annotations
 import _thread
 import asyncio
 import logging
-import os
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
@@ -17,6 +16,7 @@ from contextvars import Context
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+from orbit_lite._system import in_forked_child
 from orbit_lite.errors import ConfigurationError
 
 __all__ = ["Tasks", "in_forked_child", "report_failure", "share_gil", "spawn", "start_thread"]
@@ -101,12 +101,6 @@ def report_failure(task: asyncio.Task[Any]) -> None:
     """Log the error that ended a task, if any. Pass this to `add_done_callback` of each task that nobody awaits."""
     if not task.cancelled() and (error := task.exception()) is not None:
         logging.getLogger("orbit_lite").error("%s failed", task.get_name(), exc_info=error)
-
-
-def in_forked_child(reset: Callable[[], object]) -> None:
-    """Call a function in the child after each fork: the parent's tasks and threads do not run there."""
-    if hasattr(os, "register_at_fork"):  # Windows does not fork
-        os.register_at_fork(after_in_child=reset)
 
 
 class Tasks:

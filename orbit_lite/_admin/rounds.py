@@ -14,6 +14,7 @@ from orbit_lite.errors import ConnectError, OrbitError, Status, quote
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.raft import ChangeRefused
 from orbit_lite.security import ClusterFile
+from orbit_lite.security._signing.tools import SIGNING_ADVICE
 from orbit_lite.services import RaftAdminClient, RaftReport
 from orbit_lite.services._remote import Remote
 from orbit_lite.telemetry.recorder import Event
@@ -71,7 +72,7 @@ async def ask_signer(
         with suppress(ConnectError):  # another voter may be up
             if isinstance(answer := await ask(node.at(url), question), ClusterFile):
                 return answer
-    raise ConnectError("no node that answers can sign certificates: start a voter that has `openssl`")
+    raise ConnectError(f"no node that answers can sign certificates: start a voter that can, or {SIGNING_ADVICE}")
 
 
 async def rebalance_all(

@@ -24,13 +24,15 @@ import struct
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
 from io import BytesIO
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-from orbit_lite._files import replacing, sync_directory
+from orbit_lite._files import replacing
+from orbit_lite._system.files import BINARY, InUse, patiently, replace, sync_directory
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import LogEntry
 from orbit_lite.model._formats import check_format
@@ -106,7 +108,7 @@ class Archive:
             raise ConfigurationError(f"{folder} has no backup from `orbit-lite backup --follow`")
         path = folder / _MANIFEST
         try:
-            manifest = parse_json(path.read_bytes())
+            manifest = parse_json(patiently(path.read_bytes))
             check_format(str(folder), manifest["format"], _VERSION)
             self.cluster: str = manifest["cluster"]
             self.members: list[str] = list(manifest["members"])
@@ -247,16 +249,18 @@ class ArchiveWriter(Archive):
         self._changing = threading.RLock()  # another thread adds and deletes bases
         for path in folder.iterdir():
             if _DRAFT.fullmatch(path.name):
-                path.unlink()
+                with suppress(InUse):  # the next start deletes it
+                    patiently(path.unlink)
         for first, path in reversed(self.segments()):
             for self.tip, _, self._size in self._read(path, with_entries=True, is_last=True):  # noqa: B020  # the last
                 self._first, self._newest = first, path.name
             if self.tip is not None:
-                os.truncate(path, self._size)
+                if path.stat().st_size != self._size:
+                    patiently(partial(os.truncate, path, self._size))
                 self._sizes[path.name] = self._size  # the backup fetches the rest again, or warns of a gap
                 break
             self._sizes.pop(path.name, None)
-            path.unlink()
+            patiently(path.unlink)
         self.save()
 
     @staticmethod
@@ -265,26 +269,38 @@ class ArchiveWriter(Archive):
         _save(folder, cluster, [], "", {})
 
     def save(self, *, without: Collection[Path] = ()) -> None:
-        """Write `members`, and the largest size that each file has had. without: files that have expired."""
+        """Write `members`, and the largest size that each file has had.
+
+        While a reader keeps the manifest from being replaced, the old one stays, as after a crash. Its sizes are lower
+        bounds, so it remains true until files are deleted.
+
+        Args:
+            without: files that have expired. With any, this raises InUse rather than leave the old manifest.
+        """
         with self._changing:
             for path in [base.path for base in self.bases()] + [path for _, path in self.segments()]:
                 with suppress(FileNotFoundError):
                     self._sizes[path.name] = max(path.stat().st_size, self._sizes.get(path.name, 0))
             for path in without:
                 self._sizes.pop(path.name, None)
-            _save(self.folder, self.cluster, self.members, self._newest, self._sizes)
+            try:
+                _save(self.folder, self.cluster, self.members, self._newest, self._sizes)
+            except InUse:
+                if without:
+                    raise
 
     def append(self, batch: Batch, data: bytes, *, begins_segment: bool = False) -> None:
-        """Add a batch and its entries, durably. After an error, open the archive again."""
+        """Add a batch and its entries, durably. After an error other than InUse, open the archive again."""
         is_due = begins_segment or self._size >= _SEGMENT_BYTES or self.tip is None or batch.after != self.tip.last
         is_new = is_due and batch.after + 1 > self._first
         header = _HEADER.pack(_MAGIC, *batch, len(data), _checksum(data))
         # Not created anew if it is gone: then somebody has deleted or unmounted the archive.
-        flags = os.O_WRONLY | os.O_APPEND | getattr(os, "O_BINARY", 0) | (os.O_CREAT if is_new else 0)
+        flags = os.O_WRONLY | os.O_APPEND | BINARY | (os.O_CREAT if is_new else 0)
         with self._changing:
-            if is_new:
-                self._first, self._size, self._newest = batch.after + 1, 0, f"changes-{batch.after + 1:020}"
-            with open(os.open(self.folder / self._newest, flags, 0o600), "ab") as file:
+            name = f"changes-{batch.after + 1:020}" if is_new else self._newest
+            with open(patiently(partial(os.open, self.folder / name, flags, 0o600)), "ab") as file:
+                if is_new:
+                    self._first, self._size, self._newest = batch.after + 1, 0, name
                 if file.tell() < self._size:
                     raise OSError(f"{self._newest} was cut short")
                 self._size += file.write(header + _checksum(header, self._key) + data)
@@ -300,7 +316,8 @@ class ArchiveWriter(Archive):
 
     def add_base(self, through: int, taken_ms: int) -> Base:
         """Make the durable file at `draft` a base."""
-        path = self.draft.replace(self.folder / f"base-{taken_ms}-{through}")
+        path = self.folder / f"base-{taken_ms}-{through}"
+        replace(self.draft, path)
         sync_directory(self.folder)
         self.save()
         return Base(through, taken_ms, path)
@@ -317,7 +334,7 @@ class ArchiveWriter(Archive):
             lost = [self.folder / name for name in self._sizes if int(name.rpartition("-")[2]) <= oldest.through]
             self.save(without=expired + [path for path in lost if not path.exists()])
             for path in expired:
-                path.unlink()
+                patiently(path.unlink)
 
 
 def _save(folder: Path, cluster: str, members: Sequence[str], newest: str, sizes: Mapping[str, int]) -> None:

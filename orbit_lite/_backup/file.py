@@ -25,7 +25,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import IO, BinaryIO, Final, TypeAlias
 
-from orbit_lite._files import replacing, sync_directory
+from orbit_lite._files import replacing
+from orbit_lite._system.files import sync_directory
 from orbit_lite._text import moment
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, SerializationError
 from orbit_lite.model import LiteCommand, LogEntry

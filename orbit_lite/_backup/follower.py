@@ -23,6 +23,7 @@ from orbit_lite._backup.file import Progress, read_backup
 from orbit_lite._backup.moments import is_intact
 from orbit_lite._backup.take import KeyPlace, backup_file, download
 from orbit_lite._files import as_io_error, make_directory
+from orbit_lite._system.files import InUse
 from orbit_lite.errors import ConfigurationError, IoError, NetworkError, OrbitError, Status, TimeoutError
 from orbit_lite.raft import StoreCorrupt, StoreFailed
 from orbit_lite.raft.driver import unix_ms
@@ -223,8 +224,13 @@ class Follower:
             try:
                 await self._append(batch, response.entries)
                 await self._note_members(url, response)
+            except InUse as error:
+                self._warn("in use", f"{error.filename}: {error.strerror}, so the backup falls behind")
+                self._problems.add("behind")
+                return True
             except OSError as error:
                 raise _Unwritable from error
+            self._is_over("in use")
         self._source, self._authority = url, response.authority
         return response.is_complete
 

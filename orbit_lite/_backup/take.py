@@ -31,6 +31,7 @@ from orbit_lite._backup.verify import Checked
 from orbit_lite._files import as_io_error, free_bytes, replacing
 from orbit_lite._store.folder import check_data_dir
 from orbit_lite._store.machine import ACTORS, RecordsMachine
+from orbit_lite._system.files import take_lock
 from orbit_lite._text import megabytes
 from orbit_lite.background import create_task
 from orbit_lite.errors import ConfigurationError, ConnectError, OrbitError, TimeoutError
@@ -47,7 +48,6 @@ from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
 from orbit_lite.storage import BackupReport, SqliteLogStore, describe
 from orbit_lite.storage._data_dir import CLUSTER_FILE, raft_directory
-from orbit_lite.storage.files import take_lock
 from orbit_proto.orbit import lite
 
 #: Seconds in which a node must have checked its state, before it sends anything; and for the whole transfer.

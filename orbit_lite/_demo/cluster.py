@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn, Self, TypeVar
 
+from orbit_lite._system.processes import OWN_GROUP
 from orbit_lite.background import create_task
 from orbit_lite.errors import ClusterError, IoError, OrbitError, quote
 from orbit_lite.errors import TimeoutError as LimitPassed
@@ -76,7 +77,7 @@ class NodeProcess:
                     stdout=asyncio.subprocess.PIPE,
                     stderr=log,
                     env=environ | self._settings,
-                    start_new_session=True,  # Ctrl-C in a terminal reaches only the parent, which then stops the nodes
+                    **OWN_GROUP,  # Ctrl-C in a terminal reaches only the parent, which then stops the nodes
                 )
         except OSError as error:
             raise IoError(f"cannot start {command[0]}: {error.strerror}") from error

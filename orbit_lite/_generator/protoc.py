@@ -17,6 +17,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from orbit_lite._generator.modules import DESCRIPTORS, MARK, files_of, sources_of
+from orbit_lite._system.files import check_name
 from orbit_lite.codec import DecodeError, decode
 from orbit_lite.codec.descriptors import FileSet
 from orbit_lite.errors import ConfigurationError, IoError, ParseError, quote
@@ -136,6 +137,8 @@ def check_sources(target: Path, content: bytes, include: Sequence[Path]) -> list
 def write(target: Path, content: bytes) -> None:
     """Write a generated file. Raises IoError."""
     try:
+        for path in (target, *target.parents):
+            check_name(path)
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_bytes(content)
     except OSError as error:

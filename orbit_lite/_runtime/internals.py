@@ -144,6 +144,11 @@ def set_clock_resolution(loop: asyncio.BaseEventLoop, seconds: float) -> None:
     loop._clock_resolution = seconds  # type: ignore[attr-defined]
 
 
+def raw_socket(wrapped: object) -> object:
+    """Return the socket behind a transport's extra info "socket"; None with uvloop."""
+    return getattr(wrapped, "_sock", None)
+
+
 # ---------------------------------------------------------------- asyncio's frames on a stack
 
 

@@ -20,6 +20,8 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Final
 
+from orbit_lite._system.processes import CAN_EXEC, own_command
+
 __all__ = ["compile_early", "limit_pauses"]
 
 _STEP: Final = "PYPY_GC_INCREMENT_STEP"
@@ -32,8 +34,8 @@ def limit_pauses() -> None:
     """Set up the collector for a node. On PyPy, restart the program unless it has its setting."""
     if sys.implementation.name == "cpython":
         gc.set_threshold(_NEW_OBJECTS, *gc.get_threshold()[1:])
-    elif sys.implementation.name == "pypy" and os.name == "posix" and _STEP not in os.environ:
-        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], _SETTINGS | os.environ)  # noqa: S606
+    elif sys.implementation.name == "pypy" and CAN_EXEC and _STEP not in os.environ:
+        os.execve(sys.executable, own_command(), _SETTINGS | os.environ)  # noqa: S606
 
 
 def compile_early() -> None:

@@ -20,6 +20,7 @@ from pathlib import Path
 from orbit_lite._store.machine import ACTORS
 from orbit_lite._store.sqlite.checking import check_records
 from orbit_lite._store.sqlite.opening import FILE
+from orbit_lite._system.shell import shell_word
 from orbit_lite.raft import StoreCorrupt
 from orbit_lite.raft.machines import large_machines_in
 from orbit_lite.storage._data_dir import CLUSTER_FILE, kept_name, raft_directory
@@ -96,5 +97,6 @@ def _was_member(data_dir: Path) -> bool:
 def _refusal(data_dir: Path, problem: str, remedy: str) -> StoreCorrupt:
     return StoreCorrupt(
         f"{data_dir} is not whole: {problem}. Nothing was changed; {remedy}. Otherwise "
-        f"`orbit-lite actors export FILE --data-dir {data_dir}` saves what is intact, to import it into a new folder"
+        f"`orbit-lite actors export FILE --data-dir {shell_word(data_dir)}` saves what is intact, "
+        "to import it into a new folder"
     )

@@ -11,6 +11,7 @@ from typing import IO, Any
 
 import click
 
+from orbit_lite._system.shell import shell_word
 from orbit_lite._text import decode, path_of, trim
 from orbit_lite.cli.output import is_terminal
 from orbit_lite.errors import ConfigurationError, IoError, OrbitError, ParseError, quote
@@ -58,7 +59,8 @@ def warn_of_data_dir() -> None:
 
     is_default = click.get_current_context().get_parameter_source("endpoint") is click.core.ParameterSource.DEFAULT
     if is_default and (folder := os.environ.get("ORBIT_DATA_DIR")):
-        warn(f"this asks a running node, despite ORBIT_DATA_DIR: name it with --endpoint, or add --data-dir {folder}")
+        advice = f"name it with --endpoint, or add --data-dir {shell_word(folder)}"
+        warn(f"this asks a running node, despite ORBIT_DATA_DIR: {advice}")
 
 
 def is_stdout(file: Path) -> bool:

@@ -120,14 +120,14 @@ def run(work: Coroutine[Any, Any, _T]) -> _T:
 @contextmanager
 def ended_by_sigterm() -> Iterator[None]:
     """Let SIGTERM raise SystemExit, so that this process first ends its helpers and removes its unfinished files."""
-    import signal
+    from orbit_lite._system.signals import TERMINATE, handling
 
     def end(number: int, _: object) -> None:
         raise SystemExit(128 + number)
 
     with ExitStack() as stack:
         with suppress(ValueError):  # only the main thread can handle signals
-            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, end))
+            stack.enter_context(handling(TERMINATE, end))
         yield
 
 

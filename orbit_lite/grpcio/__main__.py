@@ -6,10 +6,10 @@ nothing is imported before the program can apply gevent's patches.
 
 import argparse
 import os
-import subprocess
 import sys
 from pathlib import Path
 
+from orbit_lite._system.processes import become
 from orbit_lite.grpcio._install import VERSION
 from orbit_lite.grpcio._stand_in import write_stand_in
 
@@ -65,10 +65,7 @@ def _run(program: list[str]) -> None:
     options = sys.orig_argv[1 : -len(sys.argv)]
     if sys.orig_argv[-len(sys.argv)] == __package__ and (joined := options.pop()) != "-m":  # such as -um
         options.append(joined.removesuffix("m"))
-    command = [sys.executable, *options, *program]
-    if os.name == "nt":  # where the shell would not wait after an exec
-        sys.exit(subprocess.call(command))  # noqa: S603
-    os.execv(sys.executable, command)  # noqa: S606
+    become([sys.executable, *options, *program])
 
 
 if __name__ == "__main__":

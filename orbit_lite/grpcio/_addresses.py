@@ -10,6 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import unquote
 
+from orbit_lite._system import unix_family
+from orbit_lite._system.sockets import CAN_REUSE_PORT
 from orbit_lite._text import ip_of
 from orbit_lite.grpcio._install import missing
 from orbit_lite.grpcio._interfaces import LocalConnectionType
@@ -56,9 +58,9 @@ def bind(address: str, *, reuse_port: bool) -> list[socket.socket]:
     if (path := _path_of(address)) is not None:
         if Path(path).is_socket():
             os.unlink(path)
-        return [socket.create_server(path, family=socket.AF_UNIX)]
+        return [socket.create_server(path, family=unix_family())]
     host, port_text = split(address.removeprefix("dns:///"))
-    port, reuse_port = int(port_text or 0), reuse_port and hasattr(socket, "SO_REUSEPORT")
+    port, reuse_port = int(port_text or 0), reuse_port and CAN_REUSE_PORT
     is_any = host in ("::", "0.0.0.0")  # noqa: S104  # in gRPC, each means both
     found = socket.getaddrinfo(None if is_any else host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     bound = []

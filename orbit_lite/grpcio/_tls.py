@@ -4,28 +4,14 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from orbit_lite._runtime.host import ssl
-from orbit_lite.grpcio._install import missing
+from orbit_lite._system.tls import load_key
 from orbit_lite.grpcio._threads import call_back
 from orbit_lite.rpc.tls import FixedCredentials, client_context, restrict_to_http2
-
-
-@contextmanager
-def _piped(data: bytes) -> Iterator[str]:
-    """Yield a path with the data that is on no disk: `ssl` reads keys only from paths."""
-    if not os.path.isdir("/dev/fd"):
-        missing("way to load a private key on a system without /dev/fd")()
-    reader, writer = os.pipe()
-    with open(reader, "rb", buffering=0):
-        with open(writer, "wb", buffering=0) as pipe:
-            os.set_blocking(writer, False)
-            if pipe.write(data) != len(data):
-                raise ValueError(f"{len(data)} bytes are too many for a key or a certificate chain")
-        yield f"/dev/fd/{reader}"
 
 
 def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, is_server: bool) -> ssl.SSLContext:
@@ -42,8 +28,7 @@ def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, i
         if ciphers := os.environ.get("GRPC_SSL_CIPHER_SUITES"):
             context.set_ciphers(ciphers)
         if key or chain or is_server:
-            with _piped(chain or b"") as chain_path, _piped(key or b"") as key_path:
-                context.load_cert_chain(chain_path, key_path, password="")  # never ask at the terminal
+            load_key(context, chain or b"", key or b"")
     except OSError as error:
         raise ValueError(f"certificates must be PEM, with the unencrypted key that belongs to them: {error}") from error
     return context

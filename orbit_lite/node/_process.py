@@ -10,7 +10,6 @@ import logging
 import os
 import signal
 import threading
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import KW_ONLY, dataclass, replace
@@ -18,6 +17,8 @@ from functools import partial
 from pathlib import Path
 from typing import Self
 
+from orbit_lite._system.processes import end_as_orphan, wait_for_end_of_stdin
+from orbit_lite._system.signals import HANG_UP, TERMINATE, handling_in_loop
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
@@ -33,7 +34,6 @@ from orbit_lite.security.registrar import INVITED
 __all__ = ["Signals", "end_with_stdin", "exit_blocked", "invited"]
 
 _INVITED = 600.0  # lifetime in seconds of the token for a node that joins a cluster on its own machine
-_ORPHAN_GRACE = 5.0  # seconds for the node to stop after its parent has ended
 _log = logging.getLogger("orbit_lite.node.signals")
 
 
@@ -68,14 +68,8 @@ def exit_blocked() -> None:
 
 def end_with_stdin() -> None:
     """Wait until stdin closes, then stop the node as SIGTERM does. If that takes too long, end the process."""
-    try:
-        while os.read(0, 1024):  # not sys.stdin, whose lock would still be held when the interpreter ends
-            pass
-    except OSError:
-        pass  # a missing stdin counts as closed
-    signal.raise_signal(signal.SIGTERM)
-    time.sleep(_ORPHAN_GRACE)
-    os._exit(1)
+    wait_for_end_of_stdin()
+    end_as_orphan()
 
 
 @dataclass(eq=False, repr=False)
@@ -93,25 +87,13 @@ class Signals:
         self._ending: asyncio.Task[None] | None = None
 
     def __enter__(self) -> Self:
-        handlers = {signal.SIGTERM: self._end, signal.SIGINT: self._end}
-        if self.reload is not None and hasattr(signal, "SIGHUP"):  # Windows has none
-            handlers[signal.SIGHUP] = partial(self._hang_up, self.reload)
-        for number, handle in handlers.items():
-            try:
-                self._install(number, handle)
-            except (RuntimeError, ValueError) as error:
-                _log.debug("%s is not handled: %s", number.name, error)
-        return self
-
-    def _install(self, number: signal.Signals, handle: Callable[[], None]) -> None:
-        loop = asyncio.get_running_loop()
         try:
-            loop.add_signal_handler(number, handle)
-        except NotImplementedError:  # Windows
-            before = signal.signal(number, lambda *_: loop.call_soon_threadsafe(handle))
-            self._installed.callback(signal.signal, number, signal.SIG_DFL if before is None else before)
-        else:
-            self._installed.callback(loop.remove_signal_handler, number)
+            self._installed.enter_context(handling_in_loop((*TERMINATE, signal.SIGINT), self._end))
+            if self.reload is not None:
+                self._installed.enter_context(handling_in_loop(HANG_UP, partial(self._hang_up, self.reload)))
+        except (RuntimeError, ValueError) as error:
+            _log.debug("signals are not handled: %s", error)
+        return self
 
     def __exit__(self, *_: object) -> None:
         self._installed.close()

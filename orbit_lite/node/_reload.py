@@ -1,12 +1,12 @@
 """`serve --reload`: start the command again when a file of the program changes.
 
 The process replaces itself, so it keeps its id, its terminal and its signals, and no supervisor can be left behind.
+On Windows, where it cannot, `allow_restarts` keeps a parent.
 """
 
 from __future__ import annotations
 
 import logging
-import os
 import sys
 import threading
 import time
@@ -17,6 +17,7 @@ from importlib.util import cache_from_source
 from pathlib import Path
 
 from orbit_lite._runtime.program import file_stamp, is_own_file, loaded_modules
+from orbit_lite._system.processes import restart
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError
 
@@ -104,4 +105,4 @@ class Reloader:
                 Path(cache_from_source(file)).unlink()
         logging.shutdown()
         sys.stdout.flush()
-        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606  # the same command
+        restart()

@@ -192,7 +192,7 @@ def _storage(
     if node.config.state is None:
         return MemoryStorage(node, membership.directory, memory) if raft is None else RaftStorage(node, raft, fallback)
     if find_spec("pg8000") is None:
-        raise ConfigurationError("`state` needs a driver for PostgreSQL: pip install 'orbit-lite[postgres]'")
+        raise ConfigurationError('`state` needs a driver for PostgreSQL: pip install "orbit-lite[postgres]"')
     from orbit_lite.node.cluster.database import PostgresStorage  # noqa: PLC0415  (it needs the extra)
 
     return PostgresStorage(node, raft, membership, node.config.state)

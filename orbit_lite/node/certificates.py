@@ -17,6 +17,7 @@ from pathlib import Path
 
 from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, with_keys
 from orbit_lite._part import Part
+from orbit_lite._system.shell import shell_word
 from orbit_lite._text import ip_of
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
@@ -162,7 +163,7 @@ class Certificates:
         config = self._config
         if origin.cluster_id != config.cluster_id:
             raise ConfigurationError(
-                f"the store is of cluster {origin.cluster_id!r}: say --cluster-id {origin.cluster_id}"
+                f"the store is of cluster {origin.cluster_id!r}: say --cluster-id {shell_word(origin.cluster_id)}"
             )
         has_keys = self.authority_file.exists()
         is_expected = config.has_cluster_file or config.token is not None or config.cluster_file is not None
@@ -239,7 +240,8 @@ class Certificates:
                 return
             if file._cluster_id != self._config.cluster_id:
                 raise ConfigurationError(
-                    f"this is the token of cluster {file._cluster_id!r}: say --cluster-id {file._cluster_id}"
+                    f"this is the token of cluster {file._cluster_id!r}: "
+                    f"say --cluster-id {shell_word(file._cluster_id)}"
                 )
             await asyncio.to_thread(file.write, self.file)
         elif self.standing is Standing.MEMBER:

@@ -134,6 +134,10 @@ def client_context(cafile: str | None = None) -> ssl.SSLContext:
     versions an intermediate CA without its root. Clients in Go, such as etcdctl, accept both. Raises OSError.
     """
     context = ssl.create_default_context(cafile=cafile)
+    if cafile is None:
+        from orbit_lite._system.tls import add_missing_roots  # noqa: PLC0415  # clients without TLS start sooner
+
+        add_missing_roots(context)
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
@@ -155,7 +159,7 @@ else:
 def tls_credentials(given: TlsLike | None) -> TlsCredentials:
     """Convert an `ssl` argument to credentials."""
     if isinstance(paths := cast(Any, given), tuple):  # grpclib takes the result of `ssl.get_default_verify_paths`
-        given = ssl.create_default_context(cafile=paths[0], capath=paths[1])
+        given = ssl.create_default_context(cafile=paths[0], capath=paths[1]) if any(paths[:2]) else client_context()
         restrict_to_http2(given)
     # Not `isinstance`: gevent and truststore replace the class SSLContext, perhaps after the context was made.
     return FixedCredentials(cast(Any, given)) if given is None or hasattr(given, "wrap_bio") else given

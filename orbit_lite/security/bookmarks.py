@@ -7,11 +7,12 @@ This module imports little, because `orbit-lite health` needs it at every start.
 from __future__ import annotations
 
 import os
-import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
+
+from orbit_lite._system.sockets import connect
 
 __all__ = ["bookmarks", "folder", "listens", "local_node"]
 
@@ -50,7 +51,7 @@ def listens(url: str) -> bool:
     """Return whether a server accepts connections at `scheme://host:port`."""
     try:
         parts = urlsplit(url)
-        with socket.create_connection((parts.hostname, parts.port or 0), _TIMEOUT):
+        with connect(parts.hostname, parts.port or 0, _TIMEOUT):
             return True
     except (OSError, ValueError):
         return False

@@ -20,13 +20,13 @@ from __future__ import annotations
 
 import os
 import re
-import stat
-import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from orbit_lite._files import as_io_error, make_directory, replacing
+from orbit_lite._system.files import mode_allows, patiently, user_id
+from orbit_lite._system.shell import shell_word
 from orbit_lite._text import decode, trim, wide_encoding
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import Identity
@@ -156,11 +156,11 @@ def check_pem(path: Path) -> None:
 
 def read_private(path: Path) -> str:
     """Return the text of a file that holds a key. Raises IoError, and ConfigurationError if others can read it."""
-    with as_io_error(path), path.open("rb") as file:
+    with as_io_error(path), patiently(lambda: path.open("rb")) as file:
         about = os.fstat(file.fileno())
         data = file.read(_MOST_BYTES + 1)
     if _is_exposed(about):
-        raise ConfigurationError(f"{path} holds a key, and others can read it: chmod 600 {path}")
+        raise ConfigurationError(f"{path} holds a key, and others can read it: chmod 600 {shell_word(path)}")
     if len(data) > _MOST_BYTES:
         raise ConfigurationError(f"{path} is larger than {_MOST_BYTES} bytes")
     try:
@@ -171,9 +171,7 @@ def read_private(path: Path) -> str:
 
 def _is_exposed(about: os.stat_result) -> bool:
     """Return whether others have access. The group may read another owner's file, as with Kubernetes secrets."""
-    if sys.platform == "win32" or not stat.S_ISREG(about.st_mode):
-        return False
-    return bool(about.st_mode & (0o077 if about.st_uid == os.geteuid() else 0o037))
+    return mode_allows(about, 0o077 if about.st_uid == user_id() else 0o037)
 
 
 def write_private(path: Path, text: str, *, follows: bool = False) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import socket
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from orbit_lite._runtime.host import ssl
+from orbit_lite._system.sockets import connect
 from orbit_lite._text import ip_of
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Role
@@ -109,7 +109,7 @@ def _answers_in_plain_text(url: str) -> bool:
     with suppress(ssl.SSLWantReadError):
         context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake()
     try:
-        with socket.create_connection((endpoint.host or "", endpoint.port or 0), _PATIENCE) as connection:
+        with connect(endpoint.host or "", endpoint.port or 0, _PATIENCE) as connection:
             connection.sendall(hello.read())
             return connection.recv(1) not in (b"", *_TLS_RECORDS)
     except OSError:

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import stat
-import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -22,6 +20,8 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from orbit_lite._runtime.host import ssl
+from orbit_lite._system.files import mode_allows
+from orbit_lite._system.shell import shell_word
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc.tls import Sessions, restrict_to_http2
@@ -296,11 +296,9 @@ def _load(files: CredentialFiles) -> _Loaded:
     if certificate is None or key is None:
         client.check_hostname = False
         return _Loaded(server, client, None, 0.0, float("inf"), signature)
-    about = key.stat()
-    if stat.S_ISREG(about.st_mode) and about.st_mode & 0o007 and sys.platform != "win32":
-        raise ConfigurationError(
-            f"everybody can read the key in {key}: chmod 600 {key}, or `defaultMode: 0440` for a secret of Kubernetes"
-        )
+    if mode_allows(key.stat(), 0o007):
+        remedy = f"chmod 600 {shell_word(key)}, or `defaultMode: 0440` for a secret of Kubernetes"
+        raise ConfigurationError(f"everybody can read the key in {key}: {remedy}")
     shown = _try(files, server)
     identity = Identity.of_certificate(shown)
     client.check_hostname = identity is None

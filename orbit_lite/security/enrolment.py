@@ -15,6 +15,7 @@ from orbit_lite.errors import AuthenticationError, ConnectError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc import Channel, TransportConfig, current_call
 from orbit_lite.rpc.tls import restrict_to_http2
+from orbit_lite.security._signing.tools import SIGNING_ADVICE
 from orbit_lite.security.authority import Authority
 from orbit_lite.security.cluster_file import ClusterFile, blocks
 from orbit_lite.security.record import SecurityRecord, parse_roles
@@ -185,7 +186,7 @@ async def join(token: JoinToken, contacts: Sequence[str], name: str, hosts: Sequ
         if isinstance(found, ClusterFile):
             return found
         waiting += found
-    raise ConnectError(problem or "no node of the cluster can sign certificates: install `openssl` on a voter")
+    raise ConnectError(problem or f"no node of the cluster can sign certificates: on a voter, {SIGNING_ADVICE}")
 
 
 async def _join_at(contact: str, token: JoinToken, name: str, hosts: Sequence[str]) -> ClusterFile | tuple[str, ...]:

@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from orbit_lite._files import sync_directory
+from orbit_lite._system.files import BINARY, sync_directory
 from orbit_lite.storage.files import sync
 from orbit_lite.storage.rows import EntryRow, checksum
 
@@ -27,7 +27,7 @@ _BYTES: Final = 1 << 20
 _BLOCK: Final = 4096
 _HEAD: Final = struct.Struct(">I8s")  # bytes that follow, checksum
 _ROW: Final = struct.Struct(">qqqI8s")  # index, term, timestamp_ms, bytes of the command, checksum
-_FLAGS: Final = os.O_RDWR | os.O_CREAT | getattr(os, "O_BINARY", 0)
+_FLAGS: Final = os.O_RDWR | os.O_CREAT | BINARY
 
 
 def read_tail(path: Path, state: bytes) -> tuple[bytes, list[EntryRow]]:

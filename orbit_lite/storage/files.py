@@ -6,39 +6,16 @@ Use local file systems only: on NFS and the like, neither locks nor syncs are re
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from orbit_lite._files import make_directory, replacing, sync_directory
+from orbit_lite._files import make_directory, replacing
+from orbit_lite._system.files import sync, sync_directory, take_lock
 from orbit_lite.errors import OrbitError
 from orbit_lite.raft import StoreFailed, StoreLocked
 
 __all__ = ["Lock", "make_directory", "replacing", "sync", "sync_directory"]
-
-if sys.platform == "win32":
-    import msvcrt
-
-    def take_lock(descriptor: int) -> None:
-        """Lock an open file until it is closed. Raises OSError if somebody else has the lock."""
-        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-else:
-    import fcntl
-
-    def take_lock(descriptor: int) -> None:
-        """Lock an open file until it is closed. Raises OSError if somebody else has the lock."""
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
-
-if sys.platform == "darwin":
-
-    def sync(descriptor: int) -> None:
-        """Make a file's content durable; fsync alone leaves it in the drive's cache on macOS."""
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-else:
-    #: Make a file's content and size durable, without its times where the system allows that. Raises OSError.
-    sync = getattr(os, "fdatasync", os.fsync)
 
 
 class Lock:
@@ -55,7 +32,7 @@ class Lock:
             opened.callback(self.release)
             try:
                 take_lock(self._descriptor)
-            except (BlockingIOError, PermissionError):  # Windows: PermissionError
+            except (BlockingIOError, PermissionError):
                 problem = f"{path.parent} is open in another process, or twice in this one: close it there first"
                 raise StoreLocked(problem) from None  # the system's error says less
             opened.pop_all()

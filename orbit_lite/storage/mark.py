@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from orbit_lite._files import put_in_place
+from orbit_lite._system.files import BINARY
 from orbit_lite.storage.files import sync
 
 __all__ = ["Mark", "problem_with"]
@@ -35,7 +36,6 @@ _RECORD: Final = struct.Struct(">8sQ16s8s")  # magic, number, store id, checksum
 _MAGIC: Final = b"ORBMARK1"
 _CHECKSUM_BYTES: Final = 16
 _BLOCK: Final = 4096  # no disk writes less at once, so a torn write never damages the other record
-_BINARY: Final = getattr(os, "O_BINARY", 0)
 
 
 class Mark:
@@ -45,7 +45,7 @@ class Mark:
     """
 
     def __init__(self, path: Path, *, is_writable: bool = True) -> None:
-        self._descriptor = os.open(path, (os.O_RDWR if is_writable else os.O_RDONLY) | _BINARY)
+        self._descriptor = os.open(path, (os.O_RDWR if is_writable else os.O_RDONLY) | BINARY)
         content = os.read(self._descriptor, 2 * _BLOCK)
         self.records = [_read(content[at : at + _BLOCK], slot) for slot, at in enumerate((0, _BLOCK))]
 

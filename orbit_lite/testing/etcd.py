@@ -7,9 +7,7 @@ async with LocalEtcd(tmp_path, members=3) as cluster, Etcd(cluster.url) as etcd:
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
-import signal
 import subprocess
 import time
 from collections.abc import Sequence
@@ -18,6 +16,9 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Self
 
+from orbit_lite._system import need_posix
+from orbit_lite._system.processes import wait_until_stopped
+from orbit_lite._system.signals import posix_signal
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.testing._ports import HOST, Reservation, reserve
 from orbit_lite.testing.processes.cluster import ClusterFailed
@@ -40,7 +41,7 @@ class LocalEtcd:
     election_timeout: seconds; etcd's own default is 1. The shortest lease is 1.5 times this, rounded up.
     tls: each member also serves TLS, at `tls_url`; name the certificates in `options`.
 
-    Raises ConfigurationError if there is no etcd, and ClusterFailed if it does not start.
+    Raises ConfigurationError if there is no etcd or this is Windows, and ClusterFailed if it does not start.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class LocalEtcd:
         election_timeout: float = 0.5,
         tls: bool = False,
     ) -> None:
+        need_posix("a local etcd needs Linux or macOS: start etcd yourself, and give its URL to the nodes")
         program = program or find_etcd()
         if program is None:
             raise ConfigurationError("etcd is not installed. Run `apt install etcd-server` or `brew install etcd`")
@@ -104,13 +106,13 @@ class LocalEtcd:
 
     def pause(self, member: int) -> None:
         """Send SIGSTOP: the member stops answering, and its connections stay open."""
-        self._children[member].send_signal(signal.SIGSTOP)
-        os.waitpid(self._children[member].pid, os.WUNTRACED)
+        self._children[member].send_signal(posix_signal("SIGSTOP"))
+        wait_until_stopped(self._children[member].pid)
         self._paused.add(member)
 
     def resume(self, member: int) -> None:
         """Resume a paused member."""
-        self._children[member].send_signal(signal.SIGCONT)
+        self._children[member].send_signal(posix_signal("SIGCONT"))
         self._paused.discard(member)
 
     async def leader(self) -> int:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
 import subprocess
 import tempfile
 import time
@@ -12,6 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
+from orbit_lite._system import need_posix
+from orbit_lite._system.files import user_id
+from orbit_lite._system.signals import posix_signal
 from orbit_lite.errors import ConfigurationError, IoError
 from orbit_lite.testing._ports import reserve
 
@@ -35,14 +37,15 @@ class LocalPostgres:
     """A running server that trusts everybody on this machine. Use `with`, or call `close`. Its methods block.
 
     settings: as in postgresql.conf. url: for a node's `state`. folder: holds its Unix socket, `data` and `log`. Raises
-    ConfigurationError if PostgreSQL is not installed, IoError if it does not start.
+    ConfigurationError if PostgreSQL is not installed or this is Windows, IoError if it does not start.
     """
 
     def __init__(self, **settings: str) -> None:
+        need_posix("a local PostgreSQL needs Linux or macOS: start it yourself, and give its URL to the nodes")
         if (programs := find_postgres()) is None:
             raise ConfigurationError("no program postgres on PATH or where Debian has it: `apt install postgresql`")
         self._programs = programs
-        self._user = _USER if os.geteuid() == 0 else None
+        self._user = _USER if user_id() == 0 else None
         self._child: subprocess.Popen[bytes] | None = None
         self._reserved = reserve()  # keeps the port while the server is down
         self.port: int = self._reserved.port
@@ -94,22 +97,22 @@ class LocalPostgres:
 
     def _signal(self, number: int) -> None:
         if self._child is not None:
-            self._child.send_signal(signal.SIGSTOP)  # so that it starts no further process
+            self._child.send_signal(posix_signal("SIGSTOP"))  # so that it starts no further process
         for pid in reversed(self.pids()):
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
 
     def pause(self) -> None:
         """Freeze the server: its connections stay open, and nothing answers."""
-        self._signal(signal.SIGSTOP)
+        self._signal(posix_signal("SIGSTOP"))
 
     def resume(self) -> None:
         """Resume a frozen server."""
-        self._signal(signal.SIGCONT)
+        self._signal(posix_signal("SIGCONT"))
 
     def kill(self) -> None:
         """Kill the server as kill -9 does. `start` lets it recover."""
-        self._signal(signal.SIGKILL)
+        self._signal(posix_signal("SIGKILL"))
         if self._child is not None:
             self._child.wait()
         self._child = None
@@ -117,8 +120,8 @@ class LocalPostgres:
     def close(self) -> None:
         """Stop the server, and delete its folder."""
         if self._child is not None:
-            self._child.send_signal(signal.SIGQUIT)  # at once, but it frees its shared memory
-            self._child.send_signal(signal.SIGCONT)
+            self._child.send_signal(posix_signal("SIGQUIT"))  # at once, but it frees its shared memory
+            self._child.send_signal(posix_signal("SIGCONT"))
             self._child.wait()
         self._reserved.close()
         shutil.rmtree(self.folder)

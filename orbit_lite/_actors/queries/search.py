@@ -30,6 +30,7 @@ from orbit_lite._actors.queries.query import COMPARISONS, Condition, Search, key
 from orbit_lite._actors.state import BadState
 from orbit_lite._store.keys import AWARE, NAIVE, NONE, after, item_hints
 from orbit_lite._store.prepared import PREPARED, prepared_state
+from orbit_lite._system.shell import shell_word
 from orbit_lite._values.base import ARGUMENT, Run, refused
 from orbit_lite._values.build import conversion_of
 from orbit_lite._values.plain import Misfit
@@ -306,7 +307,7 @@ class PageSearch:
             if self._match(saved, prepared.before) is None and self._match(saved, prepared.after) is None:
                 return None
             problem = f"{quote(str(saved.actor))} may match, and waits for a transaction from outside"
-            raise InDoubt(f"{problem}: see `orbit-lite tx show {quote(prepared.transaction)}`")
+            raise InDoubt(f"{problem}: see `orbit-lite tx show {shell_word(quote(prepared.transaction))}`")
         if (keys := self._match(saved, saved.state)) is None:
             return None
         key = b"" if walk.by is None else keys[walk.by.name]

@@ -25,6 +25,7 @@ from orbit_lite._store.keys import NONE
 from orbit_lite._store.ports import Store
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite._store.rules import RecordsState
+from orbit_lite._system.shell import shell_word
 from orbit_lite.errors import ClusterError, CommitRefused, IndexNotReady, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall
 from orbit_lite.model._actor_text import actor_to_text
@@ -246,7 +247,7 @@ def _change(now: int, edit: Edit, epoch: int, found: _Found) -> Change:
     if (prepared := prepared_state(found.state)) is not None:
         raise ClusterError(
             f"nothing has changed: {quote(str(edit.actor))} waits for a transaction from outside the cluster; see "
-            f"`orbit-lite tx show {quote(prepared.transaction)}`"
+            f"`orbit-lite tx show {shell_word(quote(prepared.transaction))}`"
         )
     if edit.read not in (None, found.version):
         problem = f"{quote(str(edit.actor))} has version {found.version} by now, not {edit.read}"

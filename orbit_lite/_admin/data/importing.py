@@ -21,6 +21,7 @@ from orbit_lite._admin.data.lines import END, LOSS, PARTIAL, read_line
 from orbit_lite._admin.data.records import OWN_TYPES, RecordsAdministration
 from orbit_lite._store.dump import Part
 from orbit_lite._store.prepared import prepared_state
+from orbit_lite._system.shell import shell_word
 from orbit_lite.converters.json_text import load_json_strictly
 from orbit_lite.converters.records import actor_to_text
 from orbit_lite.errors import ClusterError, IoError, OrbitError, ParseError, StateUnknown, quote
@@ -150,7 +151,8 @@ class Import:
         for (line, _), ((_, version, saved), has_calls) in zip(actors, found, strict=True):
             if version or has_calls:
                 if (prepared := prepared_state(saved)) is not None:
-                    raise self._mistake(line, f"the actor waits for `orbit-lite tx show {quote(prepared.transaction)}`")
+                    command = f"orbit-lite tx show {shell_word(quote(prepared.transaction))}"
+                    raise self._mistake(line, f"the actor waits for `{command}`")
                 self.progress.existing += 1
                 self._first_existing = self._first_existing or f"the first in line {line}"
 
@@ -187,7 +189,7 @@ class Import:
                     self._editor.wake_filler(actor_type)
                     raise ClusterError(
                         f"the index of the unique field {_field(index)} lacks {quote(str(saved.actor))}. Nothing was "
-                        f"imported; `orbit-lite actors indexes {actor_type}` says when it is ready"
+                        f"imported; `orbit-lite actors indexes {shell_word(actor_type)}` says when it is ready"
                     )
 
     async def _check_unique(self, actor_type: str, index: str) -> None:

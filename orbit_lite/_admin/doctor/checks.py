@@ -14,6 +14,7 @@ from dataclasses import dataclass
 
 from orbit_lite._admin.status.diagnosis import Contact, Examination, Stall, unmatched
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
+from orbit_lite._system.shell import shell_word
 from orbit_lite._text import duration
 from orbit_lite.services import RaftReport
 
@@ -224,7 +225,7 @@ def _members(cluster: _Cluster) -> _Found:
                 fix = "bring the database back: the node reconnects by itself" if ": the database at" in problem else ""
                 yield Verdict.BAD, f"{patient.name} is not ready: {problem}", fix
         elif not cluster.answers(patient.name):
-            forever = f"; `orbit-lite raft remove {_plain(patient.name)}` if it never comes back"
+            forever = f"; `orbit-lite raft remove {shell_word(_plain(patient.name))}` if it never comes back"
             yield (
                 Verdict.BAD,
                 f"{patient.name} does not answer at {patient.address or 'any address'}: {patient.error}",
@@ -387,7 +388,8 @@ def _loops(cluster: _Cluster) -> _Found:
             yield (
                 Verdict.BAD if found.loop_lag > (found.election_timeout or 1.0) / _ROUNDS else Verdict.ADVICE,
                 f"{patient.name} does nothing else for up to {_ms(found.loop_lag)} at a time: a method blocks it",
-                f"`orbit-lite status --endpoint {patient.address}` shows slow methods; mark those `@blocking`",
+                f"`orbit-lite status --endpoint {shell_word(patient.address)}` shows slow methods; "
+                "mark those `@blocking`",
             )
 
 
@@ -416,7 +418,7 @@ def _workflows(cluster: _Cluster) -> _Found:
         fix = "`orbit-lite workflows list --status failed` says why; correct the cause and `retry`, or `terminate`"
         yield Verdict.ADVICE, "1 run has failed" if failed == 1 else f"{failed:,} runs have failed", fix
     for name, depth in dict(queue for patient in cluster.patients for queue in patient.paused_queues).items():
-        fix = f"`orbit-lite queues resume {name}` lets its runs begin"
+        fix = f"`orbit-lite queues resume {shell_word(name)}` lets its runs begin"
         yield Verdict.ADVICE, f"the queue {name!r} is paused, with {depth:,} waiting", fix
 
 

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._runtime.host import need_ssl
+from orbit_lite._system.listening import ThreadListener, create_server
 
 if TYPE_CHECKING:
     from uvicorn.server import ServerState
@@ -20,6 +21,8 @@ __all__ = ["AdminPort"]
 
 
 _MOST_CONNECTIONS = 200
+#: Connections that the system queues for us.
+_BACKLOG = 100
 _MOST_HEADER_BYTES = 16 << 10
 #: Seconds in which a new connection must send its first request, and an old one the next.
 _PATIENCE = 10
@@ -32,7 +35,7 @@ class AdminPort:
 
     def __init__(self, application: Callable[[Any, Any, Any], Awaitable[None]]) -> None:
         self._application = application
-        self._server: asyncio.Server | None = None
+        self._server: asyncio.Server | ThreadListener | None = None
         self._state: ServerState | None = None
 
     async def start(self, listener: socket.socket) -> None:
@@ -64,7 +67,7 @@ class AdminPort:
         def connect() -> asyncio.Protocol:
             return Connection(config, state, {}, most=_MOST_CONNECTIONS)
 
-        self._server = await asyncio.get_running_loop().create_server(connect, sock=listener)
+        self._server = await create_server(connect, sock=listener, backlog=_BACKLOG)
 
     async def close(self) -> None:
         """Stop accepting connections, let responses finish, and abort the rest."""

@@ -29,6 +29,7 @@ from orbit_lite._actors.stalls.culprit import Culprit, culprit_of
 from orbit_lite._admin.node import Settings
 from orbit_lite._admin.status.diagnosis import Stall
 from orbit_lite._part import Part
+from orbit_lite._system.processes import cpu_clock_of
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import OrbitError
@@ -88,9 +89,7 @@ class Watchdog:
         if self.config.shard_carrier == "interpreter" and self.config.shards != 1:
             return  # Python reads the stacks of all interpreters at once, without holding their GILs
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
-        self._cpu_time: Callable[[], float] = float  # always 0
-        with suppress(AttributeError, OSError):  # not every system tells one thread the CPU time of another
-            self._cpu_time = partial(time.clock_gettime, time.pthread_getcpuclockid(self._thread))
+        self._cpu_time = cpu_clock_of(self._thread)
         self._timer = self._loop.call_later(0, self._beat, context=Context())
         start_thread(self._watch, "watchdog")
 

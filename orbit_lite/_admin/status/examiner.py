@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-import os
 import statistics
 import sys
 import tempfile
@@ -21,6 +20,7 @@ from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examina
 from orbit_lite._admin.status.disks import Disk, measure_disks
 from orbit_lite._admin.status.service import AdminClient
 from orbit_lite._admin.status.stalls import Stalls
+from orbit_lite._system.files import sync_whole
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
@@ -188,7 +188,7 @@ def _try_disk(folder: Path) -> tuple[float | None, Disk | None]:
             for _ in range(_WRITES):
                 began = time.perf_counter()
                 file.write(_WRITE)
-                os.fsync(file.fileno())
+                sync_whole(file.fileno())
                 times.append(time.perf_counter() - began)
         return statistics.median(times), tightest
     except OSError:  # usually because the disk is full

@@ -23,6 +23,7 @@ from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.credentials import read_password, tls_context
 from orbit_lite._store.postgres.driver import Driver, Server, server_error, start_tls
 from orbit_lite._store.postgres.login import Refused
+from orbit_lite._system import need_posix, unix_family
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, Executed, OrbitError, StateUnavailable
 
@@ -220,9 +221,8 @@ class Connection:
             raise ConfigurationError(f"cannot read the password for the database: {error}") from error
         target, patience = (address.hostaddr and address.hostaddr[position]) or host, address.connect_timeout
         if target.startswith("/"):
-            if not hasattr(socket, "AF_UNIX"):  # Windows
-                raise ConfigurationError("this system has no Unix sockets: name the database's host")
-            sock = self._socket = socket.socket(socket.AF_UNIX)
+            need_posix("this system has no Unix sockets: name the database's host")
+            sock = self._socket = socket.socket(unix_family())
             sock.settimeout(patience or _CONNECT)
             sock.connect(f"{target}/.s.PGSQL.{port}")
         else:

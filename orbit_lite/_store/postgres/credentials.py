@@ -10,6 +10,8 @@ from typing import Final
 
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.login import raw
+from orbit_lite._system.files import mode_allows
+from orbit_lite._system.tls import add_missing_roots
 from orbit_lite._text import decode, path_of
 
 _log = logging.getLogger("orbit_lite.records")
@@ -26,10 +28,11 @@ def read_password(address: Address, host: str, port: int) -> bytes:
     if address.password:
         return raw(address.password)
     try:
-        lines, mode = _read(address.passfile).splitlines(), path_of(address.passfile).stat().st_mode
+        lines = _read(address.passfile).splitlines()
+        about = path_of(address.passfile).stat()
     except (OSError, ValueError):
         return b""  # most users have none
-    if os.name == "posix" and mode & 0o077:
+    if mode_allows(about, 0o077):
         _log.warning("%s is ignored, because others may use it: chmod 600 it", address.passfile)
         return b""
     hosts = (host, "localhost") if host.startswith("/") else (host,)
@@ -50,6 +53,7 @@ def tls_context(address: Address) -> ssl.SSLContext:
     elif address.sslrootcert or address.sslmode.startswith("verify"):
         context.check_hostname = True  # public CAs sign for anybody
         context.load_default_certs()
+        add_missing_roots(context)
         if not address.sslrootcert and os.path.isfile(roots := os.path.expanduser(_USUAL_ROOTS)):
             context.load_verify_locations(roots)
     else:

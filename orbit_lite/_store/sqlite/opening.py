@@ -12,10 +12,11 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
-from orbit_lite._files import make_directory, replacing, sync_directory
+from orbit_lite._files import make_directory, replacing
 from orbit_lite._store.sqlite.copies import DRAFT
 from orbit_lite._store.sqlite.receiving import COMPANIONS, delete
 from orbit_lite._store.sqlite.tables import Damaged, SqliteTables
+from orbit_lite._system.files import replace, sync_directory
 from orbit_lite.raft import StoreFailed
 from orbit_lite.storage.database import is_damage
 
@@ -87,7 +88,7 @@ def _set_aside(folder: Path, problem: str) -> None:
     for ending in COMPANIONS:
         (folder / f"{ASIDE}{ending}").unlink(missing_ok=True)
         if (file := folder / f"{FILE}{ending}").exists():
-            file.rename(folder / f"{ASIDE}{ending}")
+            replace(file, folder / f"{ASIDE}{ending}")
     (folder / FINDING).unlink(missing_ok=True)
 
 

@@ -10,8 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from orbit_lite._files import free_bytes, sync_directory
+from orbit_lite._files import free_bytes
 from orbit_lite._store.sqlite.copies import DRAFT
+from orbit_lite._system.files import replace, sync_directory
 from orbit_lite._text import megabytes
 from orbit_lite.storage.files import sync
 
@@ -76,7 +77,7 @@ def put_in_place(draft: Path, path: Path) -> None:
     if Path(f"{path}-wal").exists():  # an export still reads the old one, whose frames must not reach the new one
         delete(path)
         sync_directory(path.parent)
-    draft.replace(path)
+    replace(draft, path)
     sync_directory(path.parent)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cache, partial
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from orbit_lite._system.shell import shell_line
 from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._backup.shared import (
     cluster_text,
@@ -201,9 +201,9 @@ def print_next(beginning: Beginning, data_dir: Path, node_id: NodeId) -> None:
         how = (
             "the command that `orbit-lite invite` prints"
             if beginning.has_authority
-            else f"--join {shlex.join(renamed)}"
+            else f"--join {shell_line(renamed)}"
         )
-        print(f"\nNext: start the node, with its usual further options:\n\n  {shlex.join(words + renamed + secure)}\n")
+        print(f"\nNext: start the node, with its usual further options:\n\n  {shell_line(words + renamed + secure)}\n")
         print(f"Stop the old nodes. Others join with empty data directories, and {how}.")
     if beginning.is_paused:
         print("Scheduled calls and runs wait for `orbit-lite resume`.")

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import signal
 import sys
 import time
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -238,6 +237,7 @@ async def _follow(folder: Path, place: KeyPlace, keep: str, node: Remote, *, as_
 
     from orbit_lite._backup.follower import Follower
     from orbit_lite._client.renewal import keep_renewing
+    from orbit_lite._system.signals import TERMINATE, handling_in_loop
     from orbit_lite.background import spawn
     from orbit_lite.config import seconds_of
 
@@ -256,9 +256,8 @@ async def _follow(folder: Path, place: KeyPlace, keep: str, node: Remote, *, as_
     asked, meter = place_of(node.url), partial(Meter, as_json=as_json)
     following = create_task(Follower(folder, node.at(asked.url), place, keep=seconds, tell=tell, meter=meter).run())
     renewing = [] if asked.file is None else [spawn(keep_renewing(asked.file, tell), "renew the cluster file")]
-    with suppress(NotImplementedError):  # Windows
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, following.cancel)
-    await asyncio.wait([following])
+    with handling_in_loop(TERMINATE, following.cancel):
+        await asyncio.wait([following])
     for task in renewing:
         task.cancel()
     if not following.cancelled():

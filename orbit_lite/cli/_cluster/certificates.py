@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._system.shell import shell_word
 from orbit_lite._text import duration, moment
 from orbit_lite.cli._asking import ask, asks_node
 from orbit_lite.cli._paths import UserPath, is_stdout, is_stream, writing
@@ -31,9 +32,9 @@ _ROLES = click.Choice(["voter", "node", "client", "operator"])
 def join_command(place: str, *, cluster_id: str = "default", is_node: bool = True, bind: str | None = "ADDRESS") -> str:
     """Return the command that joins a cluster. place: `TOKEN@HOST:PORT`. bind: None = on the same machine."""
     if not is_node:
-        return f"orbit-lite cert join {place}"
-    cluster = "" if cluster_id == "default" else f" --cluster-id {cluster_id}"
-    return f"orbit-lite serve --join {place}{cluster}" + (f" --bind {bind}" if bind else "")
+        return f"orbit-lite cert join {shell_word(place)}"
+    cluster = "" if cluster_id == "default" else f" --cluster-id {shell_word(cluster_id)}"
+    return f"orbit-lite serve --join {shell_word(place)}{cluster}" + (f" --bind {bind}" if bind else "")
 
 
 @click.command(short_help="Print the command that joins another machine.")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._system.shell import shell_word
 from orbit_lite.cli._asking import asks_node
 from orbit_lite.cli.options import WholeNumber, run
 from orbit_lite.cli.output import is_terminal, print_json, print_table, unescaped
@@ -63,7 +64,8 @@ def rebalance(*, dry_run: bool, rate: int, include: tuple[str, ...], node: Remot
         print_table(["node", ">actors", ">out", ">in", ">after"], rows, empty="no node has reported its actors")
         print(f"\n{_summary(planned, moved, dry_run=dry_run, is_complete=not failed)}")
         for name, count in sorted(kept.items()):
-            print(f"{count} of {quote(name)} stay, since they are not movable. --include {quote(name)} moves them.")
+            option = f"--include {shell_word(quote(name))}"
+            print(f"{count} of {quote(name)} stay, since they are not movable. {option} moves them.")
         for name, problem in sorted(failed.items()):
             print(f"{quote(name)} failed: {problem}", file=sys.stderr)
     return 1 if failed else 0

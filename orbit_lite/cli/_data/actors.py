@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from orbit_lite._system.shell import shell_word
 from orbit_lite._text import duration, moment
 from orbit_lite._values.arguments import split_stamps
 from orbit_lite.cli._asking import ask, asks_node, names_actor, unknown_types
@@ -191,7 +192,7 @@ def find(
             shown = f"{quote(str(actor), 2000)}  {json_text(json.loads(state or b'null'), indent=None)}"
             print(f"{shown}  does not load: {quote(problem, 2000)}" if problem else shown)
         if cursor:
-            print(f"… more may follow: raise --limit, or add --after {cursor}")
+            print(f"… more may follow: raise --limit, or add --after {shell_word(cursor)}")
         elif not matches:
             print("no actor")
 
@@ -255,7 +256,7 @@ def show(*, actor: AddressableReference, node: Remote, as_json: bool) -> int:
     report = ask(node, lambda its: its.admin.actor(actor))
     if report.view is None and not (report.version or report.calls or report.in_doubt or report.silent):
         error = ClusterError(f"{actor} is not active, and has no state")
-        listing = f"orbit-lite actors list --saved --type {actor.addressable_type}"
+        listing = f"orbit-lite actors list --saved --type {shell_word(actor.addressable_type)}"
         hint = f"`{listing}` lists those that have one; {KEY_HINT}"
         return Problem.of(error, hint=hint).show(as_json=as_json)
     if as_json:
@@ -302,9 +303,10 @@ def _pairs(actor: AddressableReference, report: ActorReport) -> Iterator[tuple[s
         if view.mailbox_depth:
             yield "waiting", f"{view.mailbox_depth} calls, the first for {duration(view.waited)}"
         if view.transaction:
-            yield "see", f"`orbit-lite tx show {view.transaction}`"
+            yield "see", f"`orbit-lite tx show {shell_word(view.transaction)}`"
     if report.in_doubt:
-        yield "in doubt", f"it waits for a transaction from outside: `orbit-lite tx show {report.in_doubt}`"
+        command = f"orbit-lite tx show {shell_word(report.in_doubt)}"
+        yield "in doubt", f"it waits for a transaction from outside: `{command}`"
 
 
 def _report_document(actor: AddressableReference, report: ActorReport) -> Json:

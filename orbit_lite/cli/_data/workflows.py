@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from orbit_lite._system.shell import shell_word
 from orbit_lite._text import duration, moment, trim
 from orbit_lite.cli._asking import ask, asks_node, names_actor
 from orbit_lite.cli._data.invoke import WithDashes, argument, shown
@@ -117,7 +118,7 @@ def list_(
     ]
     print_table(["actor", "id", "workflow", "status", "started", "note"], rows, empty="no run")
     if cursor:
-        print(f"… more may follow: raise --limit, or add --after {cursor}")
+        print(f"… more may follow: raise --limit, or add --after {shell_word(cursor)}")
 
 
 def _why(one: dict[str, Any]) -> str:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from orbit_lite._system.shell import expand_wildcards
 from orbit_lite.cli._paths import UserPath
 from orbit_lite.cli._telling import warn
 from orbit_lite.cli.options import json_option
@@ -71,7 +72,7 @@ def generate(
     OUT_DIR becomes a package with one module for each protobuf package, here shop_proto.shop.v1. It also contains
     descriptors.binpb, for server reflection. Pass all files of a protobuf package at once. Files that were not
     generated are never overwritten. Without --descriptor-set, this command needs protoc: on PATH, or by
-    pip install 'orbit-lite[generate]'.
+    pip install "orbit-lite[generate]".
     """
     from orbit_lite._generator import protoc
 
@@ -79,11 +80,11 @@ def generate(
         if descriptor_set is not None:
             generated = protoc.from_descriptor_set(descriptor_set, sources, nullable=unset == "none")
         elif sources:
-            generated = protoc.generate(sources, include=include, nullable=unset == "none")
+            generated = protoc.generate(expand_wildcards(sources), include=include, nullable=unset == "none")
         else:
             raise click.UsageError("Missing argument 'FILE...', or the option --descriptor-set.")
     except protoc.ToolsMissing as error:
-        raise click.ClickException(f"{error}: python -m pip install 'orbit-lite[generate]'") from error
+        raise click.ClickException(f'{error}: python -m pip install "orbit-lite[generate]"') from error
     warn(*generated.warnings)
     files = generated.files
     changes = {path: state for path in sorted(files) if (state := protoc.state_of(out / path, files[path]))}

@@ -32,9 +32,9 @@ def is_serving(endpoint: str, service: str) -> bool:
 
 
 def _ask(host: str, port: int, service: bytes) -> bool:
-    import socket
     import time
 
+    from orbit_lite._system.sockets import connect
     from orbit_lite.http2 import Connection, FrameReader, Http2Config
     from orbit_lite.http2.events import DataReceived, HeadersReceived
 
@@ -53,7 +53,7 @@ def _ask(host: str, port: int, service: bytes) -> bool:
     )
     connection.send_data(stream, b"\0%b%b" % (len(request).to_bytes(4, "big"), request), end=True)
     answer, deadline = b"", time.monotonic() + _PATIENCE
-    with socket.create_connection((host, port), _PATIENCE) as server:
+    with connect(host, port, _PATIENCE) as server:
         while (left := deadline - time.monotonic()) > 0:
             server.settimeout(left)
             server.sendall(connection.take_output())

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shlex
 import sys
 import threading
 from collections.abc import Callable, Mapping
@@ -16,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from orbit_lite._runtime.pauses import compile_early, limit_pauses
+from orbit_lite._system.processes import allow_more_files, allow_restarts
+from orbit_lite._system.shell import shell_word
 from orbit_lite.background import Tasks
 from orbit_lite.cli._cluster.certificates import join_command
 from orbit_lite.cli._node.settings import load, node_options
@@ -49,6 +50,9 @@ def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any)
     reloads the log level and the seed nodes.
     """
     limit_pauses()
+    allow_more_files()
+    if reload:
+        allow_restarts()
     from orbit_lite.node.node import OrbitNode
 
     run_node = partial(serve_node, OrbitNode, options, die_with_parent=die_with_parent, as_json=as_json)
@@ -140,8 +144,8 @@ async def _tell_how_to_join(node: OrbitNode) -> None:
     from orbit_lite.node import NodeConfig
 
     config = node.config
-    modules = "".join(f" --actors {module}" for module in config.actor_modules)
-    directory = f" --directory {shlex.quote(SecretUrl(config.directory).shown)}" if config.directory else ""
+    modules = "".join(f" --actors {shell_word(module)}" for module in config.actor_modules)
+    directory = f" --directory {shell_word(SecretUrl(config.directory).shown)}" if config.directory else ""
     if config.bind == NodeConfig().bind:  # no other machine can reach it
         command = join_command(f"localhost:{node.port}", cluster_id=config.cluster_id, bind=None)
         print(f"Add a node in another terminal:\n\n  {command} --grpc-port {node.port + 1}{modules}{directory}\n")

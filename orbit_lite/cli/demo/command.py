@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
-import signal
 import sys
 from collections.abc import Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -18,6 +16,8 @@ import click
 
 from orbit_lite import _compat
 from orbit_lite._demo.money import parse_cents
+from orbit_lite._system.shell import shell_word
+from orbit_lite._system.signals import TERMINATE, handling_in_loop
 from orbit_lite._text import path_of
 from orbit_lite.cli.options import Duration, WholeNumber, json_option, run
 from orbit_lite.cli.output import is_terminal, print_json
@@ -113,11 +113,12 @@ def demo(
         from orbit_lite.cli.demo.play import Limits, play
         from orbit_lite.cli.demo.progress import Progress
         from orbit_lite.cli.demo.report import Report, document, print_report
+        from orbit_lite.security._signing.tools import SIGNING_ADVICE
 
-        _let_sigterm_cancel()
         progress = Progress(quiet=as_json)
         settings = {"ORBIT_SHARDS": str(shards)}
         async with AsyncExitStack() as stack:
+            _let_sigterm_cancel(stack)
             folder = Path(stack.enter_context(TemporaryDirectory(prefix="orbit-demo-", ignore_cleanup_errors=True)))
             if directory != "raft":
                 settings |= await _start_server(directory, folder, stack)
@@ -125,7 +126,7 @@ def demo(
             cluster = Cluster(nodes, "orbit_lite.cli.demo.bank", folder, log_level=log_level, settings=settings)
             await stack.enter_async_context(cluster)
             leader = await cluster.leader()
-            how = "without TLS, since this machine has no `openssl`" if cluster.cluster_file is None else "with TLS"
+            how = f"without TLS (for that, {SIGNING_ADVICE})" if cluster.cluster_file is None else "with TLS"
             progress.say(f"{nodes} nodes run {how}, {leader.name} leads")
             if shards > 1:
                 progress.say(f"Each node has {shards} shards")
@@ -157,7 +158,7 @@ async def _start_server(kind: str, folder: Path, stack: AsyncExitStack) -> dict[
         etcd = await stack.enter_async_context(LocalEtcd(folder / "etcd"))
         return {"ORBIT_DIRECTORY": etcd.url}
     if find_spec("pg8000") is None:
-        raise ConfigurationError("--directory postgresql needs a driver: pip install 'orbit-lite[postgres]'")
+        raise ConfigurationError('--directory postgresql needs a driver: pip install "orbit-lite[postgres]"')
     from orbit_lite.testing.postgres import LocalPostgres
 
     database = stack.enter_context(LocalPostgres())  # not in a thread: a cancellation would leave the server running
@@ -165,18 +166,17 @@ async def _start_server(kind: str, folder: Path, stack: AsyncExitStack) -> dict[
 
 
 def _tell_how_to_ask(node: NodeProcess, accounts: Sequence[str], file: Path | None) -> None:
-    key = shlex.quote(accounts[0]) if accounts else "NAME"
-    credentials = "" if file is None else f" --cluster-file {shlex.quote(str(file))}"
+    key = shell_word(accounts[0]) if accounts else "NAME"
+    credentials = "" if file is None else f" --cluster-file {shell_word(file)}"
     print(f"\nThe nodes run until Ctrl-C. Look at them: {node.page}\nIn another terminal:\n", file=sys.stderr)
     print(f"  orbit-lite invoke --endpoint {node.url}{credentials} Account {key} balance", file=sys.stderr, flush=True)
 
 
-def _let_sigterm_cancel() -> None:
+def _let_sigterm_cancel(stack: AsyncExitStack) -> None:
     """Let SIGTERM cancel the current task, so that it stops its nodes before this process ends."""
     task = asyncio.current_task()
     if task is not None:
-        with suppress(NotImplementedError):  # Windows has no such handlers; there the nodes stop when stdin closes
-            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        stack.enter_context(handling_in_loop(TERMINATE, task.cancel))
 
 
 def _read(source: str | None) -> tuple[str, bytes]:

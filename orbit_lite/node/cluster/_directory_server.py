@@ -88,7 +88,7 @@ class _EtcdServer(DirectoryServer):
 class _PostgresServer(DirectoryServer):
     def __init__(self, url: str, config: NodeConfig) -> None:
         if find_spec("pg8000") is None:
-            raise ConfigurationError("`directory` needs a driver for PostgreSQL: pip install 'orbit-lite[postgres]'")
+            raise ConfigurationError('`directory` needs a driver for PostgreSQL: pip install "orbit-lite[postgres]"')
         from orbit_lite.directory._postgres.store import PostgresKeys  # noqa: PLC0415  (it needs the extra)
 
         self._keys = PostgresKeys(_address_of(url), config.cluster_id, failover_of(config))

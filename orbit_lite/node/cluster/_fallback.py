@@ -25,6 +25,7 @@ from typing import Any, TypeVar
 
 from orbit_lite._store.entry import read_entry
 from orbit_lite._store.machine import ACTORS
+from orbit_lite._system.files import sync_whole
 from orbit_lite._two_phase.holds import HoldingJournal
 from orbit_lite.background import Tasks
 from orbit_lite.directory import ReplicatedDirectory
@@ -393,7 +394,7 @@ def _has_room(folder: Path) -> bool:
         with tempfile.TemporaryFile(dir=folder) as file:
             file.write(os.urandom(_ROOM))  # a file system may compress zeros
             file.flush()
-            os.fsync(file.fileno())
+            sync_whole(file.fileno())
     except OSError:
         return False
     return True

@@ -11,6 +11,7 @@ from functools import partial
 from orbit_lite._admin.status.diagnosis import Contact
 from orbit_lite._admin.status.readiness import Facts
 from orbit_lite._admin.status.reports import Announcement
+from orbit_lite._system.shell import shell_word
 from orbit_lite.directory import Placement, ReplicatedDirectory
 from orbit_lite.directory.etcd._standby import stand_by
 from orbit_lite.directory.etcd.directory import EtcdDirectory
@@ -119,7 +120,7 @@ class EtcdMembership(Membership):
         if announcement.node.capabilities.addressable_types:
             raise ClusterError(
                 f"the members of this cluster register in a directory: start {announcement.node.id} with "
-                f"--directory {self._place}"
+                f"--directory {shell_word(self._place)}"
             )
 
     async def examine(self) -> Sequence[Contact]:

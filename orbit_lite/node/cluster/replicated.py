@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from orbit_lite._admin.status.readiness import Facts
 from orbit_lite._admin.status.reports import Announcement
+from orbit_lite._system.shell import shell_word
 from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
 from orbit_lite.directory.replicated._home_watch import HomeWatch
 from orbit_lite.directory.replicated._service import LeasesService, Witnesses
@@ -119,7 +120,7 @@ class ReplicatedMembership(Membership):
         if node.capabilities.addressable_types and node.id not in self._machine.nodes:
             raise ClusterError(
                 f"the members of this cluster agree by consensus, and {node.id} takes no part in it: "
-                f"start that node with --join {self._node.info.url.removeprefix('http://')}"
+                f"start that node with --join {shell_word(self._node.info.url.removeprefix('http://'))}"
             )
 
     def _check_directory(self, change: object) -> None:
@@ -130,7 +131,8 @@ class ReplicatedMembership(Membership):
         for other, url in directories_of(self._machine) if change.record.incarnation >= node.incarnation else ():
             if url:
                 self.directory.announce(replace(node.info, status=NodeStatus.STOPPED))
-                node.refuse_to_run(ConfigurationError(f"{other} has its directory elsewhere: add --directory {url}"))
+                advice = f"add --directory {shell_word(url)}"
+                node.refuse_to_run(ConfigurationError(f"{other} has its directory elsewhere: {advice}"))
 
     async def _start(self) -> None:
         self._machine.listen(self._check_directory)

@@ -26,6 +26,7 @@ from urllib.parse import quote as percent_encoded
 
 from orbit_lite import _compat
 from orbit_lite._store.folder import had_log
+from orbit_lite._system.shell import shell_word
 from orbit_lite._text import trim
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.model import NodeId
@@ -92,9 +93,10 @@ def check_name(folder: Path, node_id: NodeId) -> None:
     """Check that the state in the folder is this node's. Raises ConfigurationError."""
     kept = kept_name(folder)
     if kept is not None and kept.node_id != node_id:
+        name = shell_word(f"{kept.node_id.namespace}:{kept.node_id.key}")
         raise ConfigurationError(
             f"{folder} holds the state of {kept.node_id}, and this node is {node_id}: start it with "
-            f"--node-id {kept.node_id.namespace}:{kept.node_id.key}, or name another --data-dir"
+            f"--node-id {name}, or name another --data-dir"
         )
 
 
@@ -136,11 +138,11 @@ def check_folder(config: NodeConfig) -> None:
             mistake, override = "start without it", "give it another --node-id or --grpc-port"
         else:
             mistake = f"found a new, empty cluster in {folder.absolute()}"
-            override = f"name that folder in full: --data-dir {folder.absolute()}"
-        cluster = "" if note.cluster_id == config.cluster_id else f" --cluster-id {note.cluster_id}"
+            override = f"name that folder in full: --data-dir {shell_word(folder.absolute())}"
+        cluster = "" if note.cluster_id == config.cluster_id else f" --cluster-id {shell_word(note.cluster_id)}"
         raise ConfigurationError(
             f"node {note.node_id} at port {config.port} keeps its state in {note.folder}, and would now {mistake}. "
-            f"To resume, start it with --data-dir {note.folder}{cluster}. "
+            f"To resume, start it with --data-dir {shell_word(note.folder)}{cluster}. "
             f"If this is meant to be a new node, {override}"
         )
 

@@ -24,6 +24,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final, Protocol
 
+from orbit_lite._system import need_posix
 from orbit_lite.backoff import Backoff, Redial
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError, OrbitError
 from orbit_lite.node.shards import shard
@@ -122,8 +123,7 @@ def carrier_of(kind: str) -> Callable[[str, Sequence[int]], Carrier]:
 
     Raises ConfigurationError if this Python has no such carrier.
     """
-    if os.name != "posix":
-        raise ConfigurationError("shards need Unix sockets, which this system lacks: run one node for each core")
+    need_posix("shards need Unix sockets, which this system lacks: run one node for each core")
     if kind != "thread" and getattr(sys, "frozen", False):  # sys.executable is the user's program
         raise ConfigurationError("shards need a Python to start, which a frozen program lacks: run several nodes")
     if kind == "process":

@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from orbit_lite import __version__
+from orbit_lite._system import unix_family
+from orbit_lite._system.files import take_lock, user_id
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError
 from orbit_lite.model import Directory, NodeId, NodeInfo, Records
@@ -134,7 +136,7 @@ class Supervisor:
         folder = self._folder.enter_context(_socket_folder(self._config.data_dir))
         for index in range(len(self._ids)):
             self._sockets.append(f"unix:{folder}/{index}")
-            yield self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=socket.AF_UNIX))
+            yield self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=unix_family()))
 
     def _make_slot(self, index: int, unix: socket.socket) -> Slot:
         config, lease = self._config, max(self._config.lease_duration, failover_of(self._config))
@@ -348,8 +350,6 @@ def _socket_folder(data_dir: Path | None) -> Iterator[str]:
     If all processes of a node are killed at once, none can remove it. So its node holds a lock in it, which ends with
     the process, and each node that starts removes the folders whose lock is free.
     """
-    import fcntl  # noqa: PLC0415  # Windows has none, and no shards
-
     try:
         parent = tempfile.gettempdir()
     except FileNotFoundError:  # in a container whose root is read-only
@@ -359,11 +359,11 @@ def _socket_folder(data_dir: Path | None) -> Iterator[str]:
     for other in Path(parent).glob(f"{_PREFIX}*"):
         # Earlier releases take no lock, so a folder without the file may be in use.
         with suppress(OSError):
-            if not other.is_symlink() and other.stat().st_uid == os.geteuid():
+            if not other.is_symlink() and other.stat().st_uid == user_id():
                 with (other / _LOCK).open("r+b") as lock:
-                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    take_lock(lock.fileno())
                     shutil.rmtree(other)
     with tempfile.TemporaryDirectory(prefix=_PREFIX, dir=parent) as folder, Path(folder, "new").open("wb") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        take_lock(lock.fileno())
         Path(folder, "new").rename(Path(folder, _LOCK))  # so nobody finds it unlocked
         yield folder

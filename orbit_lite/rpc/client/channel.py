@@ -310,7 +310,8 @@ class Channel(CallMethods):
             return
         log.debug("dial of %s failed: %s", self.endpoint, error)
         self._failure = error.message if isinstance(error, OrbitError) else "cannot connect"
-        self._errno = getattr(error.__cause__, "errno", None)
+        is_refused = isinstance(error.__cause__, ConnectionRefusedError)  # on Windows, it has another errno
+        self._errno = errno.ECONNREFUSED if is_refused else getattr(error.__cause__, "errno", None)
         self._is_reachable = False
         self._redial.failed(asyncio.get_running_loop().time(), random.random())
 

@@ -215,6 +215,8 @@ def _reason(error: Exception) -> str:
     """Return why the dial failed, in the system's words where asyncio only says which call failed."""
     if HAS_SSL and isinstance(error, ssl.SSLCertVerificationError):
         return f"the server's certificate is not trusted here: {error.verify_message}"
+    if isinstance(error, ConnectionRefusedError):
+        return "Connection refused"  # Windows has other words, in the user's language
     text = str(error) or type(error).__name__
     numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\] Connect", text))  # one for each address
     return ", ".join(os.strerror(int(number)) for number in numbers) or text

@@ -6,12 +6,12 @@ The faster side waits for the slower one. `close` wakes both, so neither waits f
 from __future__ import annotations
 
 import asyncio
-import os
 import threading
 from collections import deque
 from collections.abc import Callable
 from typing import Generic, TypeVar, cast
 
+from orbit_lite._system import PATIENCE
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc.link.endings import forget_frames
 
@@ -21,8 +21,6 @@ T = TypeVar("T")
 
 #: Most messages that wait in one direction, each up to the message size limit.
 CAPACITY = 8
-#: Seconds after which a waiting thread checks again. Only Windows needs it, where Ctrl-C does not interrupt a lock.
-PATIENCE = 0.2 if os.name == "nt" else None
 
 
 class ToThread(Generic[T]):

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from weakref import WeakKeyDictionary
 
+from orbit_lite._runtime.internals import raw_socket
+from orbit_lite._system import KEEPALIVE_OPTIONS, USER_TIMEOUT_OPTION, forgive_resets, unix_family
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.settings import ConnectionSettings
 
@@ -68,7 +70,7 @@ def disconnect(transport: asyncio.BaseTransport) -> None:
     """
     held = transport.get_extra_info("socket")
     if held is not None and held.fileno() >= 0:
-        with suppress(OSError), socket.socket(socket.AF_UNIX) as unconnected:
+        with suppress(OSError), socket.socket(unix_family()) as unconnected:
             os.dup2(unconnected.fileno(), held.fileno(), inheritable=False)
 
 
@@ -86,16 +88,21 @@ def tune(connection: socket.socket | None, settings: ConnectionSettings) -> None
     """Set the options of a TCP socket; do nothing for other sockets."""
     if connection is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
         return
+    forgive_resets(raw_socket(connection))
+    with suppress(OSError):  # macOS refuses options once the peer has reset the connection, which the first read tells
+        _set_options(connection, settings)
+
+
+def _set_options(connection: socket.socket, settings: ConnectionSettings) -> None:
     # asyncio sets TCP_NODELAY on connections that it opens, but not always on sockets that it was given.
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if settings.client and settings.keep_alive_interval is not None and hasattr(socket, "TCP_USER_TIMEOUT"):
+    if settings.client and settings.keep_alive_interval is not None and USER_TIMEOUT_OPTION is not None:
         # Linux then gives up a peer that acknowledges nothing, instead of resending for a quarter of an hour (gRFC
         # A18).
         timeout = round(settings.keep_alive_timeout * 1000)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout)
+        connection.setsockopt(socket.IPPROTO_TCP, USER_TIMEOUT_OPTION, timeout)
     if (keepalive := settings.tcp_keepalive) is None:
         return
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option in ("TCP_KEEPIDLE", "TCP_KEEPINTVL"):
-        if hasattr(socket, option):  # some systems lack it and use their own times
-            connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), max(1, round(keepalive)))
+    for option in KEEPALIVE_OPTIONS:  # a system that lacks one uses its own time
+        connection.setsockopt(socket.IPPROTO_TCP, option, max(1, round(keepalive)))

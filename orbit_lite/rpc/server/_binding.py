@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 import socket
 
+from orbit_lite._system.sockets import check_unshadowed, is_port_taken
 from orbit_lite._text import ip_of
 from orbit_lite.errors import IoError
 
@@ -23,7 +23,7 @@ def listen_near(host: str, port: int) -> socket.socket:
         try:
             return listen(host, candidate)
         except IoError as error:
-            if not isinstance(error.__cause__, OSError) or error.__cause__.errno != errno.EADDRINUSE:
+            if not is_port_taken(error.__cause__):
                 raise
     return listen(host, 0)
 
@@ -36,10 +36,11 @@ def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socke
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, _, _, _, address = found[0]
+        check_unshadowed(family, address)
         return socket.create_server(address, family=family, backlog=1024)
     except OSError as error:
         reason = (error.strerror or str(error)).partition(" (while attempting")[0]  # which repeats the address
-        hint = f"; another process has it, choose a port with {option}" if error.errno == errno.EADDRINUSE else ""
+        hint = f"; another process has it, choose a port with {option}" if is_port_taken(error) else ""
         raise IoError(f"cannot listen on {host}:{port}: {reason}{hint}") from error
 
 

@@ -11,6 +11,8 @@ from functools import partial
 from typing import Any
 
 from orbit_lite._runtime.host import resolve_if_threadless
+from orbit_lite._system.listening import MAX_ACCEPTED, ThreadListener, create_server, set_backlog
+from orbit_lite._system.processes import most_files
 from orbit_lite.errors import IoError
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
@@ -18,9 +20,8 @@ from orbit_lite.rpc.tls import TlsLike, tls_credentials
 
 __all__ = ["Listeners", "most_files"]
 
-#: Connections that the system queues for us, and how many we accept in one turn of the event loop. Each accepted one
-#: holds a file for some turns before the server can count and close it, so the reserve of files must have room for it.
-_WAITING, _ACCEPTED = 1024, 16
+#: Connections that the system queues for us.
+_WAITING = 1024
 #: Seconds to wait for the last connections when closing.
 _CLOSE_GRACE = 1.0
 
@@ -30,7 +31,7 @@ class Listeners:
 
     def __init__(self, handshake_timeout: float, max_handshakes: int) -> None:
         self.handshakes = Handshakes(handshake_timeout, max_handshakes)
-        self._open: list[asyncio.Server] = []
+        self._open: list[asyncio.Server | ThreadListener] = []
         self._paths: list[str] = []
 
     @property
@@ -72,28 +73,27 @@ class Listeners:
         make: called for each connection. make_plain: called for plaintext ones when `ssl` is set.
         """
         loop = asyncio.get_running_loop()
-        options: dict[str, Any] = {"backlog": _ACCEPTED}
+        backlog = _WAITING if backlog is None else backlog
+        listener: asyncio.Server | ThreadListener
         if ssl is not None:
             make = partial(
                 SecureTransport, tls_credentials(ssl), make, handshakes=self.handshakes, make_plain=make_plain
             )
         try:
             if path is not None:
-                listener = await loop.create_unix_server(make, path, **options)
+                listener = await loop.create_unix_server(make, path, backlog=MAX_ACCEPTED)
+                set_backlog(listener, backlog)
                 self._paths.append(path)
             elif sock is not None:
-                listener = await loop.create_server(make, sock=sock, **options)
+                listener = await create_server(make, sock=sock, backlog=backlog)
             else:
                 hosts = resolve_if_threadless(host) or host
-                listener = await loop.create_server(make, hosts, port, reuse_port=reuse_port, **binding, **options)
+                listener = await create_server(make, hosts, port, backlog=backlog, reuse_port=reuse_port, **binding)
         except OSError as error:
             where = path or f"{host or '*'}:{port}"
             raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error
         except NotImplementedError:  # Windows
             raise IoError(f"cannot listen on {path}: this system has no Unix sockets: use HOST:PORT") from None
-        for bound in listener.sockets:  # asyncio uses `backlog` for both numbers
-            with bound.dup() as same:
-                same.listen(_WAITING if backlog is None else backlog)
         self._open.append(listener)
 
     def stop(self) -> None:
@@ -119,13 +119,3 @@ class Listeners:
             # Since Python 3.12 this also waits for all connections.
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(listener.wait_closed(), _CLOSE_GRACE)
-
-
-def most_files() -> int | None:
-    """Return how many files this process may open, or None if there is no limit or the platform does not tell."""
-    try:
-        import resource  # noqa: PLC0415  # Windows has none
-    except ImportError:
-        return None
-    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return None if files == resource.RLIM_INFINITY else files

@@ -1,4 +1,6 @@
-"""Several processes that serve one port, each with its own event loop and socket (SO_REUSEPORT).
+"""Several processes that serve one port, each with its own event loop.
+
+On Linux each has its own socket (SO_REUSEPORT), and the system spreads the connections. Elsewhere they share one.
 
 The calling process does not serve. It reserves the port, starts the workers and restarts those that die. On SIGTERM or
 SIGINT it tells all of them to stop. It uses a pipe to each worker, since Windows has no signals to send. The pipe also
@@ -18,16 +20,23 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable
-from contextlib import suppress
-from multiprocessing.connection import Connection, wait
+from contextlib import ExitStack, suppress
+from multiprocessing.connection import wait
 from multiprocessing.context import BaseContext
 from multiprocessing.process import BaseProcess
 from types import FrameType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite._runtime.host import need_threads
+from orbit_lite._system import PATIENCE
+from orbit_lite._system.processes import START_METHOD
+from orbit_lite._system.signals import TERMINATE, handling, handling_in_loop
+from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket, check_unshadowed
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, IoError
+
+if TYPE_CHECKING:
+    from multiprocessing.connection import _ConnectionBase
 
 __all__ = ["Worker", "run_workers"]
 
@@ -87,8 +96,7 @@ def run_workers(
     start_method: as in multiprocessing. Default: "fork" on Linux, else "spawn". For "spawn", `main` must be importable
     and this call must be under `if __name__ == "__main__"`.
 
-    Without SO_REUSEPORT only one worker runs, and the log has a warning. Raises IoError if the address is not
-    available, and ConfigurationError outside the main thread or in a coroutine.
+    Raises IoError if the address is not available, and ConfigurationError outside the main thread or in a coroutine.
     """
     if workers < 1:
         raise ConfigurationError(f"workers={workers}: must be at least 1")
@@ -99,47 +107,33 @@ def run_workers(
         raise ConfigurationError("run_workers in a coroutine would stop its event loop")
     need_threads("a worker")
     multiprocessing.freeze_support()  # or each worker that a frozen program spawns would start workers
-    if start_method is None:
-        start_method = "fork" if sys.platform == "linux" else "spawn"  # forking is unsafe on macOS, missing on Windows
-    can_share = hasattr(socket, "SO_REUSEPORT")
-    if workers > 1 and not can_share:
-        log.warning("no SO_REUSEPORT on this platform: 1 worker instead of %d", workers)
-        workers = 1
-    with _bind(host, port, shared=can_share) as reserved:
+    with _bind(host, port) as reserved:
         bound = reserved.getsockname()[1]
         log.info("%d workers on port %d", workers, bound)
         if on_bound is not None:
             on_bound(bound)
-        context = multiprocessing.get_context(start_method)
+        context = multiprocessing.get_context(start_method or START_METHOD)
         _Supervisor(main, workers, reserved, grace, context).run()
 
 
-def _bind(host: str | None, port: int, *, shared: bool) -> socket.socket:
-    """Return a bound socket that does not listen: it reserves the port and gets no connections."""
+def _bind(host: str | None, port: int) -> socket.socket:
+    """Return the socket that the workers share. If each has its own, it only reserves the port, and does not listen."""
     try:
-        family, kind, protocol, _, address = socket.getaddrinfo(
+        family, _, _, _, address = socket.getaddrinfo(
             host or "0.0.0.0",  # noqa: S104  # all interfaces, as `Server.start` has it
             port,
             type=socket.SOCK_STREAM,
             flags=socket.AI_PASSIVE,
         )[0]
-        return _bound(family, kind, protocol, address, shared=shared)
+        check_unshadowed(family, address)
+        with ExitStack() as undo:
+            sock = undo.enter_context(bound_socket(family, address, reuse_port=BALANCES_PORTS))
+            if not BALANCES_PORTS:
+                sock.listen(socket.SOMAXCONN)
+            undo.pop_all()
+        return sock
     except OSError as error:
         raise IoError(f"cannot listen on {host or '*'}:{port}: {error.strerror or error}") from error
-
-
-def _bound(family: int, kind: int, protocol: int, address: Any, *, shared: bool) -> socket.socket:
-    sock = socket.socket(family, kind, protocol)
-    try:
-        if os.name == "posix":  # on Windows this option would let others take the port
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if shared:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        sock.bind(address)
-    except BaseException:
-        sock.close()
-        raise
-    return sock
 
 
 # ---------------------------------------------------------------- the parent
@@ -151,7 +145,7 @@ class _Place:
     def __init__(self, index: int) -> None:
         self.index = index
         self.process: BaseProcess | None = None
-        self.control: Connection[bytes, bytes] | None = None
+        self.control: _ConnectionBase[bytes, bytes] | None = None
         self.started = 0.0
         self.next_start = 0.0
         self.failures = 0
@@ -168,7 +162,6 @@ class _Supervisor:
     def __init__(self, main: Main, workers: int, reserved: socket.socket, grace: float, context: BaseContext) -> None:
         self._main = main
         self._reserved = reserved
-        self._is_shared = hasattr(socket, "SO_REUSEPORT")
         self._grace = grace
         self._context = context
         self._places = [_Place(index) for index in range(workers)]
@@ -177,17 +170,15 @@ class _Supervisor:
 
     def run(self) -> None:
         """Keep the workers running until a signal arrives, then end them."""
-        before = {kind: signal.signal(kind, self._signalled) for kind in (signal.SIGTERM, signal.SIGINT)}
         try:
-            while self._stop is None:
-                self._start_due()
-                self._wait(min((place.next_start for place in self._places if not place.process), default=None))
-                self._bury()
-            log.info("%s: stopping the workers", signal.Signals(self._stop).name)
-            self._end_all()
+            with handling((*TERMINATE, signal.SIGINT), self._signalled):
+                while self._stop is None:
+                    self._start_due()
+                    self._wait(min((place.next_start for place in self._places if not place.process), default=None))
+                    self._bury()
+                log.info("%s: stopping the workers", signal.Signals(self._stop).name)
+                self._end_all()
         finally:
-            for kind, handler in before.items():
-                signal.signal(kind, handler if handler is not None else signal.SIG_DFL)
             self._kill_all()
             self._wake.close()
             self._waker.close()
@@ -201,9 +192,9 @@ class _Supervisor:
         """Wait until a worker ends, a signal arrives, or the given time."""
         timeout = LOOK_AGAIN if until is None else min(LOOK_AGAIN, max(0.0, until - time.monotonic()))
         running = [place.process.sentinel for place in self._places if place.process is not None]
-        ready = wait([self._wake, *running], timeout)
-        if self._wake in ready:
-            self._wake.recv_bytes()
+        with suppress(InterruptedError):  # Windows raises it after Ctrl-C
+            if self._wake in wait([self._wake, *running], min(timeout, PATIENCE or timeout)):
+                self._wake.recv_bytes()
 
     def _start_due(self) -> None:
         now = time.monotonic()
@@ -217,16 +208,16 @@ class _Supervisor:
 
     def _start(self, place: _Place) -> None:
         sock = self._reserved
-        if self._is_shared:
+        if BALANCES_PORTS:
             address = self._reserved.getsockname()
-            sock = _bound(sock.family, sock.type, sock.proto, address, shared=True)
+            sock = bound_socket(sock.family, address, reuse_port=True)
         theirs, ours = multiprocessing.Pipe(duplex=False)
         # A forked child has copies of everything open here. It must close its copies of the pipes: otherwise its
         # siblings would not notice the parent's death.
         copies: list[Any] = []
         if self._context.get_start_method() == "fork":
             others = [other.control for other in self._places if other.control is not None]
-            copies = [*others, ours, self._wake, self._waker, *([self._reserved] if self._is_shared else [])]
+            copies = [*others, ours, self._wake, self._waker, *([self._reserved] if BALANCES_PORTS else [])]
         try:
             process = self._context.Process(  # type: ignore[attr-defined]  # only BaseContext lacks it
                 target=_work,
@@ -241,7 +232,7 @@ class _Supervisor:
             raise
         finally:
             theirs.close()
-            if self._is_shared:
+            if BALANCES_PORTS:
                 sock.close()
         place.process, place.control, place.started = process, ours, time.monotonic()
         log.info("worker %d is process %d", place.index, process.pid)
@@ -276,6 +267,8 @@ class _Supervisor:
 
     def _end_all(self) -> None:
         """Tell all workers to stop, and wait for them within the grace period."""
+        if not BALANCES_PORTS:
+            self._reserved.close()  # else new clients would wait for workers that no longer accept
         for place in self._places:
             if place.control is not None:
                 with suppress(OSError):  # it has ended already
@@ -301,9 +294,9 @@ def _work(
     main: Main,
     index: int,
     sock: socket.socket,
-    control: Connection[bytes, bytes],
+    control: _ConnectionBase[bytes, bytes],
     *,
-    copies: Iterable[Connection[bytes, bytes] | socket.socket],
+    copies: Iterable[_ConnectionBase[bytes, bytes] | socket.socket],
     grace: float,
 ) -> None:
     """Run a worker process."""
@@ -320,10 +313,8 @@ def _work(
         sock.close()
 
 
-async def _serve(main: Main, worker: Worker, control: Connection[bytes, bytes], grace: float) -> None:
+async def _serve(main: Main, worker: Worker, control: _ConnectionBase[bytes, bytes], grace: float) -> None:
     loop = asyncio.get_running_loop()
-    with suppress(NotImplementedError):  # Windows
-        loop.add_signal_handler(signal.SIGTERM, worker._stopping.set)
 
     def listen() -> None:
         try:
@@ -338,4 +329,5 @@ async def _serve(main: Main, worker: Worker, control: Connection[bytes, bytes], 
             os._exit(1)  # the parent is gone and cannot kill this process
 
     threading.Thread(target=listen, name="parent", daemon=True).start()
-    await main(worker)
+    with handling_in_loop(TERMINATE, worker._stopping.set):
+        await main(worker)

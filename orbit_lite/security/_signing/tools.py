@@ -26,6 +26,8 @@ from orbit_lite.security.cluster_file import blocks
 __all__ = ["BACKDATED", "can_sign", "sign"]
 
 BACKDATED: Final = 3600  # seconds
+#: What to do on a machine that cannot sign.
+SIGNING_ADVICE: Final = 'install the `openssl` program, or pip install "orbit-lite[security]"'
 _LIMIT: Final = 30.0  # seconds for the program
 _PASSWORD: Final = "ORBIT_KEY_PASSWORD"  # noqa: S105  # the variable in which the program gets one
 
@@ -52,9 +54,7 @@ def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "
         from orbit_lite.security._signing.pyca import by_package  # noqa: PLC0415  # optional
 
         return by_package(subject, now - BACKDATED, issuer, key)
-    raise ConfigurationError(
-        "this machine cannot sign certificates: install the `openssl` program or the `cryptography` package"
-    )
+    raise ConfigurationError(f"this machine cannot sign certificates: {SIGNING_ADVICE}")
 
 
 def with_password(key: str, *, before: str = "", after: str = "") -> str:
@@ -63,7 +63,7 @@ def with_password(key: str, *, before: str = "", after: str = "") -> str:
     Give one of the two. A password must be strong by itself. Raises as `sign` does.
     """
     if not can_sign():
-        raise ConfigurationError("a passphrase needs the `openssl` program or the `cryptography` package")
+        raise ConfigurationError(f"this machine cannot use a passphrase: {SIGNING_ADVICE}")
     if (program := _openssl()) is None:
         from orbit_lite.security._signing.pyca import convert_key  # noqa: PLC0415  # optional
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import inspect
 import os
-import shlex
 from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, overload
 
+from orbit_lite._system.shell import shell_word
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.testing._scenarios.cluster import SimulatedCluster
 from orbit_lite.testing._scenarios.run import ScenarioSimulation
@@ -74,7 +74,7 @@ def _decorate(test: _Test, actors: tuple[type, ...], seeds: int, nodes: int) -> 
         except (Exception, pytest.fail.Exception) as error:
             failed[others] = orbit_seed
             name = f"{os.path.relpath(request.path, request.config.invocation_params.dir)}::{case.partition('::')[2]}"
-            error.add_note(_report(simulation, error, f"pytest {shlex.quote(name)}"))
+            error.add_note(_report(simulation, error, f"pytest {shell_word(name)}"))
             raise
 
     for name in ("orbit_seed", "request"):

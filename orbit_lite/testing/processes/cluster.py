@@ -1,4 +1,4 @@
-"""Nodes as processes on loopback, which signals kill, suspend and resume. For Linux and other POSIX systems."""
+"""Nodes as processes on loopback, which signals kill, suspend and resume. Windows cannot suspend them."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from betterproto.lib.google.protobuf import BytesValue
 
 import orbit_lite
 import orbit_proto
+from orbit_lite._system.processes import OWN_GROUP, ask_to_end
+from orbit_lite._system.signals import posix_signal
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import Channel
 from orbit_lite.testing._ports import HOST, reserve
@@ -95,21 +97,23 @@ class NodeProcess:
         environment = {**os.environ, "PYTHONPATH": _path(self._path)}
         with self.log.open("ab") as log:
             self._child = subprocess.Popen(  # noqa: S603  # our own program
-                self._command, stdin=subprocess.PIPE, stdout=log, stderr=log, env=environment, start_new_session=True
+                self._command, stdin=subprocess.PIPE, stdout=log, stderr=log, env=environment, **OWN_GROUP
             )
 
     def kill(self) -> None:
         """Send SIGKILL, and return when the process has ended. Nothing is flushed, and no peer is told."""
-        self._signal(signal.SIGKILL)
+        if self._child is not None:
+            self._child.kill()
         self._reap()
 
     def suspend(self) -> None:
-        """Send SIGSTOP: the process stops answering, and its connections stay open."""
-        self._signal(signal.SIGSTOP)
+        """Send SIGSTOP: the process stops answering, and its connections stay open. Not on Windows."""
+        self._signal(posix_signal("SIGSTOP"))
         self.is_suspended = True
 
     def resume(self) -> None:
-        self._signal(signal.SIGCONT)
+        if self.is_suspended:
+            self._signal(posix_signal("SIGCONT"))
         self.is_suspended = False
 
     def wipe(self) -> None:
@@ -120,11 +124,11 @@ class NodeProcess:
         """Ask the process to end, and kill it if it does not."""
         if self._child is not None and self.is_running:
             self.resume()
-            self._signal(signal.SIGTERM)
+            ask_to_end(self._child)
             try:
                 self._child.wait(END_GRACE)
             except subprocess.TimeoutExpired:
-                self._signal(signal.SIGKILL)
+                self._child.kill()
         self._reap()
 
     def _signal(self, number: signal.Signals) -> None:
@@ -170,7 +174,7 @@ class NodeProcess:
     def leaderships(self) -> list[int]:
         """Return the terms in which it led, from its own notes."""
         path = self.folder / LEADERSHIPS
-        return [int(line) for line in path.read_text().split()] if path.exists() else []
+        return [int(line) for line in path.read_text("ascii").split()] if path.exists() else []
 
     async def close(self) -> None:
         if self._channel is not None:

@@ -10,12 +10,14 @@ import argparse
 import asyncio
 import json
 import logging
-import signal
-import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeAlias
 
+from orbit_lite._system.processes import wait_for_end_of_stdin
+from orbit_lite._system.signals import TERMINATE, handling_in_loop
+from orbit_lite.background import start_thread
 from orbit_lite.model import NodeId
 from orbit_lite.raft import RaftConfig, RaftConsensus, StateMachine
 from orbit_lite.services import GrpcRaftTransport, start_raft_server
@@ -52,11 +54,16 @@ async def run(options: argparse.Namespace, machine: StateMachine, services: Serv
     """Serve until stdin closes."""
     ending = asyncio.Event()
     loop = asyncio.get_running_loop()
-    loop.add_signal_handler(signal.SIGTERM, ending.set)
-    await loop.connect_read_pipe(lambda: _Stdin(ending), sys.stdin)
+
+    def watch_stdin() -> None:
+        wait_for_end_of_stdin()
+        with suppress(RuntimeError):  # the loop has ended
+            loop.call_soon_threadsafe(ending.set)
+
+    start_thread(watch_stdin, "parent watch")
 
     me, addresses = options.node, members(options.member)
-    with SqliteLogStore.open(options.folder) as store:
+    with handling_in_loop(TERMINATE, ending.set), SqliteLogStore.open(options.folder) as store:
         consensus = RaftConsensus(
             me,
             list(addresses),
@@ -81,14 +88,6 @@ async def run(options: argparse.Namespace, machine: StateMachine, services: Serv
             finally:
                 await consensus.stop()
                 await transport.close()
-
-
-class _Stdin(asyncio.Protocol):
-    def __init__(self, ending: asyncio.Event) -> None:
-        self._ending = ending
-
-    def connection_lost(self, _: Exception | None) -> None:
-        self._ending.set()
 
 
 def note(folder: Path, term: int) -> None:

@@ -215,7 +215,7 @@ def test_without_the_extra_the_error_says_how_to_install_it(orbit: Orbit, monkey
     told = orbit("generate", "-o", "out", "shop.proto")
     assert told.status == 1
     assert "grpc_tools, " in told.err
-    assert "python -m pip install 'orbit-lite[generate]'" in told.err
+    assert 'python -m pip install "orbit-lite[generate]"' in told.err
 
 
 def test_a_module_that_only_has_stubs_gets_their_base_too() -> None:

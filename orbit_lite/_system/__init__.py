@@ -1,0 +1,74 @@
+"""All that differs between Linux, macOS and Windows. No other package asks which system it runs on.
+
+This file has the facts that every client needs, because each further module makes a client start later.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from orbit_lite.errors import ConfigurationError
+
+__all__ = [
+    "IS_WINDOWS",
+    "KEEPALIVE_OPTIONS",
+    "PATIENCE",
+    "USER_TIMEOUT_OPTION",
+    "forgive_resets",
+    "in_forked_child",
+    "need_posix",
+    "unix_family",
+]
+
+#: For this package only. Code that uses names which a system lacks must compare `sys.platform`, for mypy.
+IS_WINDOWS: Final = sys.platform == "win32"
+#: Seconds after which a waiting thread checks again. Only Windows needs it, where Ctrl-C does not interrupt a lock.
+PATIENCE: Final = 0.2 if IS_WINDOWS else None
+#: The TCP options for the seconds before the first probe, which macOS calls TCP_KEEPALIVE, and between two probes.
+KEEPALIVE_OPTIONS: Final[list[int]] = [
+    getattr(socket, name) for name in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL") if hasattr(socket, name)
+]
+#: The TCP option for the milliseconds after which Linux gives up a peer that acknowledges nothing.
+USER_TIMEOUT_OPTION: Final[int | None] = getattr(socket, "TCP_USER_TIMEOUT", None)
+
+
+def in_forked_child(reset: Callable[[], object]) -> None:
+    """Call a function in the child after each fork: the parent's tasks and threads do not run there."""
+    if hasattr(os, "register_at_fork"):  # Windows does not fork
+        os.register_at_fork(after_in_child=reset)
+
+
+def unix_family() -> socket.AddressFamily:
+    """Return the address family of Unix sockets. Raises OSError on Windows."""
+    family: socket.AddressFamily | None = getattr(socket, "AF_UNIX", None)
+    if family is None:
+        raise OSError("this system has no Unix sockets: use HOST:PORT")
+    return family
+
+
+class _ForgivingSocket(socket.socket):
+    __slots__ = ()
+
+    def shutdown(self, how: int, /) -> None:
+        with suppress(OSError):
+            super().shutdown(how)
+
+
+def forgive_resets(connection: object) -> None:
+    """Let asyncio's default loop on Windows close a socket whose peer has reset the connection.
+
+    It calls `shutdown` first, which fails then. So it would log a traceback, and leave the socket open.
+    """
+    if IS_WINDOWS and type(connection) is socket.socket:
+        connection.__class__ = _ForgivingSocket
+
+
+def need_posix(refusal: str) -> None:
+    """Raise ConfigurationError with this text on Windows."""
+    if IS_WINDOWS:
+        raise ConfigurationError(refusal)

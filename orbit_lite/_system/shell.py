@@ -1,0 +1,49 @@
+"""Commands for people to paste: into a POSIX shell, or on Windows into cmd.exe.
+
+The forms for cmd.exe also fit PowerShell, unless a word has one of % " $ and `.
+"""
+
+from __future__ import annotations
+
+import glob
+import re
+import shlex
+from collections.abc import Iterable
+
+from orbit_lite._system import IS_WINDOWS
+
+#: Words that need no quotes in cmd.exe, PowerShell and Git Bash.
+_PLAIN = re.compile(r"[\w./:=+-][\w./:=+@-]*", re.ASCII)
+
+
+def shell_word(value: object) -> str:
+    """Return a value's text so that this system's shell passes it on as one argument."""
+    return cmd_word(str(value)) if IS_WINDOWS else shlex.quote(str(value))
+
+
+def shell_line(words: Iterable[object]) -> str:
+    """Return a command whose arguments are these words."""
+    return " ".join(map(shell_word, words))
+
+
+def cmd_word(word: str) -> str:
+    """Return a word without line breaks, quoted for cmd.exe and for the C library that then splits the line."""
+    if _PLAIN.fullmatch(word):
+        return word
+    # cmd.exe expands %NAME% also within quotes, and takes a caret for an escape only outside them.
+    return "^%".join(_in_quotes(part) if part else "" for part in word.split("%")) or '""'
+
+
+def _in_quotes(text: str) -> str:
+    doubled = re.sub(r'(\\+)(?="|\Z)', r"\1\1", text)  # backslashes escape only before a quote
+    return '"' + doubled.replace('"', '""') + '"'  # after \" cmd.exe would take the rest for unquoted
+
+
+def expand_wildcards(words: Iterable[str]) -> list[str]:
+    """Return the names of files as a POSIX shell would have passed them. Those of Windows leave * and ? as they are."""
+    names: list[str] = []
+    for word in words:
+        is_pattern = IS_WINDOWS and ("*" in word or "?" in word)
+        matches = glob.glob(word.replace("[", "[[]"), recursive=True) if is_pattern else []
+        names += sorted(matches) or [word]
+    return names
