@@ -15,6 +15,7 @@ import pytest
 
 from benchmarks.browser import CHROMIUM, Browser
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
+from orbit_lite._system.shell import cmd_word
 from orbit_lite.cli.main import main
 from orbit_lite.model import AddressableReference, Identity, Int32Key, NoKey, Role
 from orbit_lite.model._actor_text import actor_to_text
@@ -302,3 +303,15 @@ def test_a_shell_reads_each_command_as_it_was_meant(browser):
     assert words(Int32Key(7), "b") == "orbit-lite workflows show --key-kind int32 Order 7 b"
     assert words(NoKey(), "b") == "orbit-lite workflows show --key-kind none Order - b"
     assert words("a\0", "b") is None
+
+
+def test_a_browser_on_windows_writes_commands_for_cmd(browser):
+    script = (resources.files("orbit_lite._admin.page") / "static" / "commands.js").read_text(encoding="utf-8")
+
+    def last_word(run_id):
+        arguments = json.dumps(["show", "Order:s:a", run_id, "", True])
+        return browser.run(f"(() => {{ {script} return commandWords(...{arguments})?.at(-1); }})()")
+
+    for text in ("plain", "", "a b\\", '\\"&', "%PATH%", "@a", "é"):
+        assert last_word(text) == cmd_word(text)
+    assert last_word("a\nb") is None

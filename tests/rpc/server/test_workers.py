@@ -62,8 +62,8 @@ async def main(worker):
 if __name__ == "__main__":
     logging.basicConfig(format="log %(message)s", stream=sys.stdout)
     if "unshared" in sys.argv:
-        import socket
-        del socket.SO_REUSEPORT
+        from orbit_lite.rpc.server import workers
+        workers.BALANCES_PORTS = False
     run_workers(
         main, workers=2, host="127.0.0.1", start_method=sys.argv[1], grace=float(sys.argv[2]),
         on_bound=lambda port: say("bound", port),
@@ -263,14 +263,15 @@ def test_a_worker_that_fails_is_logged_and_tried_again_later_and_later(start: Ca
     assert parent.ends() == 0
 
 
-def test_without_reuse_port_one_worker_serves(start: Callable[..., Parent]) -> None:
+def test_workers_share_one_socket_where_the_system_would_not_spread_connections(start: Callable[..., Parent]) -> None:
     parent = start("unshared")
-    assert parent.hears("log no SO_REUSEPORT on this platform: 1 worker instead of 2")
-    parent.is_up(1)
-    assert who_answers(parent.port) == parent.pids[0]
-    os.kill(parent.pids[0], signal.SIGKILL)
-    parent.is_up(1)
-    assert who_answers(parent.port) == parent.pids[0]
+    parent.is_up(2)
+    first = set(parent.pids.values())
+    assert who_answers(parent.port) in first
+    for pid in first:
+        os.kill(pid, signal.SIGKILL)
+    parent.is_up(2)
+    assert who_answers(parent.port) in set(parent.pids.values()) - first
     parent.process.send_signal(signal.SIGTERM)
     assert parent.ends() == 0
 

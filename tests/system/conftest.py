@@ -1,0 +1,5 @@
+"""These tests run on every system. Where one cannot have the real thing, it imitates the rule that matters."""
+
+import pytest
+
+pytestmark = pytest.mark.systems
