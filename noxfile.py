@@ -73,6 +73,14 @@ def types(session: nox.Session) -> None:
     session.run("mypy")
 
 
+@nox.session
+def types_elsewhere(session: nox.Session) -> None:
+    """Run mypy as for Windows and for macOS, which lack some of Linux's names."""
+    session.install(".[testing]", *groups("types", "test", "peers"))
+    for platform in ("win32", "darwin"):
+        session.run("mypy", "--platform", platform, "--cache-dir", f".mypy_cache/{platform}")
+
+
 @nox.session(python=sorted({*PYTHONS, RUNNING}, key=lambda version: int(version.split(".")[1])))
 def tests(session: nox.Session) -> None:
     """Run the quick tests on the installed package; `-- tests/rpc` runs all of a folder, slow ones too."""
@@ -189,7 +197,7 @@ def plain(session: nox.Session) -> None:
 @nox.session
 def uvloop(session: nox.Session) -> None:
     """Run the tests of clients and nodes under uvloop; `-- tests/security` runs others."""
-    if sys.platform == "win32" or sys.implementation.name != "cpython":
+    if sys.implementation.name != "cpython" or os.name == "nt":
         session.skip("uvloop does not run here")
     session.install(".[testing]", *groups("test"))
     markers = f"uvloop and asyncio and not (no_uvloop or slow or {OWN})"

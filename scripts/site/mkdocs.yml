@@ -117,6 +117,7 @@ nav:
       - Errors: reference/errors.md
       - Limits: reference/limits.md
       - Metrics: reference/metrics.md
+      - Windows and macOS: reference/systems.md
   - Python:
       - Actors and nodes:
           - Nodes, clients, actors: reference/python/orbit_lite.md
