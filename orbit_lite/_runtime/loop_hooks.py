@@ -7,14 +7,17 @@ asyncio has no hook for that, so this module wraps the `close` method of each lo
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 from orbit_lite._runtime.internals import running_loop
 from orbit_lite.background import create_task, in_forked_child
+
+_Owner = TypeVar("_Owner")
 
 
 def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
@@ -63,6 +66,22 @@ class _Hook:
 #: The hooks that may run their loops. The garbage collector removes a hook before it closes a dropped loop.
 _hooks: WeakSet[_Hook] = WeakSet()
 in_forked_child(_hooks.clear)
+
+
+def when_left_to_parent(loop: asyncio.AbstractEventLoop, owner: _Owner, leave: Callable[[_Owner], None]) -> None:
+    """Call `leave(owner)` in each forked child that will not run the loop.
+
+    A child cannot run a loop that was running, and a child of multiprocessing never returns to it. But after a plain
+    `os.fork` beside a resting loop, the child may be the process that goes on, as a daemon does.
+    """
+
+    def in_child(owner: _Owner) -> None:
+        if loop.is_running():
+            leave(owner)
+        elif (multiprocessing_util := sys.modules.get("multiprocessing.util")) is not None:
+            multiprocessing_util.register_after_fork(owner, leave)
+
+    reset_after_fork[owner] = in_child
 
 
 def _reset_all() -> None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import sys
 from contextlib import suppress
 from typing import Any, Final
+from weakref import WeakSet
 
 from orbit_lite._system import IS_WINDOWS
 
@@ -16,6 +18,37 @@ CAN_REUSE_PORT: Final = hasattr(socket, "SO_REUSEPORT")
 BALANCES_PORTS: Final = CAN_REUSE_PORT and sys.platform == "linux"
 #: The addresses for all interfaces and for loopback.
 _OVERLAPPING: Final = {socket.AF_INET: ("0.0.0.0", "127.0.0.1"), socket.AF_INET6: ("::", "::1")}  # noqa: S104
+
+#: Listeners on which nobody serves yet: those from `hold_port`, and those of them that a fork has copied.
+_held: WeakSet[socket.socket] = WeakSet()
+_copied: WeakSet[socket.socket] = WeakSet()
+if sys.platform == "linux":  # elsewhere, `shutdown` does not end a listener
+    os.register_at_fork(before=lambda: _copied.update(_held))
+
+
+def hold_port(family: socket.AddressFamily, address: Any, *, reuse_port: bool) -> socket.socket:
+    """Return a listener for a server that starts later, and calls `take_over` then. Raises OSError."""
+    listener = socket.create_server(address, family=family, reuse_port=reuse_port)
+    if reuse_port:
+        _held.add(listener)
+    return listener
+
+
+def take_over(listener: socket.socket) -> socket.socket:
+    """Return the socket to serve on, in place of one from `hold_port`.
+
+    After a fork, any process may start the server, so each has kept the socket. One that never serves would hold the
+    port open for good. So each that starts takes a socket of its own, if the port can be shared, and ends the copies.
+    """
+    if listener not in _copied:
+        return listener
+    try:
+        fresh = socket.create_server(listener.getsockname(), family=listener.family, reuse_port=True)
+    except OSError:  # the process has given up the right to bind it
+        return listener
+    with listener, suppress(OSError):  # another process has ended it
+        listener.shutdown(socket.SHUT_RDWR)
+    return fresh
 
 
 def bound_socket(family: socket.AddressFamily, address: Any, *, reuse_port: bool = False) -> socket.socket:

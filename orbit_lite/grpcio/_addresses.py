@@ -11,7 +11,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from orbit_lite._system import unix_family
-from orbit_lite._system.sockets import CAN_REUSE_PORT
+from orbit_lite._system.sockets import CAN_REUSE_PORT, hold_port
 from orbit_lite._text import ip_of
 from orbit_lite.grpcio._install import missing
 from orbit_lite.grpcio._interfaces import LocalConnectionType
@@ -68,7 +68,7 @@ def bind(address: str, *, reuse_port: bool) -> list[socket.socket]:
         for family, _, _, _, (ip, _, *scope) in dict.fromkeys(found):
             try:
                 where = (ip, port, *scope)
-                bound.append(undo.enter_context(socket.create_server(where, family=family, reuse_port=reuse_port)))
+                bound.append(undo.enter_context(hold_port(family, where, reuse_port=reuse_port)))
                 port = bound[0].getsockname()[1]
             except OSError as error:
                 if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):  # a host may lack IPv6

@@ -14,6 +14,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from orbit_lite._system.sockets import take_over
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError
 from orbit_lite.grpcio import _interfaces as api
@@ -143,8 +144,8 @@ class BaseServer:
         self._has_started = True
         while self._ports:
             bound, tls = self._ports.pop()
-            if isinstance(path := bound.getsockname(), str):
-                self._engine._listeners._paths.append(path)
+            bound = take_over(bound)
+            self._engine._listeners.adopt(bound)
             await self._engine.start(sock=bound, ssl=tls)
 
     async def _begin_stop(self, grace: float | None, done: Callable[[], object]) -> None:

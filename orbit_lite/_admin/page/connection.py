@@ -9,6 +9,9 @@ from typing import Any
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from orbit_lite._runtime.loop_hooks import reset_after_fork
+from orbit_lite.rpc.link.sockets import disconnect
+
 __all__ = ["Connection"]
 
 _log = logging.getLogger("orbit_lite.web.connection")
@@ -30,10 +33,15 @@ class Connection(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        reset_after_fork[self] = Connection._disown
         self._await_request()
         if len(self.connections) > self._most:
             idle = (one for one in self.connections if isinstance(one, Connection) and one._is_idle)
             min(idle, key=lambda one: one._since)._give_up()
+
+    def _disown(self) -> None:
+        if not self.transport.is_closing():
+            disconnect(self.transport.get_extra_info("socket"))
 
     def on_response_complete(self) -> None:
         self._await_request()

@@ -35,6 +35,7 @@ from orbit_lite.node.shards.program import Registration, load
 from orbit_lite.node.shards.remote import RemoteDatabase, RemoteDirectory, RemoteRecords
 from orbit_lite.node.shards.reports import Forwarder, Report, plain, set_levels
 from orbit_lite.node.shards.system import ShardActors
+from orbit_lite.rpc.link.sockets import keep_from_children
 from orbit_lite.security import SecurityRecord
 from orbit_lite.security.credentials import CredentialFiles
 from orbit_lite.telemetry import Sample
@@ -263,6 +264,7 @@ def run(control: int, unix: int, tcp: int) -> None:
     with contextlib.ExitStack() as owned:
         sockets = [owned.enter_context(socket.socket(fileno=descriptor)) for descriptor in (control, unix, tcp)]
         for sock in sockets:
+            keep_from_children(sock)
             sock.set_inheritable(False)
         asyncio.run(_run(sockets[0], sockets[1:]))
 

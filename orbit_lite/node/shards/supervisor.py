@@ -38,6 +38,7 @@ from orbit_lite.node.shards.shard import Plan
 from orbit_lite.node.shards.slot import Slot, carrier_of
 from orbit_lite.node.shards.system import NodeActors
 from orbit_lite.raft import ChangeRefused
+from orbit_lite.rpc.link.sockets import keep_from_children
 from orbit_lite.rpc.server._binding import listen
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.telemetry import Sample
@@ -136,7 +137,8 @@ class Supervisor:
         folder = self._folder.enter_context(_socket_folder(self._config.data_dir))
         for index in range(len(self._ids)):
             self._sockets.append(f"unix:{folder}/{index}")
-            yield self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=unix_family()))
+            listener = self._owned.enter_context(socket.create_server(f"{folder}/{index}", family=unix_family()))
+            yield keep_from_children(listener)
 
     def _make_slot(self, index: int, unix: socket.socket) -> Slot:
         config, lease = self._config, max(self._config.lease_duration, failover_of(self._config))

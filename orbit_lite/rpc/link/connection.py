@@ -482,7 +482,7 @@ class Connection(asyncio.BufferedProtocol):
         self.has_left = self.ended_well = True
         transport, self._transport, self.outbox.transport = self._transport, None, None
         if transport is not None:
-            disconnect(transport)
+            disconnect(transport.get_extra_info("socket"))
 
     def _end(self, reason: str, code: ErrorCode | None = None, *, abort: bool = False) -> None:
         if self.ended is not None:

@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from orbit_lite._runtime.host import ssl
 from orbit_lite.errors import AuthenticationError, InternalError
-from orbit_lite.rpc.link.sockets import read_buffer
+from orbit_lite.rpc.link.sockets import disconnect, read_buffer
 from orbit_lite.rpc.tls import Caller, TlsCredentials
 
 __all__ = ["Handshakes", "SecureTransport"]
@@ -351,6 +351,12 @@ class Handshakes:
             if self._waiting and loop.time() >= end:
                 self._turn = loop.call_soon(self._take_turn)
                 return
+
+    def disown(self) -> None:
+        """Leave all handshakes to the parent of this forked process."""
+        for transport in list(self._open):
+            self.end(transport)
+            disconnect(transport.get_extra_info("socket"))
 
     def close(self) -> None:
         """Abort all handshakes."""

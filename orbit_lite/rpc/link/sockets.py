@@ -11,11 +11,12 @@ from contextlib import suppress
 from weakref import WeakKeyDictionary
 
 from orbit_lite._runtime.internals import raw_socket
+from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite._system import KEEPALIVE_OPTIONS, USER_TIMEOUT_OPTION, forgive_resets, unix_family
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.settings import ConnectionSettings
 
-__all__ = ["disconnect", "has_unread", "last_words", "peer_of", "read_buffer", "tune"]
+__all__ = ["disconnect", "has_unread", "keep_from_children", "last_words", "peer_of", "read_buffer", "tune"]
 
 #: Bytes that are read at once.
 READ_SIZE = 256 * 1024
@@ -63,15 +64,20 @@ def last_words(transport: asyncio.BaseTransport, buffer: memoryview) -> Iterator
             yield buffer[:size]
 
 
-def disconnect(transport: asyncio.BaseTransport) -> None:
-    """Put an unconnected socket in the place of a transport's, so that only other processes hold the connection.
+def disconnect(held: socket.socket | None) -> None:
+    """Put an unconnected socket in the place of this one, so that only other processes hold its connection or port.
 
-    Closing the transport would also remove it from the event loop's selector, which a child shares with its parent.
+    Closing its transport would also remove it from the event loop's selector, which a child shares with its parent.
     """
-    held = transport.get_extra_info("socket")
     if held is not None and held.fileno() >= 0:
         with suppress(OSError), socket.socket(unix_family()) as unconnected:
             os.dup2(unconnected.fileno(), held.fileno(), inheritable=False)
+
+
+def keep_from_children(listener: socket.socket) -> socket.socket:
+    """Let no child that this process forks from now on hold the socket, which is returned."""
+    reset_after_fork[listener] = disconnect
+    return listener
 
 
 def peer_of(transport: asyncio.BaseTransport) -> Peer:

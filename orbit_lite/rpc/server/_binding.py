@@ -7,6 +7,7 @@ import socket
 from orbit_lite._system.sockets import check_unshadowed, is_port_taken
 from orbit_lite._text import ip_of
 from orbit_lite.errors import IoError
+from orbit_lite.rpc.link.sockets import keep_from_children
 
 __all__ = ["is_wildcard", "listen", "listen_near"]
 
@@ -37,7 +38,7 @@ def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socke
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, _, _, _, address = found[0]
         check_unshadowed(family, address)
-        return socket.create_server(address, family=family, backlog=1024)
+        return keep_from_children(socket.create_server(address, family=family, backlog=1024))
     except OSError as error:
         reason = (error.strerror or str(error)).partition(" (while attempting")[0]  # which repeats the address
         hint = f"; another process has it, choose a port with {option}" if is_port_taken(error) else ""

@@ -16,6 +16,7 @@ from orbit_lite._system.processes import most_files
 from orbit_lite.errors import IoError
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
+from orbit_lite.rpc.link.sockets import disconnect
 from orbit_lite.rpc.tls import TlsLike, tls_credentials
 
 __all__ = ["Listeners", "most_files"]
@@ -33,6 +34,8 @@ class Listeners:
         self.handshakes = Handshakes(handshake_timeout, max_handshakes)
         self._open: list[asyncio.Server | ThreadListener] = []
         self._paths: list[str] = []
+        self._names: dict[object, list[Any]] = {}  # by listener; a forked child cannot ask the sockets
+        self._own: list[Any] = []  # the sockets that the program has not given
 
     @property
     def sockets(self) -> list[Any]:
@@ -42,17 +45,22 @@ class Listeners:
     @property
     def addresses(self) -> tuple[str, ...]:
         """Addresses as `host:port` and `unix:path`."""
-        names = (bound.getsockname() for bound in self.sockets)
+        names = self._open_names()
         return tuple(str(Peer(*name[:2])) if isinstance(name, tuple) else f"unix:{name}" for name in names)
 
     @property
     def port(self) -> int | None:
         """Port of the first TCP address."""
-        for bound in self.sockets:
-            if bound.family in (socket.AF_INET, socket.AF_INET6):
-                port: int = bound.getsockname()[1]
-                return port
-        return None
+        return next((name[1] for name in self._open_names() if isinstance(name, tuple)), None)
+
+    def _open_names(self) -> list[Any]:
+        return [name for listener in self._open if listener.sockets for name in self._names[listener]]
+
+    def adopt(self, sock: socket.socket) -> None:
+        """Treat a socket that `open` will get as if it had been made there: nothing else uses it, or its path."""
+        self._own.append(sock)
+        if isinstance(path := sock.getsockname(), str):
+            self._paths.append(path)
 
     async def open(
         self,
@@ -94,7 +102,17 @@ class Listeners:
             raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error
         except NotImplementedError:  # Windows
             raise IoError(f"cannot listen on {path}: this system has no Unix sockets: use HOST:PORT") from None
+        self._names[listener] = [bound.getsockname() for bound in listener.sockets]
         self._open.append(listener)
+        if path is not None or sock is None:
+            self._own += listener.sockets
+
+    def disown(self) -> None:
+        """Leave the addresses to the parent of this forked process. The program may still serve on its own sockets."""
+        for bound in self._own:
+            disconnect(bound)
+        self._paths.clear()
+        self.handshakes.disown()
 
     def stop(self) -> None:
         """Stop accepting. A connection that was accepted in this turn of the loop starts in the next one.

@@ -5,6 +5,9 @@ Handlers are objects with `__mapping__()`, as grpclib and betterproto generate t
 
 No handler can stop the server. Its exception becomes a status. Its deadline, or a cancellation by the caller, cancels
 it. If it does not end then, the server logs its name and stops waiting for it.
+
+A forked child gets neither the ports nor the connections of a server. Else they would stay open when the server has
+stopped or died, and clients would wait for a process that never answers.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, cast
 
 from orbit_lite._runtime.eager import may_start_now, start_now
+from orbit_lite._runtime.loop_hooks import when_left_to_parent
 from orbit_lite.background import create_task
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, DrainingError, Status
@@ -249,6 +253,7 @@ class Server:
 
     def _maker(self) -> Callable[[], Connection]:
         """Return a function that makes connections, which share everything that is the same for all."""
+        when_left_to_parent(asyncio.get_running_loop(), self, Server._disown)
         config, http2 = self.config, self._http2
         settings = ConnectionSettings(
             client=False,
@@ -275,6 +280,11 @@ class Server:
             memory=HeaderMemory(http2.max_header_list_size, http2.max_header_fields),
             load=self._load,
         )
+
+    def _disown(self) -> None:
+        self._listeners.disown()
+        while self._connections:
+            self._connections.pop().disown()
 
     def _started(self, connection: Connection) -> None:
         self._connections.add(connection)

@@ -34,6 +34,7 @@ from orbit_lite._system.signals import TERMINATE, handling, handling_in_loop
 from orbit_lite._system.sockets import BALANCES_PORTS, bound_socket, check_unshadowed
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, IoError
+from orbit_lite.rpc.link.sockets import keep_from_children
 
 if TYPE_CHECKING:
     from multiprocessing.connection import _ConnectionBase
@@ -57,13 +58,13 @@ class Worker:
         """0, 1, … A restarted worker keeps its number."""
         self.sock = sock
         """A bound socket for `Server.start(sock=…)`."""
+        self._port: int = sock.getsockname()[1]
         self._stopping = asyncio.Event()
 
     @property
     def port(self) -> int:
         """The port, the same in all workers."""
-        port: int = self.sock.getsockname()[1]
-        return port
+        return self._port
 
     @property
     def is_stopping(self) -> bool:
@@ -305,7 +306,7 @@ def _work(
     for copy in copies:
         copy.close()
     try:
-        asyncio.run(_serve(main, Worker(index, sock), control, grace))
+        asyncio.run(_serve(main, Worker(index, keep_from_children(sock)), control, grace))
     except Exception:
         log.exception("worker %d failed", index)
         sys.exit(1)
