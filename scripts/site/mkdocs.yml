@@ -78,7 +78,7 @@ nav:
           - Longer examples: examples/README.md
   - Clusters:
       - Form a cluster: cluster/form-a-cluster.md
-      - Certificates and access: cluster/certificates.md
+      - Secure a cluster: cluster/certificates.md
       - systemd, Docker and Kubernetes: operations/README.md
       - Watch a cluster: cluster/watch-a-cluster.md
       - The admin page: cluster/admin-page.md
@@ -99,7 +99,7 @@ nav:
           - Something is stuck: cluster/stuck.md
           - See and repair data: cluster/repair-data.md
           - Export and import actors: cluster/export.md
-          - Nodes or disks are lost: cluster/recover.md
+          - Lost nodes and disks: cluster/recover.md
   - Reference:
       - Glossary: glossary.md
       - gRPC: reference/grpc.md
@@ -107,17 +107,18 @@ nav:
       - Converters: reference/converters.md
       - gRPC services: reference/services.md
       - Actors: reference/actors.md
-      - Workflows: reference/workflows.md
+      - Workflows and queues: reference/workflows.md
+      - Testing: reference/testing.md
       - Clusters: reference/clusters.md
       - PostgreSQL: reference/postgresql.md
-      - Backups: reference/backups.md
+      - Backups and exports: reference/backups.md
       - Keys of the directory: reference/etcd-keys.md
+      - Windows and macOS: reference/systems.md
       - Command line: reference/cli.md
       - Configuration: reference/configuration.md
       - Errors: reference/errors.md
       - Limits: reference/limits.md
       - Metrics: reference/metrics.md
-      - Windows and macOS: reference/systems.md
   - Python:
       - Actors and nodes:
           - Nodes, clients, actors: reference/python/orbit_lite.md
