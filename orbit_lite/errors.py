@@ -478,7 +478,7 @@ class CursorExpired(OrbitError):
 
 
 class SubscriberTooSlow(OrbitError):
-    """A subscriber has fallen behind by more events than its actor keeps, so its subscription has ended."""
+    """A subscription has ended, because its subscriber has fallen too far behind or has stopped reading."""
 
     code = Status.RESOURCE_EXHAUSTED
     orb_code = "ORB-1361"

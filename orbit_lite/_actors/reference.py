@@ -430,7 +430,7 @@ class ActorContext(ActorAccess):
     """An actor's `context` attribute, which gives access to other actors, scheduled calls and workflow steps.
 
     Attributes:
-        epoch: a number that grows each time the actor moves to another node. Use it as a fencing token for writes to
+        epoch: a number that grows whenever the actor starts on another node. Use it as a fencing token for writes to
             your own database. It is None if the nodes share no directory.
         shard: the number of the node's shard that runs the actor.
     """
@@ -482,8 +482,8 @@ class ActorContext(ActorAccess):
         """Schedule a call for later, and return the call's name.
 
         The call is saved together with the running method's changes, or not at all if that method fails. The cluster
-        makes the call when it is due, even if all nodes were down in between, and retries it if it fails. The actor
-        needs a `state`.
+        makes the call when it is due, even if all nodes were down in between, and retries it if it fails. A durable
+        receiver saves the call's changes only once. The actor that calls `later` needs a `state`.
 
         Args:
             args: the method's arguments. They are checked now, if this node knows the target's class.
@@ -707,7 +707,8 @@ class ActorContext(ActorAccess):
         requests. Give such effects `step_key()` as their idempotency key. Only changes of durable actors happen exactly
         once, in a step that is an actor's method or `self.context.transact`.
 
-        A function that is a workflow starts a child run. A function that is not `async def` runs on a thread.
+        A function that is a workflow starts a child run. A plain `def` function runs on a thread, but an actor's `def`
+        method does so only if it has `@blocking`.
 
         Args:
             name: identifies the saved step. A name may repeat, as in a loop.
@@ -759,7 +760,7 @@ class ActorContext(ActorAccess):
         The signal is saved together with the running method's changes. Each run keeps the signal until it calls `wait`.
 
         Args:
-            type: the value's type. Only a generic class needs it.
+            type: the value's type, if the value itself does not show it, as with a generic class.
         """
         self._runs().services.inbox.send(
             workflows.primitives.signal(name, value, "" if run is None else workflows.messages.parse_run_id(run), type)

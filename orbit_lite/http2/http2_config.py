@@ -37,8 +37,8 @@ class Http2Config(Config):
     the rest. A single message may exceed the budget."""
 
     connection_window: int = size(4 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
-    """The initial flow-control window of a whole connection. It is larger than `stream_window`, so that one slow reader
-    does not stop the other streams."""
+    """The initial flow-control window of a whole connection. Keep it larger than `stream_window`, so that one slow
+    reader does not stop the other streams."""
 
     largest_window: int = size(16 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
     """Largest size to which adaptive_window may raise the windows."""

@@ -151,7 +151,7 @@ class Message:
         message_id: a 64-bit number that is unique among the requests of one stream. An answer repeats its request's id,
             because answers may come in any order.
         source: the sending node, or None if the peer did not name it. Orbit-RS clients name no source.
-        target: the receiving node, or None if the peer did not name it.
+        target: a `Unicast` or `RoutedUnicast` that names the receiving node, or None if the peer sent no target.
         attempts: how often the message was forwarded.
     """
 

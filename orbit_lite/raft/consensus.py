@@ -316,7 +316,7 @@ class RaftConsensus:
             MachineMissing: a member lacks the machine, or this version of it.
             ProposalLost: the outcome is unknown, so the command may have been applied.
             NotLeader: the cluster has no leader.
-            ProposalDropped: the leader has refused the command.
+            ProposalDropped: the command was not added to the log, for example under overload. Try again later.
             SessionForgotten: the cluster no longer remembers this client.
             StoreFailed: this node's disk has failed.
             ParseError: the command is too large.

@@ -248,8 +248,8 @@ class ServerConfig(Config):
     one second. For a unary request, the time runs from the start of the call."""
 
     max_unfinished: int = size(32 * MIB, 1, 1 << 40)
-    """Maximum bytes of partly received requests on one connection. Each call starts with 128 KiB of this budget, and
-    larger messages take turns to use the rest. A single message may exceed the budget."""
+    """Maximum bytes of partly received requests on one connection. Each call starts with an equal share, by default
+    128 KiB, and larger messages take turns to use the rest. A single message may exceed the limit."""
 
     max_unsent: int = size(2 * MIB, 1, LARGEST_MESSAGE)
     """Maximum bytes of replies that may wait on one connection for the client to read them. Above this, new calls on

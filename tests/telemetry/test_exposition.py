@@ -38,7 +38,7 @@ def test_plain_text_for_people_and_promtool() -> None:
     assert content_type == "text/plain; version=0.0.4; charset=utf-8"
     assert text.splitlines()[:7] == [
         "# TYPE orbit_raft_term gauge",
-        "# HELP orbit_raft_term The term of this node.",
+        "# HELP orbit_raft_term This node's Raft term, which grows with each election.",
         "orbit_raft_term 3",
         "# TYPE orbit_transport_requests_total counter",
         "# HELP orbit_transport_requests_total Calls to an endpoint.",

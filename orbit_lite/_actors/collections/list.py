@@ -137,7 +137,10 @@ class DurableList(Collection, Generic[_V]):
         return self.drop_oldest(max(0, len(self) + which.stop))
 
     def pop(self, position: int = -1) -> Coroutine[Any, Any, _V]:
-        """Remove and return the newest item. `pop(0)` removes the oldest item instead. Raises IndexError."""
+        """Remove and return the newest item, whose position the next new item takes. `pop(0)` removes the oldest item.
+
+        Raises IndexError if the list is empty.
+        """
         if position not in (0, -1):
             self._refuse("pop(position)")
 

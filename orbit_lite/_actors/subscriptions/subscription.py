@@ -178,7 +178,7 @@ class Subscription(Generic[_Item]):
     with`, it begins and ends exactly with the block.
 
     Attributes:
-        cursor: pass it to `events(…, after=cursor)` to continue after the last item. It is None before the first item.
+        cursor: pass it to `events(…, after=cursor)` to continue after the last item. It is None until it is known.
     """
 
     def __init__(

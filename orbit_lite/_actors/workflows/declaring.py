@@ -69,7 +69,8 @@ def workflow(
     Args:
         queue: a `Queue` in which runs wait until its limits let them start. Calls of this method from the actor's other
             workflows wait there, too.
-        every: a cron expression or an interval. The cluster starts a run at each due time, with that time as argument.
+        every: a cron expression or an interval. The cluster starts a run at each due time. If the method has a
+            parameter, it gets that time.
         zone: the time zone of the cron expression, such as "Europe/Berlin". The default is UTC.
         keep: how long an ended run keeps its result and its id.
     """

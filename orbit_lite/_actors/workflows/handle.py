@@ -296,8 +296,8 @@ class WorkflowRun(Generic[_Result]):
     async def retry(self, *, force: bool = False) -> None:
         """Continue a failed run under the same id. Its completed steps are kept, and the failed step runs again.
 
-        Raises InvocationFailed if the run has not failed. It is also raised if the run has made cleanup steps since its
-        failure, unless you pass `force`.
+        Raises InvocationFailed if the run has not failed. It is also raised if the run has begun steps since its
+        failure, such as a refund, unless you pass `force`.
         """
         await self._target.ask(Action.FORCE_RETRY if force else Action.RETRY, self.id)
 

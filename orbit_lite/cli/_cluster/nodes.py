@@ -261,7 +261,8 @@ def drain(*, stop: bool, force: bool, timeout: float | None, endpoint: str, as_j
     The node first tells its peers, so that they place no actors on it. It cancels calls that do not finish in time.
     Unless configured otherwise, a node accepts this only from its own machine.
 
-    The command refuses if another voter is already down, and the cluster would lose its majority without this node.
+    With three or more voters, the command refuses if another voter is already down, and the cluster would lose its
+    majority without this node.
     """
     from orbit_lite._admin.rounds import keep_majority
 

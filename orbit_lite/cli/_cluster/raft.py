@@ -171,7 +171,8 @@ def promote(*, member: str, node: Remote, as_json: bool) -> None:
 def remove(*, member: str, force: bool, node: Remote, as_json: bool) -> None:
     """Remove NODE, which may be the leader itself. After that it may join again, with a new store.
 
-    The command refuses if another voter is already down, and the cluster would lose its majority without NODE.
+    With three or more voters, the command refuses if another voter is already down, and the cluster would lose its
+    majority without NODE.
     """
     from orbit_lite._admin.rounds import keep_majority
 

@@ -71,8 +71,8 @@ class NodeConfig(Config):
     """
 
     node_id: NodeId | None = setting(None, NODE_ID, key="server.node_id", fallbacks=("NODE_ID", "POD_NAME"))
-    """This node's id. If it is not set, the node takes the id from its `data_dir`, or else makes up a random id at each
-    start."""
+    """This node's id. If it is not set, a node with Raft takes the id from its `data_dir`. Any other node makes up a
+    random id at each start."""
 
     bind: str = setting("127.0.0.1", HOST, key="server.bind_address")
     """Host or address to listen on. A node that other machines can reach needs certificates, see `secure`."""
@@ -157,10 +157,10 @@ class NodeConfig(Config):
     """Time between two announcements to one node."""
 
     failover_timeout: float | None = seconds(None, 1.0, 3600.0, none="auto", key="cluster.failover_timeout")
-    """How long a silent node keeps its actors, with Raft or `directory`. A shorter time makes failovers quicker, but a
-    node that pauses for that long loses its actors. With Raft, a node that notices delays extends the time up to
-    fourfold. With `directory`, actors move after 1.7 times this time. The default is 2 s with Raft and 4 s with
-    `directory`, or `lease_duration` if you have set that."""
+    """How long a silent node keeps its actors, with Raft or `directory`. A shorter time makes failovers quicker, but
+    then even a short pause of a node stops its actors. With Raft, a node that notices delays extends the time up to
+    fourfold, to at most `lease_duration`. With `directory`, actors move after 1.7 times this time. The default is 2 s
+    with Raft and 4 s with `directory`, or `lease_duration` if you have set that."""
 
     lease_duration: float = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
     """How long a silent node keeps its actors where `failover_timeout` does not apply: without Raft and `directory`,
@@ -170,7 +170,7 @@ class NodeConfig(Config):
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
     """How many nodes start together. For up to 10 s after its start, a node places no actor until this many nodes have
     joined, so that the first node does not get all actors. Members of Raft also wait 2 s for each other without this
-    setting. Nodes with `directory` ignore it."""
+    setting. Nodes with `directory` ignore it, and wait for one `failover_timeout` instead."""
 
     rebalance_rate: float | None = number(10.0, 0.01, 100_000.0, none="off", key="cluster.rebalance_rate")
     """Actors a second that this node moves to nodes that have joined; None = only `orbit-lite rebalance` moves them."""

@@ -81,8 +81,8 @@ class Channel(CallMethods):
             wait up to `connect_timeout`.
         tracing: makes a span for each call.
         proxy: an HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. None uses the variable `grpc_proxy`. True also uses
-            `https_proxy` and `http_proxy`. False uses no proxy. Hosts in `no_grpc_proxy` or `no_proxy` are called
-            directly.
+            `https_proxy` and `http_proxy`. False uses no proxy. Hosts in `no_grpc_proxy`, or else in `no_proxy`, are
+            called directly.
         server_hostname: the name that the server's certificate must have, if that is not `host`.
         config: a `TransportConfig`, or grpclib's `Configuration`.
         codec: as in grpclib.

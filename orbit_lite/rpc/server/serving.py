@@ -228,7 +228,7 @@ class Server:
         backlog: int | None = None,
         reuse_address: bool | None = None,
     ) -> None:
-        """Begin to listen. Call this again to listen on further addresses. Raises IoError if the address is in use.
+        """Begin to listen. Call this again to listen on further addresses. Raises IoError if an address is unavailable.
 
         Arguments that are not listed here are those of `loop.create_server`.
 

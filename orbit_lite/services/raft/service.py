@@ -279,7 +279,7 @@ async def start_raft_server(
     """Serve a node's Raft, and return once the server listens.
 
     To serve until cancelled, as Orbit-RS's function of this name does, continue with `await server.run()`. Raises
-    IoError if the address is in use, and ConfigurationError if it is malformed.
+    IoError if the address is unavailable, and ConfigurationError if it is malformed.
 
     Args:
         address: `host:port`. The port 0 chooses a free port.
