@@ -50,7 +50,7 @@ def replacing(path: Path, *, follows: bool = True) -> Iterator[IO[bytes]]:
     follows: a link leads to the file that is replaced, and a pipe or a device is written to. Else they are replaced.
     """
     old = None
-    if not os.path.lexists(path):
+    if str(path).lower() != os.devnull:
         check_name(path)
     with suppress(FileNotFoundError):
         if follows and _is_planted(path):

@@ -247,7 +247,7 @@ def footprint(node: NodeProcess) -> tuple[int, int]:
         pages = int(Path(f"/proc/{node.pid}/statm").read_text(encoding="ascii").split()[1])
     except OSError:
         return 0, files
-    return pages * resource.getpagesize(), files
+    return pages * resource.getpagesize(), files  # type: ignore[attr-defined, unused-ignore]
 
 
 def is_bounded(early: tuple[int, int], late: tuple[int, int]) -> bool:
@@ -353,14 +353,14 @@ async def run(options: argparse.Namespace, folder: Path) -> bool:
 
 def main() -> int:
     options = arguments()
-    print(f"seed {options.seed}; load average {os.getloadavg()[0]:.2f}", flush=True)
+    print(f"seed {options.seed}; load average {os.getloadavg()[0]:.2f}", flush=True)  # type: ignore[attr-defined, unused-ignore]
     try:
         with tempfile.TemporaryDirectory(prefix="crash-") as temporary:
             is_well = asyncio.run(run(options, options.folder or Path(temporary)))
     except ClusterFailed as error:
         print(f"FAILED: {error}")
         return 1
-    print(f"load average {os.getloadavg()[0]:.2f}")
+    print(f"load average {os.getloadavg()[0]:.2f}")  # type: ignore[attr-defined, unused-ignore]
     return 0 if is_well else 1
 
 

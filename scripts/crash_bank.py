@@ -254,11 +254,11 @@ class Strikes:
         self.kinds[kind] += 1
         print(f"{time.strftime('%H:%M:%S')} {node.name} {kind}", flush=True)
         if kind == "suspended":
-            os.kill(node.pid, signal.SIGSTOP)
+            os.kill(node.pid, signal.SIGSTOP)  # type: ignore[attr-defined, unused-ignore]
             await asyncio.sleep(self._random.random() * SUSPENDED)
-            os.kill(node.pid, signal.SIGCONT)
+            os.kill(node.pid, signal.SIGCONT)  # type: ignore[attr-defined, unused-ignore]
             return
-        os.kill(node.pid, signal.SIGTERM if kind == "stopped" else signal.SIGKILL)
+        os.kill(node.pid, signal.SIGTERM if kind == "stopped" else signal.SIGKILL)  # type: ignore[attr-defined, unused-ignore]
         await node.wait()
         if kind == "killed, its records deleted":
             shutil.rmtree(self._folder / node.name / "actors")

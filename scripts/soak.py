@@ -407,9 +407,9 @@ def fitted_growth(times: list[float], values: list[int]) -> float:
 def memory() -> int:
     """Return the resident bytes; if there is no /proc, the most that the process ever had."""
     try:
-        return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")  # type: ignore[attr-defined, no-any-return, unused-ignore]
     except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else KIB)
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else KIB)  # type: ignore[attr-defined, no-any-return, unused-ignore]
 
 
 def descriptors() -> int:

@@ -1,13 +1,16 @@
-"""Commands for people to paste: into a POSIX shell, or on Windows into cmd.exe.
+"""The user's shell: commands to paste into it, its wildcards and its pipes. On Windows, it is cmd.exe.
 
 The forms for cmd.exe also fit PowerShell, unless a word has one of % " $ and `.
 """
 
 from __future__ import annotations
 
+import errno
 import glob
+import os
 import re
 import shlex
+import sys
 from collections.abc import Iterable
 
 from orbit_lite._system import IS_WINDOWS
@@ -37,6 +40,21 @@ def cmd_word(word: str) -> str:
 def _in_quotes(text: str) -> str:
     doubled = re.sub(r'(\\+)(?="|\Z)', r"\1\1", text)  # backslashes escape only before a quote
     return '"' + doubled.replace('"', '""') + '"'  # after \" cmd.exe would take the rest for unquoted
+
+
+def drop_unread_output() -> bool:
+    """Return whether the reader of stdout has left on Windows, and if so, send the rest of the output nowhere.
+
+    Elsewhere, that raises BrokenPipeError, which click handles. Windows calls it an invalid argument.
+    """
+    try:
+        sys.stdout.flush()
+    except OSError as error:
+        if IS_WINDOWS and error.errno == errno.EINVAL:
+            with open(os.devnull, "wb") as nowhere:
+                os.dup2(nowhere.fileno(), sys.stdout.fileno())
+            return True
+    return False
 
 
 def expand_wildcards(words: Iterable[str]) -> list[str]:

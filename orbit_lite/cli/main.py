@@ -17,8 +17,9 @@ from contextlib import redirect_stderr, redirect_stdout
 
 import click
 
+from orbit_lite._system.shell import drop_unread_output
 from orbit_lite.cli.output import Escaping
-from orbit_lite.cli.problems import INTERRUPTED, Problem, show_verbs
+from orbit_lite.cli.problems import FAILED, INTERRUPTED, Problem, show_verbs
 from orbit_lite.errors import OrbitError
 
 __all__ = ["cli", "main"]
@@ -122,6 +123,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (click.Abort, KeyboardInterrupt):
         print("interrupted", file=sys.stderr)
         return INTERRUPTED
+    except OSError:
+        if not drop_unread_output():
+            raise
+        return FAILED
     return status if isinstance(status, int) else 0
 
 

@@ -189,13 +189,13 @@ def main() -> int:
     everything = summary.SCENARIOS if options.markdown else [name for name in SCENARIOS if name != STEADY]
     if options.markdown and not options.case:
         run.cases = summary.FAULTS
-    before, status = os.getloadavg(), 0
+    before, status = os.getloadavg(), 0  # type: ignore[attr-defined, unused-ignore]
     try:
         measure(run, options.scenario or everything, console)
     except SideFailed as error:
         console.print(f"scripts/bench: {error}", markup=False)
         status, options.markdown = 1, None  # what was measured before is still shown
-    facts = report.Facts.gather(run, sys.argv[1:], before, os.getloadavg())
+    facts = report.Facts.gather(run, sys.argv[1:], before, os.getloadavg())  # type: ignore[attr-defined, unused-ignore]
     report.show(Console(), run, facts)
     write(options, run, facts)
     return status

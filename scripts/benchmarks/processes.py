@@ -56,7 +56,7 @@ def halves(cpus: Sequence[int]) -> tuple[list[int], list[int]]:
 
 def available() -> list[int]:
     """Return the CPUs that we can assign to processes; none if the system or this interpreter has no such call."""
-    return sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_setaffinity") else []
+    return sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_setaffinity") else []  # type: ignore[attr-defined, unused-ignore]
 
 
 def busy() -> float | None:
@@ -67,7 +67,7 @@ def busy() -> float | None:
     except OSError:
         return None
     user, nice, system, _idle, _waiting, *interrupts_and_steal = fields
-    return (user + nice + system + sum(interrupts_and_steal)) / os.sysconf("SC_CLK_TCK")
+    return (user + nice + system + sum(interrupts_and_steal)) / os.sysconf("SC_CLK_TCK")  # type: ignore[attr-defined, no-any-return, unused-ignore]
 
 
 def cpu_of(pid: int) -> float:
@@ -76,7 +76,7 @@ def cpu_of(pid: int) -> float:
         fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     except OSError:
         return 0.0
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")  # type: ignore[attr-defined, no-any-return, unused-ignore]
 
 
 class Process:
@@ -104,7 +104,7 @@ class Process:
     def place(self, cpus: Sequence[int]) -> None:
         """Move the process to these CPUs; none: leave it where it is."""
         if cpus:  # we do it, because PyPy cannot; threads that the process starts later inherit it
-            os.sched_setaffinity(self._child.pid, cpus)
+            os.sched_setaffinity(self._child.pid, cpus)  # type: ignore[attr-defined, unused-ignore]
 
     def ask(self, do: str, **arguments: object) -> Any:
         """Send a command and return the answer. Raises SideFailed when the process does not answer."""

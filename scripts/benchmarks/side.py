@@ -39,12 +39,12 @@ def resident(pid: int | str = "self") -> int:
     """Return the resident bytes of a process; if there is no /proc, the most that this one ever had."""
     try:
         with open(f"/proc/{pid}/statm", "rb") as file:
-            return int(file.read().split()[1]) * resource.getpagesize()
+            return int(file.read().split()[1]) * resource.getpagesize()  # type: ignore[attr-defined, no-any-return, unused-ignore]
     except OSError:
         if pid != "self":
             raise
         unit = 1 if sys.platform == "darwin" else 1024
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit  # type: ignore[attr-defined, no-any-return, unused-ignore]
 
 
 async def usage(collect: bool = False) -> dict[str, float]:
@@ -140,8 +140,8 @@ async def serve(commands: dict[str, Command]) -> None:
 
 
 async def main() -> None:
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)  # type: ignore[attr-defined, unused-ignore]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))  # type: ignore[attr-defined, unused-ignore]
     contender, role = sys.argv[1:]
     if contender.startswith("our "):  # grpcio's program on our engine
         importlib.import_module("orbit_lite.grpcio").install()

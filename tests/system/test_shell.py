@@ -1,6 +1,7 @@
 """The system's own shell passes each printed word on as it was."""
 
 import json
+import os
 import subprocess
 import sys
 
@@ -23,6 +24,17 @@ def test_the_shell_passes_on_each_word(words):
     line = shell_line([sys.executable, "-S", "-c", program, *words])
     done = subprocess.run(line, shell=True, capture_output=True)  # noqa: S602
     assert json.loads(done.stdout) == words
+
+
+@pytest.mark.slow
+def test_a_command_whose_reader_has_left_ends_without_a_traceback():
+    reader, writer = os.pipe()
+    os.close(reader)
+    environment = os.environ | {"PYTHONUNBUFFERED": ""}
+    command = [sys.executable, "-m", "orbit_lite", "version"]
+    done = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, env=environment)
+    os.close(writer)
+    assert (done.returncode, done.stderr) == (1, b"")
 
 
 @pytest.mark.quick

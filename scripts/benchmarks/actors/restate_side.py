@@ -59,7 +59,7 @@ class Side:
             command, cwd=folder, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, process_group=0
         )
         self._stack.callback(process.wait)
-        self._stack.callback(os.killpg, process.pid, signal.SIGKILL)
+        self._stack.callback(os.killpg, process.pid, signal.SIGKILL)  # type: ignore[attr-defined, unused-ignore]
 
     async def start(self, server: str) -> None:
         stack = self._stack

@@ -104,7 +104,7 @@ class State:
         nodes = self._nodes[case.shards, case.is_apart].values()
         for thread in (thread for node in nodes if _OF_NODE for thread in node.ask("threads")):
             with suppress(ProcessLookupError):
-                os.sched_setaffinity(thread, available() if case.work == "long" else _OF_NODE)
+                os.sched_setaffinity(thread, available() if case.work == "long" else _OF_NODE)  # type: ignore[attr-defined, unused-ignore]
         if is_first:
             self._load(case, self._run.warm_up(self._contender))
         before = _usage(nodes)

@@ -53,7 +53,7 @@ def containers(run: Run) -> Iterator[Step]:
     if sys.platform != "linux" or run.etcd is None or find_postgres() is None or find_spec("pg8000") is None:
         run.results.note(SCENARIO, OURS, "needs Linux, pg8000, and the programs etcd and postgres")
         return
-    yield f"{SCENARIO}: calls, kills and deploys", lambda: asyncio.run(compare(run))
+    yield f"{SCENARIO}: calls, kills and deploys", lambda: asyncio.run(compare(run))  # type: ignore[unreachable, unused-ignore]
     yield f"{SCENARIO}: {IDLE}", lambda: asyncio.run(count_idle_queries(run))
 
 

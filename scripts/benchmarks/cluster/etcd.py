@@ -47,7 +47,7 @@ def etcd(run: Run) -> Iterator[Step]:
         stack.callback(lambda: asyncio.run(server.close()))
         of_server, of_client = halves(available())
         for thread in Path(f"/proc/{server.pids[0]}/task").iterdir() if of_server else ():
-            os.sched_setaffinity(int(thread.name), of_server)
+            os.sched_setaffinity(int(thread.name), of_server)  # type: ignore[attr-defined, unused-ignore]
         asyncio.run(write_history(server.url, revisions))
         for each in contenders:
             clients[each.name] = Process(

@@ -55,7 +55,7 @@ def failover(run: Run) -> Iterator[Step]:
     if sys.platform != "linux":
         run.results.note(SCENARIO, OURS, "needs Linux")
         return
-    no_etcd = "; no program etcd on PATH, see --etcd" * (run.etcd is None)
+    no_etcd = "; no program etcd on PATH, see --etcd" * (run.etcd is None)  # type: ignore[unreachable, unused-ignore]
     run.results.note(SCENARIO, OURS, f"TLS is {'on' if run.tls else 'off'}{no_etcd}")
     works = {LOAD: partial(load, run), IDLE: partial(idle, run)}
     for case in CASES:
@@ -156,7 +156,7 @@ async def trial(run: Run, case: str, cluster: Served, client: OrbitClient, victi
         inward, outward = {(other, victim) for other in rest}, {(victim, other) for other in rest}
         cluster.relays.cut(inward if case == DEAF else outward if case == MUTE else inward | outward)
     else:
-        process.send_signal(signal.SIGSTOP if case == FROZEN else signal.SIGKILL)
+        process.send_signal(signal.SIGSTOP if case == FROZEN else signal.SIGKILL)  # type: ignore[attr-defined, unused-ignore]
     await calling
     if blocking is not None:
         blocking.cancel()

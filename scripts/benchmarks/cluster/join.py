@@ -48,7 +48,7 @@ def join(run: Run) -> Iterator[Step]:
     if sys.platform != "linux":
         run.results.note(SCENARIO, OURS, "needs Linux")
         return
-    megabytes = QUICK_MEGABYTES if run.quick else run.megabytes
+    megabytes = QUICK_MEGABYTES if run.quick else run.megabytes  # type: ignore[unreachable, unused-ignore]
     run.results.note(SCENARIO, OURS, f"one trial; {megabytes:,} MB of rows on three nodes; {IN_FLIGHT} calls in flight")
     yield f"join: {megabytes:,} MB", lambda: asyncio.run(trial(run, megabytes))
 
@@ -103,7 +103,7 @@ def disk_bytes(cluster: Served, node: int) -> int:
     for file in files:
         with suppress(OSError):
             about = file.stat()
-            sizes[about.st_dev, about.st_ino] = 512 * about.st_blocks
+            sizes[about.st_dev, about.st_ino] = 512 * about.st_blocks  # type: ignore[attr-defined, unused-ignore]
     return sum(sizes.values())
 
 

@@ -57,7 +57,7 @@ async def run(
     retry = RetryConfig(idempotent_methods=frozenset({PATH}), hedging_delay=hedging_delay)
     async with BalancedChannel(urls, policy=policy, retry=retry) as channel:
         if kill is not None:
-            asyncio.get_running_loop().call_later(seconds / 2, os.kill, kill, signal.SIGKILL)
+            asyncio.get_running_loop().call_later(seconds / 2, os.kill, kill, signal.SIGKILL)  # type: ignore[attr-defined, unused-ignore]
         found = await load.closed_loop([call], in_flight, seconds)
         return {**found, "lost": lost, "failed_attempts": channel.pool.stats.total_errors}
 
