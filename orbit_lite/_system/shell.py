@@ -33,8 +33,8 @@ def cmd_word(word: str) -> str:
     """Return a word without line breaks, quoted for cmd.exe and for the C library that then splits the line."""
     if _PLAIN.fullmatch(word):
         return word
-    # cmd.exe expands %NAME% also within quotes, and takes a caret for an escape only outside them.
-    return "^%".join(_in_quotes(part) if part else "" for part in word.split("%")) or '""'
+    # cmd.exe expands %NAME% also within quotes. In %"NAME"%, the quotes belong to the name, which no variable has.
+    return "%".join(_in_quotes(part) if part else "" for part in word.split("%")) or '""'
 
 
 def _in_quotes(text: str) -> str:

@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from orbit_lite._system import shell
 from orbit_lite._system.shell import cmd_word, expand_wildcards, shell_line
 
-HARD = ["", "a b", "data\\restored", "C:\\my data\\", 'say "a&b"', '\\"', "%PATH%", "100%", "^", "it's", "$HOME", "é"]
+HARD = ["", "a b", "data\\restored", "C:\\my data\\", 'say "a&b"', '\\"', "%PATH%", "100%", ";%;"]
+HARD += ["^", "it's", "$HOME", "é"]
 
 
 @pytest.mark.slow
@@ -46,7 +47,7 @@ def test_a_command_whose_reader_has_left_ends_without_a_traceback():
         ("data\\restored", '"data\\restored"'),
         ("C:\\my data\\", '"C:\\my data\\\\"'),
         ('a"&b', '"a""&b"'),
-        ("%PATH%", '^%"PATH"^%'),
+        ("%PATH%", '%"PATH"%'),
     ],
 )
 def test_words_for_cmd(word, quoted):

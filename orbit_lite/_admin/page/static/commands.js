@@ -16,7 +16,7 @@ function shellWord(text) {
 function cmdWord(text) {
   if (/^[\w./:=+-][\w./:=+@-]*$/.test(text)) return text;
   const inQuotes = part => part && `"${part.replace(/(\\+)(?="|$)/g, "$1$1").replaceAll('"', '""')}"`;
-  return text.split("%").map(inQuotes).join("^%") || '""';
+  return text.split("%").map(inQuotes).join("%") || '""';
 }
 
 /* Returns where commands reach a node. Without TLS, it takes them only through a loopback address. */
