@@ -104,6 +104,15 @@ def place(authority: Any, tmp_path: Path) -> CredentialFiles:
 
 
 @needs.posix_files
+def test_certificate_key_and_roots_may_have_crlf(authority: Any, tmp_path: Path) -> None:
+    issued = authority.issue(NODE.uri)
+    roots = Path(shutil.copy(issued.roots, tmp_path))
+    for path in (issued.certificate, issued.key, roots):
+        path.write_text(path.read_text(), newline="\r\n")
+    with_crlf = CredentialFiles(certificate=issued.certificate, key=issued.key, roots=roots)
+    assert ClusterCredentials(with_crlf, "bank").identity == NODE
+
+
 def test_a_link_to_new_files_is_noticed(authority: Any, tmp_path: Path) -> None:
     """As Kubernetes mounts them: a link to a folder, which is replaced as a whole."""
     authority.issue(NODE.uri, into=tmp_path / "1")
