@@ -57,7 +57,8 @@ def decompress(packed: bytes, max_size: int) -> Iterator[bytes]:
         while not unpacker.eof:
             portion = source[taken : taken + STEP]  # zlib copies what it leaves of its input
             piece = unpacker.decompress(portion, min(STEP, max_size + 1 - size))
-            taken += len(portion) - len(unpacker.unused_data if unpacker.eof else unpacker.unconsumed_tail)
+            left = unpacker.unused_data if unpacker.eof else unpacker.unconsumed_tail  # type: ignore[redundant-expr]
+            taken += len(portion) - len(left)
             size += len(piece)
             if size > max_size:
                 raise ResourceExhausted(
