@@ -59,7 +59,7 @@ def ssl_channel_credentials(
     given = root_certificates, private_key, certificate_chain
     if not all(isinstance(pem, bytes | None) for pem in given):
         raise TypeError("certificates and keys must be bytes: the content of PEM files")
-    return ChannelCredentials(partial(_tls.context_of, *given, is_server=False))
+    return ChannelCredentials(partial(_tls.channel_context, *given))
 
 
 def local_channel_credentials(local_connect_type: Any = LocalConnectionType.LOCAL_TCP) -> ChannelCredentials:

@@ -6,32 +6,49 @@ import os
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from orbit_lite._runtime.host import ssl
 from orbit_lite._system.tls import load_key
 from orbit_lite.grpcio._threads import call_back
-from orbit_lite.rpc.tls import FixedCredentials, client_context, restrict_to_http2
+from orbit_lite.rpc.tls import FixedCredentials, client_context, default_trust, restrict_to_http2
+
+_ROOTS_VARIABLE = "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH"
+_CIPHERS_VARIABLE = "GRPC_SSL_CIPHER_SUITES"
 
 
 def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, is_server: bool) -> ssl.SSLContext:
     """Return a context. roots: None = a client trusts the usual CAs, a server asks for nothing. Raises ValueError."""
     try:
         if roots is None and not is_server:
-            context = client_context(os.environ.get("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH") or None)
+            context = client_context(os.environ.get(_ROOTS_VARIABLE) or None)
         else:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
         if roots is not None:
             context.load_verify_locations(cadata=roots.decode("ascii", "ignore"))  # bundles have comments in UTF-8
             context.verify_mode = ssl.CERT_REQUIRED
         restrict_to_http2(context)
-        if ciphers := os.environ.get("GRPC_SSL_CIPHER_SUITES"):
+        if is_server:
+            context.num_tickets = 1  # each takes as long as a signature
+        if ciphers := os.environ.get(_CIPHERS_VARIABLE):
             context.set_ciphers(ciphers)
         if key or chain or is_server:
             load_key(context, chain or b"", key or b"")
     except OSError as error:
         raise ValueError(f"certificates must be PEM, with the unencrypted key that belongs to them: {error}") from error
     return context
+
+
+def channel_context(roots: bytes | None, key: bytes | None, chain: bytes | None) -> ssl.SSLContext:
+    """Return the context that all channels with these credentials share. Raises ValueError."""
+    trust = ssl.SSLContext if roots is not None else default_trust(os.environ.get(_ROOTS_VARIABLE) or None)
+    return _shared_context(roots, key, chain, (trust, os.environ.get(_CIPHERS_VARIABLE)))
+
+
+@lru_cache(16)
+def _shared_context(roots: bytes | None, key: bytes | None, chain: bytes | None, _setting: object) -> ssl.SSLContext:
+    return context_of(roots, key, chain, is_server=False)
 
 
 def _names_of(key: bytes, chain: bytes) -> list[str]:

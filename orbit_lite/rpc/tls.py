@@ -5,9 +5,11 @@ Clients and servers ask it at each handshake, so certificates can change while c
 
 from __future__ import annotations
 
+import os
 import threading
-from collections.abc import Mapping
-from functools import cached_property
+from collections.abc import Hashable, Mapping
+from contextlib import suppress
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from orbit_lite._runtime.host import HAS_SSL, ssl
@@ -19,6 +21,7 @@ __all__ = [
     "TlsCredentials",
     "TlsLike",
     "client_context",
+    "default_trust",
     "restrict_to_http2",
     "tls_credentials",
 ]
@@ -110,12 +113,10 @@ class FixedCredentials:
 
     @cached_property
     def _context(self) -> ssl.SSLContext:
-        context = self._given
-        if context is None:
-            context = client_context()
-            restrict_to_http2(context)
-        context.set_alpn_protocols(["h2"])
-        return context
+        if self._given is None:
+            return _default_context(default_trust())
+        self._given.set_alpn_protocols(["h2"])
+        return self._given
 
     def for_server(self) -> ssl.SSLContext:
         return self._context
@@ -139,6 +140,26 @@ def client_context(cafile: str | None = None) -> ssl.SSLContext:
 
         add_missing_roots(context)
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+def default_trust(cafile: str | None = None) -> Hashable:
+    """Return a key for sharing the result of `client_context`, since parsing a system's CAs takes some 30 ms.
+
+    The key changes with the variables that name the CAs, and with the time or size of their file.
+    """
+    paths = ssl.get_default_verify_paths()
+    version = None
+    with suppress(OSError):
+        status = os.stat(cafile or paths.cafile or "")
+        version = status.st_mtime_ns, status.st_size, status.st_ino
+    return ssl.SSLContext, cafile, paths, version  # gevent and truststore replace the class
+
+
+@lru_cache(1)
+def _default_context(_trust: Hashable) -> ssl.SSLContext:
+    context = client_context()
+    restrict_to_http2(context)
     return context
 
 

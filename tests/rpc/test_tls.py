@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import ssl
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -76,3 +77,15 @@ def test_only_so_many_sessions_are_remembered(authority: Any, shake: Any) -> Non
 def test_credentials_make_their_context_once() -> None:
     credentials = FixedCredentials(None)
     assert credentials.for_client() is credentials.for_client()
+
+
+def test_clients_share_the_default_authorities_until_their_file_changes(authority, tmp_path, monkeypatch):
+    bundle = tmp_path / "bundle.pem"
+    bundle.write_bytes(Path(authority.issue().certificate).read_bytes())
+    before = tls_credentials(None).for_client()
+    monkeypatch.setenv("SSL_CERT_FILE", str(bundle))
+    first = tls_credentials(None).for_client()
+    assert first is not before
+    assert tls_credentials(None).for_client() is first
+    bundle.write_bytes(bundle.read_bytes() + b"\n" + Path(authority.issue().certificate).read_bytes())
+    assert tls_credentials(None).for_client().cert_store_stats()["x509"] == first.cert_store_stats()["x509"] + 1
