@@ -14,11 +14,11 @@ from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio import _stubs
 from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._failures import _InactiveRpcError, _RPCState
-from orbit_lite.grpcio._link import READY, Link, Links, Settings
+from orbit_lite.grpcio._link import READY, Link, Links, Settings, settings_of
 from orbit_lite.grpcio._metadata import pairs_of
-from orbit_lite.grpcio._rpc import END, OK, BaseCall, Outcome, ThreadRpc
+from orbit_lite.grpcio._rpc import END, MAX_AHEAD, OK, BaseCall, Outcome, ThreadRpc
 from orbit_lite.grpcio._threads import Worker, complete, log, shared_loop
-from orbit_lite.rpc.client.handover import CAPACITY, post
+from orbit_lite.rpc.client.handover import post
 
 
 class Future(api.Future):
@@ -107,7 +107,7 @@ class _MultiThreadedRendezvous(BaseCall, api.RpcError, api.Call, Future):
 
 def _feed(rpc: ThreadRpc, requests: Any) -> None:
     try:
-        while complete(rpc.write(request := next(requests, END), CAPACITY)) and request is not END:
+        while complete(rpc.write(request := next(requests, END), MAX_AHEAD)) and request is not END:
             pass
     except Exception:  # noqa: BLE001
         log.exception("iterating the requests of %s failed", rpc)
@@ -229,10 +229,10 @@ def channel_ready_future(channel: api.Channel) -> api.Future:
 
 
 def insecure_channel(target: str, options: Any = None, compression: Any = None) -> api.Channel:
-    return Channel(Settings(target, ChannelCredentials(), options, compression))
+    return Channel(settings_of(target, ChannelCredentials(), options, compression))
 
 
 def secure_channel(target: str, credentials: Any, options: Any = None, compression: Any = None) -> api.Channel:
     if not credentials.is_secure:
         raise ValueError("these credentials secure nothing: use insecure_channel")
-    return Channel(Settings(target, credentials, options, compression))
+    return Channel(settings_of(target, credentials, options, compression))

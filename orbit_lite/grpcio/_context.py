@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import queue
+import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
@@ -13,12 +15,13 @@ from urllib.parse import quote
 
 from orbit_lite._runtime.host import ssl
 from orbit_lite._runtime.wakeup import Wakeup
+from orbit_lite.background import spawn
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.grpcio import _interfaces as api
 from orbit_lite.grpcio._failures import details_of
 from orbit_lite.grpcio._metadata import pairs_of, sendable, text_of
 from orbit_lite.grpcio._options import encoding_of
-from orbit_lite.grpcio._rpc import END, OK
+from orbit_lite.grpcio._rpc import END, MAX_AHEAD, OK, OVERHEAD
 from orbit_lite.grpcio._threads import log
 from orbit_lite.grpcio._tls import names_in
 from orbit_lite.rpc.client.handover import post
@@ -29,8 +32,6 @@ from orbit_lite.rpc.wire.headers import RESPONSE_HEAD
 from orbit_lite.rpc.wire.metadata import NOTHING
 
 _ALTERNATIVE, _COMMON = "x509_subject_alternative_name", "x509_common_name"
-#: Bytes of replies after which a thread waits until they are sent, and what each counts beyond its length.
-_AHEAD, _OVERHEAD = 512 * 1024, 2048
 
 
 class Context:
@@ -172,24 +173,70 @@ class Context:
 
 
 class _Requests(Iterator[Any]):
+    """The requests of a handler in a thread. Once it has asked for the first, the loop reads some ahead."""
+
     def __init__(self, context: ThreadContext) -> None:
         self._context = context
+        #: Messages; a `Wakeup` for which the loop waits before it reads on; at last None, or the call's error.
+        self._arrived: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._unstarted = [self._start]  # one of several threads can take it
 
     def __next__(self) -> Any:
         context = self._context
-        ready: Any = context._call._ready  # the loop uses these messages only while this thread waits for it
-        data = ready.popleft() if ready and context.is_active() else context._on_loop(context._call.recv_message)
-        if (request := context._request_of(data)) is END:
+        loop = context._call.stream.loop
+        if not context.is_active():
+            raise api.RpcError("the call is over")
+        if self._unstarted:
+            with suppress(IndexError):
+                post(loop, self._unstarted.pop())
+        while isinstance(data := self._arrived.get(), Wakeup):
+            post(loop, data.fire)
+        if type(data) is bytes:
+            return context._request_of(data)
+        self._arrived.put(data)  # for later calls, and other threads
+        if data is None:
             raise StopIteration
-        return request
+        raise context._break(data)
 
     next = __next__
+
+    def _start(self) -> None:
+        call = self._context._call
+        reader = spawn(self._read(), call.method.path)
+        reader.add_done_callback(self._end)
+        if call.task is None:
+            reader.cancel()
+        else:
+            call.task.add_done_callback(lambda _: reader.cancel())
+
+    async def _read(self) -> None:
+        call = self._context._call
+        ahead = 0
+        try:
+            while (data := await call.recv_message()) is not None:
+                self._arrived.put(data)
+                ahead += OVERHEAD + len(data)
+                del data  # the handler may free it before the next one needs memory
+                if ahead > MAX_AHEAD:
+                    ahead = 0
+                    taken = Wakeup(call.stream.loop)
+                    self._arrived.put(taken)
+                    await taken
+        except OrbitError as error:
+            self._arrived.put(error.with_traceback(None))
+        else:
+            self._arrived.put(None)
+
+    def _end(self, reader: asyncio.Task[None]) -> None:
+        if reader.cancelled() or reader.exception() is not None:
+            self._arrived.put(Cancelled("the call is over"))
 
 
 class ThreadContext(Context, api.ServicerContext):
     """The context of a handler that runs in a thread."""
 
     _is_cancelled = _has_returned = _is_woken = False
+    _is_relaying = True
     _thread = _ahead = 0
     _reply: bytes | None = None
     _error: OrbitError | None = None
@@ -198,6 +245,7 @@ class ThreadContext(Context, api.ServicerContext):
         super().__init__(call, handler, packed)
         self._no_deadline = no_deadline
         self._unsent: deque[tuple[bytes, bool]] = deque()
+        self._writers: list[threading.Lock] = []  # each blocks a thread until its replies are sent
         self._wakeup, self._flushing = Wakeup(call.stream.loop), asyncio.Lock()
 
     def is_active(self) -> bool:
@@ -269,12 +317,23 @@ class ThreadContext(Context, api.ServicerContext):
     async def _relay(self) -> None:
         """Send the thread's replies, and then the status."""
         is_last = False
-        while not is_last:
-            await self._wakeup
-            self._wakeup, self._is_woken = Wakeup(self._call.stream.loop), False
-            is_last = self._has_returned or self._is_cancelled
-            if self._unsent:
-                await self._flush()
+        try:
+            while not is_last:
+                await self._wakeup
+                self._wakeup, self._is_woken = Wakeup(self._call.stream.loop), False
+                is_last = self._has_returned or self._is_cancelled
+                waiting = len(self._writers)
+                if self._unsent:
+                    await self._flush()
+                for _ in range(waiting):
+                    self._writers.pop(0).release()
+        except BaseException:
+            self._is_cancelled = True
+            raise
+        finally:
+            self._is_relaying = False
+            while self._writers:
+                self._writers.pop().release()
         if self._error is not None:
             raise self._error
         await self._conclude(self._reply)
@@ -284,7 +343,8 @@ class ThreadContext(Context, api.ServicerContext):
             while self._unsent:
                 data, is_plain = self._unsent[0]
                 self._choose_encoding(is_plain)
-                await self._call.send_message(data)
+                if len(self._unsent) == 1 or not self._call._send_if_room(data):
+                    await self._call.send_message(data)
                 self._unsent.popleft()  # only now, so that no reply follows one that has failed
 
     def _write(self, reply: object) -> None:
@@ -294,13 +354,20 @@ class ThreadContext(Context, api.ServicerContext):
         elif self.is_active():
             self._unsent.append((data := self._serialize(reply), self._skips_compression))
             self._skips_compression = False
-            self._ahead += len(data) + _OVERHEAD
-            if self._ahead > _AHEAD:
+            self._ahead += len(data) + OVERHEAD
+            if self._ahead > MAX_AHEAD:
                 self._ahead = 0
-                with suppress(api.RpcError):
-                    self._on_loop(self._flush)
+                self._wait_until_sent()
                 return
         self._wake()
+
+    def _wait_until_sent(self) -> None:
+        sent = threading.Lock()
+        sent.acquire()
+        self._writers.append(sent)
+        self._wake()
+        if self._is_relaying:
+            sent.acquire()
 
     def _run(self, behavior: Any, data: bytes | None) -> None:
         doing, self._thread = "calling application", get_ident()

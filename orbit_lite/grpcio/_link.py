@@ -6,7 +6,9 @@ import asyncio
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from functools import lru_cache
+from itertools import chain
 from math import inf
 from time import monotonic
 from typing import Any
@@ -31,25 +33,32 @@ from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
 from orbit_lite.rpc.client.retry import RetryBudget
 from orbit_lite.rpc.client.target import USER_AGENT, Target
 from orbit_lite.rpc.endpoint import Endpoint
-from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
+from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.headers import RequestHeads
 
 IDLE, CONNECTING, READY, TRANSIENT_FAILURE, SHUTDOWN = ChannelConnectivity
 #: Without a retryPolicy, a call is repeated only if no handler has seen it.
 _ONCE = Retry(1, AFTER_FAILURE, frozenset())
+_RETRY = RetryConfig()
+_NO_BREAKER = BreakerConfig(failures=None, failure_codes=frozenset())
+#: The types of arguments that cannot change.
+_CONSTANTS = (str, bytes, int, type(None))
 #: Keeps the links until they are closed; in a forked child those of the parent stay, so that their tasks never end.
 _open: set[Link] = set()
 
 
 class Settings:
-    """The arguments of a channel in the engine's terms."""
+    """The arguments of a channel in the engine's terms. `settings_of` adds the credentials."""
 
-    def __init__(self, target: str, credentials: ChannelCredentials, given: Any, compression: Any) -> None:
-        self.target, self.credentials = text_of(target), credentials
+    credentials: ChannelCredentials
+    shown: Credentials
+
+    def __init__(self, target: str, given: Any, compression: Any, *, has_tls: bool) -> None:
+        self.target = target
         options = self.options = Options(given, compression)
         self.endpoints: list[Endpoint] = []
         with suppress(ParseError):  # the calls fail with it, as in grpcio
-            self.endpoints = endpoints_of(self.target, tls=credentials.tls is not None)
+            self.endpoints = endpoints_of(self.target, tls=has_tls)
         override, authority = options.text("ssl_target_name_override"), options.text("default_authority")
         self.authority = authority or override or "".join(one.authority for one in self.endpoints[:1])
         if not (authority or override or self.target.endswith(":443")):
@@ -58,8 +67,7 @@ class Settings:
         agents = options.text("primary_user_agent"), USER_AGENT, options.text("secondary_user_agent")
         self.user_agent = " ".join(filter(None, agents))
         proxy = options.text("http_proxy") or True
-        has_proxy = bool(options.number("enable_http_proxy", 1)) and credentials.local is None
-        self.shown = Credentials(credentials.tls() if credentials.tls else None, proxy=has_proxy and proxy)
+        self.proxy = bool(options.number("enable_http_proxy", 1)) and proxy
         self.retries = options.number("enable_retries", 1)
         self.http2 = options.http2()
         patience = options.seconds("min_reconnect_backoff_ms", 20_000)
@@ -95,10 +103,25 @@ class Settings:
         return [Address(one) for one in self.endpoints] if is_fixed else resolve
 
 
+#: Many programs make a channel for each request, always with the same arguments.
+_remembered_settings = lru_cache(64)(Settings)
+
+
+def settings_of(target: str, credentials: ChannelCredentials, options: Any, compression: Any) -> Settings:
+    """Return the settings of a new channel. Raises ValueError and TypeError."""
+    pairs = tuple((name, value) for name, value in options or ())
+    is_constant = all(isinstance(part, _CONSTANTS) for part in chain([compression], *pairs))
+    read = _remembered_settings if is_constant else Settings
+    settings = copy(read(text_of(target), pairs, compression, has_tls=credentials.tls is not None))
+    settings.credentials = credentials
+    proxy = credentials.local is None and settings.proxy
+    settings.shown = Credentials(credentials.tls() if credentials.tls else None, proxy=proxy)
+    return settings
+
+
 class _Pool(ConnectionPool):
     def __init__(self, settings: Settings) -> None:
-        no_breaker = BreakerConfig(failures=None, failure_codes=frozenset())
-        super().__init__(settings.transport, pool=settings.pool, breaker=no_breaker, proxy=False)
+        super().__init__(settings.transport, retry=_RETRY, pool=settings.pool, breaker=_NO_BREAKER, proxy=False)
         self.credentials, self._settings = settings.shown, settings
 
     def hold(self, endpoint: Endpoint) -> PoolEndpoint:
@@ -175,9 +198,12 @@ class Link(EndpointGroup):
         """Close the connections."""
         if self._closing is None:
             self._closing = spawn(self._pool.close(), f"close {self.name}")
-            self._closing.add_done_callback(lambda _: self._unhook())
-            self._closing.add_done_callback(lambda _: _open.discard(self))
+            self._closing.add_done_callback(self._forget)
         return self._closing
+
+    def _forget(self, _: object) -> None:
+        self._unhook()
+        _open.discard(self)
 
 
 class Links:

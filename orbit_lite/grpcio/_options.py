@@ -32,6 +32,7 @@ def _log_once(text: str) -> None:
 
 class _Http2Config(Http2Config):
     _allows_bare_paths = True
+    _least_share = 128 * 1024  # as in our own servers; a request above it costs one more round trip
 
 
 class Options:

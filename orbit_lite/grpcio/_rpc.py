@@ -2,6 +2,9 @@
 
 Its work runs on the link's loop. The program's side is written once, as coroutines: in `ThreadRpc` they block instead
 of waiting. The two sides share only lists and dicts, whose operations are atomic, so they need no lock.
+
+Waking another thread costs as much as a small call. So each waiter leaves its condition, and the side that changes
+something wakes only those whose condition holds. A waiter checks its condition again after it has left it.
 """
 
 from __future__ import annotations
@@ -12,13 +15,14 @@ import threading
 from collections import namedtuple
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import Context
 from functools import partial
 from math import inf
 from time import monotonic
 from typing import Any, NamedTuple
 
+from orbit_lite._runtime.eager import may_start_now, start_now
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
 from orbit_lite.background import create_task, spawn, start_thread
 from orbit_lite.errors import ConnectError, OrbitError
@@ -32,13 +36,13 @@ from orbit_lite.grpcio._threads import call_back, can_wait_for, log
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.client.balance.course import Course
 from orbit_lite.rpc.client.call import ClientCall
-from orbit_lite.rpc.client.handover import CAPACITY, PATIENCE
+from orbit_lite.rpc.client.handover import PATIENCE
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.link.stream import SLICE
 from orbit_lite.rpc.wire import headers
 from orbit_lite.rpc.wire.errors import Unauthenticated, Unavailable
-from orbit_lite.rpc.wire.framing import frame_message
+from orbit_lite.rpc.wire.framing import Framed, frame_message
 from orbit_lite.rpc.wire.metadata import MetadataError
 
 OK = StatusCode.OK
@@ -47,6 +51,10 @@ WITHDRAWN = "Locally cancelled by application!"
 END: Any = object()
 #: Most bytes of a stream of requests that a retry repeats, as in gRPC.
 _REPLAY = 256 * 1024
+#: Bytes of messages after which one side waits until the other has taken them all.
+MAX_AHEAD = 512 * 1024
+#: Bytes that each of those messages counts beyond its length.
+OVERHEAD = 2048
 
 
 class Outcome(NamedTuple):
@@ -88,7 +96,9 @@ class Rpc:
     _task: asyncio.Task[None] | None = None
     _exchange: Any = None  # of the fast path, until it is answered or taken over
     _member: Any = None
-    _request = _framed = b""
+    _request = b""
+    _framed: Framed = b""
+    _ahead = 0  # bytes of requests that were written since the program last waited
     _reply: Any = END
     _sent: Any = ()  # the requests of a stream, for another attempt
     _sent_size = 0
@@ -110,7 +120,7 @@ class Rpc:
         self.ends: list[Outcome] = []
         self._requests: list[Any] = []
         self._replies: list[bytes] = []
-        self._waiters: dict[Any, bool] = {}
+        self._waiters: dict[Any, Callable[[], object]] = {}
         self._callbacks: list[Callable[[], object]] = []
         try:
             self._metadata = sendable(metadata)
@@ -153,11 +163,13 @@ class Rpc:
             return END
 
     async def write(self, request: object, ahead: int = 0) -> bool:
-        """Send a request, or END. Return False if the call has ended before. ahead: most that may stay queued."""
-        self._requests.append(END if request is END else self._serialize(request))
-        if len(self._requests) == 1:
-            self._on_loop(self._notify)
-        if len(self._requests) > ahead:
+        """Send a request, or END. Return False if the call has ended before. ahead: bytes that may stay queued."""
+        data = END if request is END else self._serialize(request)
+        self._requests.append(data)
+        self._notify_loop()
+        self._ahead += OVERHEAD if data is END else OVERHEAD + len(data)
+        if self._ahead > ahead:
+            self._ahead = 0
             await self.until(lambda: not self._requests)
         return not (self.ends and self._requests)
 
@@ -170,14 +182,14 @@ class Rpc:
             return END
         data = replies.pop(0)
         if not replies and not self.ends:
-            self._on_loop(self._notify)
+            self._notify_loop()
         return self._deserialize(data)
 
     def want_status(self) -> None:
         """Let the call end though replies are unread."""
         if not self.ends and self.method.server_streaming:
             self._wants_status = True
-            self._on_loop(self._notify)
+            self._notify_loop()
 
     async def outcome(self) -> Outcome:
         self.want_status()
@@ -220,23 +232,33 @@ class Rpc:
 
     # ---------------------------------------------------------------- the loop's side
 
-    def change(self) -> Wakeup:
-        """Return the wait for any change."""
-        self._waiters[waiter := Wakeup(self.link.loop)] = True
+    def change(self, is_met: Callable[[], object] = bool) -> Wakeup:
+        """Return the wait for a condition, or for the end of the call."""
+        waiter = Wakeup(self.link.loop)
+        self._waiters[waiter] = is_met
         return waiter
 
     async def _until(self, is_met: Callable[[], object] = bool) -> None:
         """Wait for a condition, or for the end of the call."""
         while not self.ends and not is_met():
-            await self.change()
+            waiter = self.change(is_met)
+            try:
+                if not is_met():  # a thread may have missed this waiter
+                    await waiter
+            finally:
+                self._waiters.pop(waiter, None)
 
     #: The same for the program.
     until = _until
 
     def _notify(self) -> None:
-        for waiter in self._waiters.copy():
-            if self._waiters.pop(waiter, False):
+        """Wake the waiters that can continue."""
+        for waiter, is_met in self._waiters.copy().items():
+            if (self.ends or is_met()) and self._waiters.pop(waiter, None):
                 waiter.fire_soon()
+
+    #: The same for the program.
+    _notify_loop = _notify
 
     def _wrap_up(self) -> None:
         self.link.calls.discard(self)
@@ -256,23 +278,26 @@ class Rpc:
         link, target, now = self.link, self._target, monotonic()
         if self.ends:
             return
-        is_plain = self.method.is_unary and not self._plugins and self._plan.rules.hedging is None
-        is_small = (size := len(self._request)) <= SLICE and size <= target.max_request_size
-        if is_plain and is_small and link.state is READY and now < self._at:
+        is_plain = not self._plugins and self._plan.rules.hedging is None
+        is_small = self.method.is_unary and len(self._request) <= min(SLICE, target.max_request_size)
+        if is_plain and link.state is READY and now < self._at:
             member = self._member = link.only or link.pick_now(now)
-            if member is not None and member.is_ready:
+            if is_small and member is not None and member.is_ready:
                 channel, left = member.channel, None if self._at == inf else self._at - now
                 head = target.request_headers(self.method.path, left, self._metadata)
-                self._framed = frame_message(self._request, target.max_request_size, packed=target.packed)
+                self._framed = frame_message(self._request, target.max_request_size, packed=target.packed, apart=True)
                 if (exchange := channel.open_at_once(head, self._framed, now, self._at)) is not None:
                     self._exchange, self.is_open, exchange.max_size = exchange, True, target.max_reply_size
                     exchange.add_done_callback(self._answered, context=Context())
                     return
-        self._task = create_task(self._run(), name=self.method.path, loop=link.loop)
+        self._start_task()
+
+    def _start_task(self) -> None:
+        self._task = create_task(self._run(), name=self.method.path, loop=self.link.loop)
 
     def _answered(self, _: object) -> None:
         exchange = self._exchange
-        if exchange.reply is None:
+        if exchange.reply is None and exchange.collect() is None:
             self._task = spawn(self._run(), self.method.path)
             return
         self._member.channel.answered(exchange, headers.OK, self._unary, self._began)
@@ -288,7 +313,7 @@ class Rpc:
     async def _run(self) -> None:
         outcome = Outcome(StatusCode.CANCELLED, "the event loop has ended")
         try:
-            async with asyncio.timeout(self.time_remaining()):
+            async with nullcontext() if self._at == inf else asyncio.timeout(self.time_remaining()):
                 outcome = await self._attempts()
                 if self.method.server_streaming:  # as in grpcio, it can be cancelled until its replies are read
                     await self._until(lambda: self._wants_status or not self._replies)
@@ -372,11 +397,7 @@ class Rpc:
                         await self._until()
                     self.head = call._stream.head
                     self._notify()
-                async for reply in call:
-                    self._replies.append(reply)
-                    if self.method.server_streaming:
-                        self._notify()
-                        await self._until(lambda: len(self._replies) < CAPACITY)
+                await self._receive(call)
             return Outcome(OK, call._outcome.message, call._stream.tail or call._stream.head)
         except OrbitError as error:
             if call._outcome is not None and call._outcome.status is error.code:
@@ -390,19 +411,35 @@ class Rpc:
             if sender is not None:
                 sender.cancel()
 
+    async def _receive(self, call: Any) -> None:
+        ahead = 0
+        async for reply in call:
+            self._replies.append(reply)
+            if self.method.server_streaming:
+                self._notify()
+                ahead += OVERHEAD + len(reply)
+                del reply  # the program may free it before the next one needs memory
+                if ahead > MAX_AHEAD:
+                    ahead = 0
+                    await self._until(lambda: not self._replies)
+
     async def _send(self, call: Any) -> None:
         self._requests[:0], self._sent, self._sent_size = self._sent, [], 0
         try:
             while True:
-                await self._until(self._requests.__len__)
+                if not self._requests:
+                    self._notify()
+                    await self._until(self._requests.__len__)
                 if self.ends or call._stream.receive_ended:
                     return
-                await (call.end() if self._requests[0] is END else call.send_message(self._requests[0]))
+                if self._requests[0] is END:
+                    await call.end()
+                elif len(self._requests) == 1 or not call._send_if_room(self._requests[0]):
+                    await call.send_message(self._requests[0])
                 self._sent.append(data := self._requests.pop(0))
                 self._sent_size += 0 if data is END else len(data) + 5
                 if self._sent_size > _REPLAY:
                     self._sent.clear()
-                self._notify()
         except OrbitError as error:
             if call._failure is None and call._outcome is None:  # otherwise the attempt learns of it
                 self.end(self._outcome_of(error))
@@ -451,6 +488,19 @@ class ThreadRpc(Rpc):
     def _on_loop(self, work: Callable[[], object]) -> None:
         self.link.loop.call_soon_threadsafe(work)
 
+    def _start_task(self) -> None:
+        loop = self.link.loop
+        if not may_start_now(loop):
+            super()._start_task()
+            return
+        task = start_now(loop, self._run())
+        self._task = None if task.done() else task
+
+    def _notify_loop(self) -> None:
+        for waiter, is_met in self._waiters.copy().items():
+            if is_met() and self._waiters.pop(waiter, None):
+                self._on_loop(waiter.fire)
+
     async def until(self, is_met: Callable[[], object] = bool) -> None:
         self.wait(is_met)
 
@@ -462,7 +512,7 @@ class ThreadRpc(Rpc):
                 return False
             if not can_wait_for(self.link.loop):
                 self.end(Outcome(StatusCode.UNAVAILABLE, "cannot wait in the transport's thread, or after its end"))
-            self._waiters[waiter := _Blocked()] = True
+            self._waiters[waiter := _Blocked()] = is_met
             if not self.ends and not is_met():  # the loop may have missed this waiter
                 waiter.lock.acquire(timeout=min(left, PATIENCE or 3600.0))
             self._waiters.pop(waiter, None)

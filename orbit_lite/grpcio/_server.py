@@ -98,7 +98,7 @@ class BaseServer:
         self._disabled = {encoding_of(one) for one in api.Compression if not enabled >> one & 1}
         options.check_rest()
         served = ServedMethod(method_of("", Cardinality.STREAM_STREAM, bytes, bytes), options.max_receive, packed=False)
-        served.frame = partial(frame_message, max_size=options.max_send)
+        served.frame = partial(frame_message, max_size=options.max_send, apart=True)
         self._engine._routes = _AnyPath({"": Route(served.method, self._serve, served=served)})
         self.add_generic_rpc_handlers(handlers or ())
 

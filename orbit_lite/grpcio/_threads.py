@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import queue
 import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from queue import Empty, Queue
 from typing import Any, TypeVar
 
 from orbit_lite._runtime.greenlets import run_loop
@@ -106,7 +106,7 @@ class Worker:
         reset_after_fork[self] = Worker._reset
 
     def _reset(self) -> None:
-        self._jobs: Queue[Any] = Queue()
+        self._jobs: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self._running = threading.Lock()
 
     def run(self, callback: Callable[..., object], *args: object) -> None:
@@ -121,8 +121,8 @@ class Worker:
                 self._running.release()
                 log.exception("callbacks have to wait")
 
-    def _work(self, jobs: Queue[Any], running: threading.Lock) -> None:
-        with suppress(Empty, SystemExit):
+    def _work(self, jobs: queue.SimpleQueue[Any], running: threading.Lock) -> None:
+        with suppress(queue.Empty, SystemExit):
             while True:
                 call_back(*jobs.get(timeout=_LINGER))
         running.release()

@@ -20,7 +20,7 @@ from orbit_lite.http2.errors import ConnectionFault, ErrorCode, LocalProtocolErr
 from orbit_lite.http2.fields import Fields, HeaderEncoder, HeaderMemory, ReadyBlock
 from orbit_lite.http2.frames import END_HEADERS, END_STREAM, HEAD
 from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
-from orbit_lite.http2.lending import Lending, first_window
+from orbit_lite.http2.lending import Lending, first_window, is_overdrawn
 from orbit_lite.http2.settings import LARGEST_WINDOW, PeerSettings
 from orbit_lite.http2.streams import CLOSED, Stream
 from orbit_lite.http2.windows import PROBE, BandwidthProbe
@@ -264,9 +264,12 @@ class Connection:
         else:
             stream.was_answered = True
 
-    def send_data(self, stream: Stream, data: bytes | memoryview, *, end: bool = False) -> None:
-        """Send DATA, at most `room` bytes. Raises LocalProtocolError for more, and after the end of the stream."""
-        size = len(data)
+    def send_data(self, stream: Stream, data: bytes | memoryview, *, end: bool = False, prefix: bytes = b"") -> None:
+        """Send DATA, at most `room` bytes. Raises LocalProtocolError for more, and after the end of the stream.
+
+        prefix: a few bytes to send before `data`, which the caller need not copy then.
+        """
+        size = len(data) + len(prefix) if prefix else len(data)
         if not stream.can_send:
             raise LocalProtocolError("DATA after the end of the stream")
         if size and (size > stream.send_window or size > self.send_window):
@@ -275,7 +278,7 @@ class Connection:
         self.send_window -= size
         largest = self.peer.max_frame_size
         out = self.out
-        if size <= largest:
+        if size <= largest and not prefix:
             at = len(out)
             if (
                 self._joinable == stream.id
@@ -291,11 +294,16 @@ class Connection:
             self._frames_sent += 1
         else:
             view = memoryview(data)
-            for start in range(0, size, largest):
-                piece = view[start : start + largest]
-                is_last = start + largest >= size
-                out += HEAD.pack(len(piece) << 8, END_STREAM if end and is_last else 0, stream.id)
-                out += piece
+            parts: list[bytes | memoryview] = []
+            for start in range(-len(prefix), len(view), largest):
+                stop = min(start + largest, len(view))
+                flags = END_STREAM if end and stop == len(view) else 0
+                parts += HEAD.pack((stop - start) << 8, flags, stream.id) + prefix, view[max(start, 0) : stop]
+                prefix = b""
+            if len(out) <= size:  # one buffer of the right size: growing `out` would copy it several times
+                self.out = bytearray().join([out, *parts])
+            else:
+                out += b"".join(parts)
             self._frames_sent += -(-size // largest)
         if end:
             self._end_sending(stream)
@@ -403,7 +411,7 @@ class Connection:
     def reopen(self, stream: Stream, size: int) -> None:
         """Return `size` bytes to the stream's window after `took`, since their messages are complete."""
         lending, window, probe = self._lending, self.stream_window, self.probe
-        if probe is not None and probe.received(size):
+        if probe is not None and probe.received(size, self.now):
             self.ping(PROBE)
         if lending is not None:
             size -= lending.repay(stream.id)
@@ -432,6 +440,10 @@ class Connection:
     def is_held_up(self, stream: Stream) -> bool:
         """Whether the peer must wait for other messages to complete before it can complete this stream's."""
         return self._lending is not None and self._lending.is_waiting(stream.id)
+
+    def is_overdrawn(self, size: int) -> bool:
+        """Return whether `size` bytes of incomplete messages are more than the streams may hold together."""
+        return is_overdrawn(self.config, size - (0 if self._lending is None else self._lending.lent))
 
     def _lend(self) -> bool:
         """Grant waiting loans while there is room. Return whether any was granted."""

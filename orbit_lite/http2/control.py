@@ -107,7 +107,7 @@ def _read_ping(h2: Connection, events: list[Event], stream_id: int, flags: int, 
         h2.answer(wire.ping_frame(payload, ack=True))
     elif payload != PROBE:
         events.append(PingAcknowledged(payload))
-    elif h2.probe is not None and (window := h2.probe.answered()) is not None:
+    elif h2.probe is not None and (window := h2.probe.answered(h2.now)) is not None:
         h2.widen_windows(window)
 
 

@@ -14,7 +14,7 @@ import math
 
 from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
 
-__all__ = ["Lending", "first_window"]
+__all__ = ["Lending", "first_window", "is_overdrawn"]
 
 
 def first_window(config: Http2Config) -> int:
@@ -22,7 +22,18 @@ def first_window(config: Http2Config) -> int:
     if config.request_budget is None:
         return config.stream_window
     share = config.request_budget // config.max_concurrent_streams
-    return min(config.stream_window, max(share, DEFAULT_WINDOW))
+    return min(config.stream_window, max(share, config._least_share))
+
+
+def is_overdrawn(config: Http2Config, size: int) -> bool:
+    """Return whether incomplete messages take too much, with `size` bytes besides their loans.
+
+    First windows may promise more than fits, where thousands of streams are allowed but few are expected. Even then the
+    streams together get no more than with HTTP/2's default window.
+    """
+    if config.request_budget is None:
+        return False
+    return size > max(config.request_budget, config.max_concurrent_streams * DEFAULT_WINDOW)
 
 
 class Lending:
@@ -31,11 +42,11 @@ class Lending:
     windows (an argument of several methods): bytes of the budget that the windows of all open streams take.
     """
 
-    __slots__ = ("_budget", "_lent", "_messages", "_stretched", "_waiting")
+    __slots__ = ("_budget", "_messages", "_stretched", "_waiting", "lent")
 
     def __init__(self, budget: int | None) -> None:
         self._budget = math.inf if budget is None else budget
-        self._lent = 0
+        self.lent = 0
         self._messages: dict[int, int] = {}
         self._stretched: dict[int, int] = {}
         self._waiting: dict[int, int] = {}
@@ -50,11 +61,11 @@ class Lending:
         for stream_id, size in self._waiting.items():
             before = self._messages.get(stream_id, 0)
             is_alone = len(self._messages) == bool(before)
-            if not is_alone and self._lent + size + windows > self._budget:
+            if not is_alone and self.lent + size + windows > self._budget:
                 return None
             del self._waiting[stream_id]
             self._messages[stream_id] = before + size
-            self._lent += size
+            self.lent += size
             return stream_id, size
         return None
 
@@ -66,20 +77,20 @@ class Lending:
         """Take back the loan of a stream whose message is complete or no longer needed. Return its size."""
         self._waiting.pop(stream_id, None)
         size = self._messages.pop(stream_id, 0)
-        self._lent -= size
+        self.lent -= size
         return size
 
     def stretch(self, stream_id: int, size: int, windows: int) -> int:
         """Return how much the stream's window may grow until the stream ends: up to `size` bytes in total."""
         before = self._stretched.get(stream_id, 0)
-        more = int(min(size - before, self._budget - self._lent - windows))
+        more = int(min(size - before, self._budget - self.lent - windows))
         if more <= 0 or self._waiting:
             return 0
         self._stretched[stream_id] = before + more
-        self._lent += more
+        self.lent += more
         return more
 
     def end(self, stream_id: int) -> None:
         """Take back everything that a stream had."""
         self.repay(stream_id)
-        self._lent -= self._stretched.pop(stream_id, 0)
+        self.lent -= self._stretched.pop(stream_id, 0)

@@ -2,6 +2,9 @@
 
 `receive` accepts any bytes. Invalid ones cause a `ConnectionFailed` event, never an exception. The reader also watches
 the peer's time limits: call `handle_timer` at `next_timer`.
+
+Long DATA is copied once, straight from the caller's buffer: the frames of a stream that follow each other in one read
+become one event, and of an incomplete frame it has what has arrived.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from orbit_lite.http2.frames import (
     UINT32,
 )
 from orbit_lite.http2.streams import Stream
-from orbit_lite.http2.whole import Pattern, pattern_at
+from orbit_lite.http2.whole import Pattern, may_be_whole, pattern_at
 from orbit_lite.http2.windows import PROBE
 
 __all__ = ["FrameReader"]
@@ -42,6 +45,8 @@ __all__ = ["FrameReader"]
 _TURN_BYTES = 64 * 1024
 _CHEAP = 4 * 1024
 _TURN_REQUESTS = 32
+#: Bytes from which a read is parsed where it lies, since it probably has long DATA.
+_IN_PLACE = 32 * 1024
 #: Most gaps between stream ids that are remembered.
 _GAPS = 16
 #: DATA below _SMALL bytes is appended to the DATA directly before it, if that is below _MERGED.
@@ -61,6 +66,7 @@ class FrameReader:
         "_block_since",
         "_block_size",
         "_block_stream",
+        "_cut",
         "_decoder",
         "_events",
         "_frame_since",
@@ -86,6 +92,8 @@ class FrameReader:
         # The beginning of an incomplete frame; with has_more, everything from _pending_at on.
         self._pending: bytes | bytearray = b""
         self._pending_at = 0
+        # A DATA frame whose beginning was reported: the bytes that it lacks, its flags and its stream's id.
+        self._cut: tuple[int, int, int] | None = None
         self._waits_for_preface = not connection.is_client
         self._block: list[bytes] | None = None  # an incomplete header block
         self._block_stream = self._block_flags = self._block_size = 0  # from the HEADERS frame of that block
@@ -101,6 +109,7 @@ class FrameReader:
             not h2.is_ready
             or h2.settings_sent is not None
             or self._block is not None
+            or self._cut is not None
             or bool(self._pending and not self.has_more)
         )
 
@@ -115,7 +124,7 @@ class FrameReader:
             times.append(h2.settings_sent + config.settings_timeout)
         if self._block is not None:
             times.append(self._block_since + config.header_timeout)
-        if self._pending and not self.has_more:
+        if self._cut is not None or (self._pending and not self.has_more):
             times.append(self._frame_since + config.frame_timeout)
         return min(times, default=None)
 
@@ -149,8 +158,13 @@ class FrameReader:
         budgets = h2.budgets
         budgets.received += len(data)
         start = 0
+        whole: bytes | memoryview
+        if self._cut is not None and len(data) < self._cut[0]:  # the frame's time goes on
+            self._read_rest_of_frame(data, self._cut)
+            self._events = _NONE
+            return events
         if not self._pending:
-            whole = bytes(data)
+            whole = data if len(data) >= _IN_PLACE and h2.is_ready else bytes(data)
             self._frame_since = now
         elif self._extend_incomplete_frame(data):
             if budgets.received > budgets.harmless:
@@ -168,19 +182,22 @@ class FrameReader:
         self.has_more = False
         try:
             if not h2.is_ready:
+                whole = bytes(whole)
                 if h2.is_client and whole.startswith(b"HTTP/"):
                     raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the peer speaks HTTP/1.1, not HTTP/2")
                 if self._waits_for_preface:
                     whole = self._read_preface(whole)
+            if self._cut is not None:
+                start = self._read_rest_of_frame(whole, self._cut)
             at = start
             if not self._waits_for_preface:
                 at = self._read_frames(whole, start, events)
                 if at > start:
                     self._frame_since = now  # the rest began with these bytes
             if self.has_more:
-                self._pending, self._pending_at = whole, at
+                self._pending, self._pending_at = bytes(whole), at
             else:
-                self._pending, self._pending_at = whole[at:], 0
+                self._pending, self._pending_at = b"" if at == len(whole) else bytes(whole[at:]), 0
             if budgets.received > budgets.harmless:
                 budgets.waste(now)
         except ConnectionFault as fault:
@@ -219,15 +236,20 @@ class FrameReader:
         h2.has_failed = True
         self.has_more = False
         self._pending = b""
-        self._block = None
+        self._block = self._cut = None
         h2.go_away(fault.code, debug=fault.debug)
         self._events.append(ConnectionFailed(fault.code, fault.reason))
 
-    def _read_frames(self, data: bytes, at: int, events: list[Event]) -> int:
+    def _read_frames(self, data: bytes | memoryview, at: int, events: list[Event]) -> int:
         """Read all complete frames from `at` on. Return where the rest begins."""
         h2, size, pattern = self.connection, len(data), self._pattern
         last_turn, requests = at + _TURN_BYTES, 0
-        if pattern is not None and pattern.recall is self._decoder.recall and data.startswith(pattern.first.start, at):
+        if (
+            pattern is not None
+            and pattern.recall is self._decoder.recall
+            and type(data) is bytes
+            and data.startswith(pattern.first.start, at)
+        ):
             held = h2.held
             if self._block is None and (at := pattern.read(h2, events, data, at, _TURN_REQUESTS)) == size:
                 return at
@@ -241,9 +263,13 @@ class FrameReader:
             end = begin + (word >> 8)
             if end - begin > largest:
                 raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"frame of {end - begin} bytes, at most {largest}")
+            stream_id &= LAST_STREAM_ID
+            if end - begin >= _CHEAP and kind == DATA and self._is_plain(stream_id, flags, end - begin):
+                at = self._read_long_data(data, begin, end - begin, flags, stream_id)
+                last_turn += at - begin
+                continue
             if end > size:
                 break
-            stream_id &= LAST_STREAM_ID
             at = end
             if self._block is not None and kind != CONTINUATION:
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "header block interrupted by another frame")
@@ -257,21 +283,21 @@ class FrameReader:
                         self.has_more = True
                         return begin - 9
                     whole, held = begin - 9, h2.held
-                    if flags == END_HEADERS and (
-                        pattern := pattern_at(self._decoder.recall, data, begin, end, h2.is_client)
-                    ):
-                        self._pattern = pattern
-                        whole = pattern.read(h2, events, data, whole, _TURN_REQUESTS - requests)
+                    if flags == END_HEADERS and may_be_whole(data, end):
+                        data = bytes(data)
+                        if pattern := pattern_at(self._decoder.recall, data, begin, end, h2.is_client):
+                            self._pattern = pattern
+                            whole = pattern.read(h2, events, data, whole, _TURN_REQUESTS - requests)
                     requests += h2.held - held or not h2.is_client
                     if whole > end:
                         at = whole
                     elif flags & (PADDED | PRIORITY_FLAG) or not flags & END_HEADERS:
-                        self._read_headers(stream_id, flags, data, begin, end)
+                        self._read_headers(stream_id, flags, bytes(data[begin:end]))
                     else:
                         h2.budgets.useful += end - begin
-                        self._head(stream_id, flags, data[begin:end])
+                        self._head(stream_id, flags, bytes(data[begin:end]))
                 else:
-                    self._read_rare(kind, stream_id, flags, data[begin:end])
+                    self._read_rare(kind, stream_id, flags, bytes(data[begin:end]))
             except StreamFault as fault:
                 self._fault(stream_id, fault)
             except Malformed as error:
@@ -293,8 +319,62 @@ class FrameReader:
 
     # ---------------------------------------------------------------- DATA
 
+    def _is_plain(self, stream_id: int, flags: int, size: int) -> bool:
+        """Return whether `size` bytes of DATA have no padding and break no rule, so that they may be joined and cut."""
+        h2 = self.connection
+        stream = h2.streams.get(stream_id)
+        return (
+            stream is not None
+            and stream.can_receive
+            and stream.got_head
+            and stream.content_left is None
+            and size <= stream.receive_window
+            and size <= h2.receive_window
+            and not flags & PADDED
+            and self._block is None
+        )
+
+    def _read_long_data(self, data: bytes | memoryview, begin: int, length: int, flags: int, stream_id: int) -> int:
+        """Read a plain DATA frame and those that continue it, as far as they have arrived. Return where they end.
+
+        Args:
+            begin: where the first frame's content begins.
+            length: the bytes of that content.
+        """
+        h2 = self.connection
+        view = memoryview(data)
+        size = len(view)
+        end = begin + length
+        total = length
+        pieces = [view[begin:end]]
+        while not flags & END_STREAM and size - end >= 9 and (length >= _CHEAP or len(pieces) == 1):
+            word, next_flags, next_stream = HEAD.unpack_from(view, end)
+            length = word >> 8
+            if word & 0xFF != DATA or next_stream != stream_id or not 0 < length <= h2.config.max_frame_size:
+                break
+            if not self._is_plain(stream_id, next_flags, total + length):
+                break
+            flags = next_flags
+            total += length
+            pieces.append(view[end + 9 : end + 9 + length])
+            end += 9 + length
+        self._cut = None
+        if end > size:
+            self._cut = end - size, flags, stream_id
+            flags = 0
+        if content := b"".join(pieces):
+            self._read_data(h2.streams.get(stream_id), stream_id, flags, content, 0, len(content))
+        return min(end, size)
+
+    def _read_rest_of_frame(self, data: bytes | memoryview, cut: tuple[int, int, int]) -> int:
+        """Continue the DATA frame that the last read has cut. Return where the DATA ends."""
+        length, flags, stream_id = cut
+        if stream_id not in self.connection.streams:  # we have reset it meanwhile
+            self.connection.remember(stream_id)
+        return self._read_long_data(data, 0, length, flags, stream_id)
+
     def _read_data(  # noqa: PLR0917  # called for every frame; keywords would cost a tenth of its time
-        self, stream: Stream | None, stream_id: int, flags: int, data: bytes, begin: int, end: int
+        self, stream: Stream | None, stream_id: int, flags: int, data: bytes | memoryview, begin: int, end: int
     ) -> None:
         h2 = self.connection
         size = end - begin
@@ -343,13 +423,13 @@ class FrameReader:
                     h2.took(request.size)
                     request.size = 0
         else:
-            self._add_data(stream, data[begin:end], size, ends)
+            self._add_data(stream, bytes(data[begin:end]), size, ends)
         if ends:
             stream.can_receive = False
             if not stream.can_send:
                 h2.finish(stream)
         probe = h2.probe
-        if probe is not None and size and h2.config.request_budget is None and probe.received(size):
+        if probe is not None and size and h2.config.request_budget is None and probe.received(size, h2.now):
             h2.ping(PROBE)
 
     def _add_data(self, stream: Stream, data: bytes, size: int, ends: bool) -> None:
@@ -376,9 +456,11 @@ class FrameReader:
 
     # ---------------------------------------------------------------- header blocks
 
-    def _read_headers(self, stream_id: int, flags: int, data: bytes, begin: int, end: int) -> None:
-        """Read a HEADERS frame with padding or a priority, or one that CONTINUATION follows."""
+    def _read_headers(self, stream_id: int, flags: int, data: bytes) -> None:
+        """Read the content of a HEADERS frame with padding or a priority, or of one that CONTINUATION follows."""
         h2 = self.connection
+        begin = 0
+        end = len(data)
         if flags & PADDED:
             begin, end = _unpad(data, begin, end)
         if flags & PRIORITY_FLAG:
@@ -493,7 +575,7 @@ class FrameReader:
             h2.budgets.fault(h2.now)
 
 
-def _unpad(data: bytes, begin: int, end: int) -> tuple[int, int]:
+def _unpad(data: bytes | memoryview, begin: int, end: int) -> tuple[int, int]:
     """Return where the content of a padded frame begins and ends (RFC 9113 §6.1)."""
     if begin == end:
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "padded frame without a pad length")

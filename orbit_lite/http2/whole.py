@@ -22,7 +22,7 @@ from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.frames import DATA, END_HEADERS, END_STREAM, HEAD, HEADERS
 from orbit_lite.http2.streams import CLOSED
 
-__all__ = ["Pattern", "pattern_at"]
+__all__ = ["Pattern", "may_be_whole", "pattern_at"]
 
 Recall = Callable[[bytes], HeaderBlock | None]
 
@@ -134,6 +134,11 @@ class Responses:
 
 
 Pattern: TypeAlias = Requests | Responses
+
+
+def may_be_whole(data: bytes | memoryview, end: int) -> bool:
+    """Return whether the frame behind a header block, which ends at `end`, is short enough for a pattern."""
+    return end + 9 <= len(data) and HEAD.unpack_from(data, end)[0] >> 8 <= _WHOLE
 
 
 def pattern_at(recall: Recall, data: bytes, begin: int, end: int, is_client: bool) -> Pattern | None:

@@ -11,22 +11,25 @@ __all__ = ["PROBE", "BandwidthProbe"]
 
 #: The eight bytes that identify a probe's PING.
 PROBE = b"bdpprobe"
+#: Seconds without a probe once two in a row have found the window large enough. Else each long message causes a PING.
+_REST = 0.1
 
 
 class BandwidthProbe:
     """The measurement of one connection. window: current size of its receive windows. largest: their limit."""
 
-    __slots__ = ("_bytes", "_is_under_way", "_largest", "window")
+    __slots__ = ("_bytes", "_is_under_way", "_largest", "_rests_until", "window")
 
     def __init__(self, window: int, largest: int) -> None:
         self.window = window
         self._largest = largest
         self._bytes = 0
         self._is_under_way = False
+        self._rests_until: float | None = None  # None unless the last probe has found the window large enough
 
-    def received(self, size: int) -> bool:
+    def received(self, size: int, now: float = 0.0) -> bool:
         """Count received DATA. Return whether to send a PING with PROBE now."""
-        if self.window >= self._largest:
+        if self.window >= self._largest or (self._rests_until is not None and now < self._rests_until):
             return False
         self._bytes += size
         if self._is_under_way or self._bytes < self.window // 4:  # far from the limit there is no need to measure
@@ -35,10 +38,12 @@ class BandwidthProbe:
         self._bytes = size
         return True
 
-    def answered(self) -> int | None:
+    def answered(self, now: float = 0.0) -> int | None:
         """Handle the answer to the PING. Return the new size of the windows, or None if it does not change."""
         filled, self._bytes, self._is_under_way = self._bytes, 0, False
         if filled * 3 < self.window * 2:
+            self._rests_until = now if self._rests_until is None else now + _REST
             return None
+        self._rests_until = None
         self.window = min(2 * self.window, self._largest)
         return self.window

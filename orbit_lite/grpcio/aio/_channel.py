@@ -9,7 +9,7 @@ from typing import Any, Self
 
 from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._interfaces import _of_shape
-from orbit_lite.grpcio._link import READY, SHUTDOWN, Link, Links, Settings
+from orbit_lite.grpcio._link import READY, SHUTDOWN, Link, Links, Settings, settings_of
 from orbit_lite.grpcio._rpc import Rpc
 from orbit_lite.grpcio._stubs import ManyRequests, OneRequest, Stub, maker
 from orbit_lite.grpcio.aio import _interfaces as api
@@ -123,10 +123,10 @@ class Channel(api.Channel):
 
 
 def insecure_channel(target: str, options: Any = None, compression: Any = None, interceptors: Any = None) -> Channel:
-    return Channel(Settings(target, ChannelCredentials(), options, compression), interceptors)
+    return Channel(settings_of(target, ChannelCredentials(), options, compression), interceptors)
 
 
 def secure_channel(
     target: str, credentials: Any, options: Any = None, compression: Any = None, interceptors: Any = None
 ) -> Channel:
-    return Channel(Settings(target, credentials, options, compression), interceptors)
+    return Channel(settings_of(target, credentials, options, compression), interceptors)

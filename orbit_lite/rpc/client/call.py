@@ -11,7 +11,7 @@ import logging
 import random
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from functools import cached_property
 from math import inf
 from time import monotonic
@@ -43,7 +43,7 @@ from orbit_lite.rpc.link.timers import Timer
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.compression import IDENTITY
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, rpc_error
-from orbit_lite.rpc.wire.framing import MessageReader, frame_message, framer
+from orbit_lite.rpc.wire.framing import Framed, MessageReader, frame_message, framer
 from orbit_lite.rpc.wire.headers import Outcome, encoding_of, read_outcome, read_response
 from orbit_lite.rpc.wire.metadata import Headers, Metadata, MetadataLike, as_metadata
 from orbit_lite.rpc.wire.serialization import decoder, encoder
@@ -66,6 +66,7 @@ REFUSED = Backoff(0.02, growth=2.0, low=0.0, high=2.0)
 #: Delays while a call waits for a server that cannot be reached.
 UNREACHABLE = Backoff()
 _READY_MADE = frozenset({list, tuple, type(iter([])), type(iter(()))})
+_NO_LIMIT = nullcontext()  # cheaper than `asyncio.timeout(None)`
 _ENDINGS = (StreamReset, ConnectionEnded)
 _FAILURES = (OrbitError, StreamReset, ConnectionEnded)
 
@@ -76,7 +77,7 @@ class Caller(Protocol):
     @property
     def target(self) -> Target: ...
 
-    def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None: ...
+    def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None: ...
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream: ...
     def call_ended(
         self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None = None
@@ -123,7 +124,7 @@ class ClientCall(Generic[Q, R]):
     _timer: Timer | None = None
     #: The single message of a request, kept for resending until the first byte of an answer arrives. It needs no limit,
     #: since the caller holds the message anyway.
-    _framed: bytes | None = None
+    _framed: Framed | None = None
     _resent = 0
     _around: AsyncExitStack | None = None
 
@@ -133,7 +134,7 @@ class ClientCall(Generic[Q, R]):
         self._caller = caller
         self._metadata = metadata
 
-    def take_over(self, stream: Stream, framed: bytes) -> None:
+    def take_over(self, stream: Stream, framed: Framed) -> None:
         """Continue a unary call whose request the channel has sent already."""
         self._stream = stream
         self._framed = framed
@@ -169,9 +170,9 @@ class ClientCall(Generic[Q, R]):
         return cast(Stream, self._stream)
 
     @cached_property
-    def _framer(self) -> Callable[[object], bytes]:
+    def _framer(self) -> Callable[[object], Framed]:
         target = self._caller.target
-        return framer(encoder(self.method.request_type), target.max_request_size, packed=target.packed)
+        return framer(encoder(self.method.request_type), target.max_request_size, packed=target.packed, apart=True)
 
     @cached_property
     def _sending(self) -> asyncio.Lock:
@@ -209,7 +210,7 @@ class ClientCall(Generic[Q, R]):
         elif self._stream_now.connection.outbox.is_paused:
             await self._stream_now.drain()
 
-    def _send_alone(self, framed: bytes) -> bool:
+    def _send_alone(self, framed: Framed) -> bool:
         """Give a stream's message to the transport, or return False if it has to wait for room or for a turn."""
         if not self._may_send_now:
             return False
@@ -223,6 +224,12 @@ class ClientCall(Generic[Q, R]):
     def _send_now(self, message: Q) -> bool:
         """Send a stream's message at once, or return False: use `send_message` then. Raises as that does."""
         return self._may_send_now and self._stream_now.send_now(self._frame(message), is_alone=True)
+
+    def _send_if_room(self, message: Q) -> bool:
+        """Like `_send_now`, but the message leaves together with the next one, which must be ready."""
+        is_sent = self._may_send_now and self._stream_now.turns > 0 and self._stream_now.send_now(self._frame(message))
+        self._sent += is_sent
+        return is_sent
 
     async def send_all(self, messages: AsyncIterable[Q] | Iterable[Q]) -> None:
         """Send the messages of a request stream as the iterable yields them, then `end`. Raises as `send_message`.
@@ -245,7 +252,7 @@ class ClientCall(Generic[Q, R]):
                 await self._stream_now.drain()
         await self.end()
 
-    async def _send_framed(self, framed: bytes, *, end: bool = False) -> None:
+    async def _send_framed(self, framed: Framed, *, end: bool = False) -> None:
         """Send a message, however long it has to wait."""
         self._watch_sender()
         async with self._sending:
@@ -263,7 +270,7 @@ class ClientCall(Generic[Q, R]):
             await self._send(framed, end=last)
             self._may_send_now = not last
 
-    def _send_at_once(self, framed: bytes) -> bool:
+    def _send_at_once(self, framed: Framed) -> bool:
         """Send a whole unary request if it is the first and need not wait. Return whether it was sent."""
         if self._stream is not None or self._sent or self._failure is not None:
             return False
@@ -290,12 +297,12 @@ class ClientCall(Generic[Q, R]):
                     self._ended = True
                     await self._send(b"", end=True)
 
-    def _frame(self, message: Q) -> bytes:
+    def _frame(self, message: Q) -> Framed:
         try:
             if not self.method.is_unary:
                 return self._framer(message)
             data, target = self.method.encode_request(message), self._caller.target
-            return frame_message(data, target.max_request_size, packed=target.packed)
+            return frame_message(data, target.max_request_size, packed=target.packed, apart=True)
         except OrbitError as error:
             raise self._unsent(error) from error.__cause__
 
@@ -314,7 +321,7 @@ class ClientCall(Generic[Q, R]):
             if self._is_late():
                 raise deadline_passed(Executed.NO)
             try:
-                async with asyncio.timeout(None if self.deadline is None else self.deadline.remaining()):
+                async with _NO_LIMIT if self.deadline is None else asyncio.timeout(self.deadline.remaining()):
                     stream = self._stream = await self._open_stream(end=end)
             except TimeoutError as error:
                 if isinstance(error, OrbitError):
@@ -347,7 +354,7 @@ class ClientCall(Generic[Q, R]):
             raise deadline_passed(Executed.NO)
         return self._caller.target.request_headers(self.method.path, timeout, self._metadata)
 
-    async def _send(self, data: bytes, *, end: bool) -> None:
+    async def _send(self, data: Framed, *, end: bool) -> None:
         stream = cast(Stream, self._stream)
         try:
             await stream.share()
@@ -447,6 +454,8 @@ class ClientCall(Generic[Q, R]):
                         break
             if (reply := self._read_whole()) is not None:
                 return reply
+        elif self.method.is_unary and self._outcome is not None and self._failure is None:
+            return None
         await self.recv_initial_metadata()
         try:
             return await self._read_next()

@@ -37,6 +37,7 @@ from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.rpc_config import TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.metadata import Headers, Metadata, MetadataLike
 
 if TYPE_CHECKING:
@@ -205,7 +206,7 @@ class Channel(CallMethods):
             return tracing.call(reply_of, self, method, request, timeout, metadata)
         return reply_of(self, method, request, timeout, metadata)
 
-    def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None:
+    def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None:
         """Send a whole request, or return None if that would have to wait. For calls only."""
         connection = self._connection
         return (

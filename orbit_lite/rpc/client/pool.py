@@ -349,7 +349,8 @@ class ConnectionPool:
         for channel in reserved:
             channel.close()
         waits = [known.close() for known in {*self._endpoints.values(), *self._unwanted}]
-        await asyncio.gather(*waits, *(channel.wait_closed() for channel in reserved))
+        waits += [channel.wait_closed() for channel in reserved]
+        await (waits[0] if len(waits) == 1 else asyncio.gather(*waits))  # a task takes three turns of the loop
 
     async def __aenter__(self) -> Self:
         self.start_background_tasks()

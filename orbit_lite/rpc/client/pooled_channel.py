@@ -6,6 +6,7 @@ import asyncio
 import builtins
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from functools import partial
 from math import inf
 from typing import Any, TypeVar
@@ -24,6 +25,7 @@ from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
+from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.metadata import Headers, Metadata
 from orbit_lite.rpc.wire.overload import is_critical
 from orbit_lite.telemetry.metrics import MethodStats
@@ -72,7 +74,7 @@ class PooledChannel(CallMethods):
         """Wait for an open connection. Raises ConnectError, and DeadlineExceeded if the current deadline passes."""
         deadline = current_deadline()
         try:
-            async with asyncio.timeout(None if deadline is None else deadline.remaining()):
+            async with nullcontext() if deadline is None else asyncio.timeout(deadline.remaining()):
                 self._endpoint.release(await self._endpoint.acquire(deadline=deadline))
         except builtins.TimeoutError as error:
             if isinstance(error, OrbitError):
@@ -128,7 +130,7 @@ class PooledChannel(CallMethods):
     # ---------------------------------------------------------------- for `reply_of`
 
     def open_at_once(
-        self, headers: Headers, data: bytes, now: float, expires: float, is_admitted: bool = False
+        self, headers: Headers, data: Framed, now: float, expires: float, is_admitted: bool = False
     ) -> Exchange | None:
         """See `Sender`. The exchange's ticket is its slot."""
         endpoint = self._endpoint
@@ -185,7 +187,7 @@ class _PooledCaller:
         self.slot: Slot | None = None
         self._is_admitted: bool | None = None  # None = nobody was asked; False = the call is critical
 
-    def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None:
+    def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None:
         if self._endpoint.admission.is_active and self._is_admitted is None:
             needs_admission = not is_critical(headers)
             if needs_admission and not self._endpoint.admission.admit_at_once(is_unary=self._stats is not None):

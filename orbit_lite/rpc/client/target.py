@@ -45,7 +45,7 @@ class UnaryMethod(Generic[R]):
         self.method = method
         self.path = method.path
         self.stats: MethodStats | None = None
-        self.frame: Callable[[object], bytes] = framer(encoder(method.request_type), max_size, packed=packed)
+        self.frame = framer(encoder(method.request_type), max_size, packed=packed, apart=True)
         self.decode: Callable[[bytes], Any] = decoder(method.reply_type)
 
 

@@ -18,6 +18,7 @@ from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.link.endings import forget_frames, undecodable
 from orbit_lite.rpc.link.exchange import Exchange
+from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.headers import OK
 from orbit_lite.rpc.wire.metadata import Headers, Metadata
 
@@ -30,7 +31,7 @@ class Sender(Protocol):
     @property
     def target(self) -> Target: ...
 
-    def open_at_once(self, headers: Headers, data: bytes, now: float, expires: float) -> Exchange | None:
+    def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None:
         """Send a whole request, or return None if that would have to wait."""
 
     def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
@@ -73,7 +74,7 @@ async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, tim
         stream.release()
         del exchange  # it refers to the task, whose error will refer to this frame
         raise
-    if exchange.reply is None:
+    if exchange.reply is None and exchange.collect() is None:
         call = ClientCall(sender.caller(exchange, unary, now, now + timeout), unary.method, metadata, Deadline(at))
         call.take_over(exchange.stream(), framed)
         del framed, exchange  # the call holds the request, and drops it when an answer arrives

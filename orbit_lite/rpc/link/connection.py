@@ -31,10 +31,11 @@ from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.outbox import Outbox
 from orbit_lite.rpc.link.settings import ConnectionSettings, client_memory
 from orbit_lite.rpc.link.sockets import disconnect, has_unread, last_words, peer_of, read_buffer, tune
-from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.link.stream import SLICE, Stream, put
 from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.link.unpacking import Unpacker
 from orbit_lite.rpc.link.waiting import Backlog, Load, Places, Watchers
+from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.metadata import Headers
 
 __all__ = ["Connection"]
@@ -375,7 +376,7 @@ class Connection(asyncio.BufferedProtocol):
         if self.has_left or self.is_retiring:
             self._end_if_idle()
 
-    def open_at_once(self, headers: Headers, data: bytes, expires: float, max_size: int) -> Exchange | None:
+    def open_at_once(self, headers: Headers, data: Framed, expires: float, max_size: int) -> Exchange | None:
         """Send a whole request, or return None if that would have to wait: use `open_stream` then.
 
         expires, max_size: see `Exchange`.
@@ -385,9 +386,15 @@ class Connection(asyncio.BufferedProtocol):
             return None
         if not FAST or outbox.is_paused or self.has_left or places.waiters or places.offers:
             return None
-        stream_id = self.h2.open_whole(headers, data)
+        h2 = self.h2
+        stream_id = h2.open_whole(headers, data) if type(data) is bytes else None
         if stream_id is None:
-            return None
+            room = min(SLICE, h2.peer.initial_window_size, h2.send_window)
+            if len(data) > room or h2.free_streams <= 0 or h2.has_failed or not h2.has_ids:
+                return None
+            opened = h2.open(headers)
+            put(h2, opened, data, end=True)
+            stream_id = opened.id
         exchange = self.streams[stream_id] = Exchange(self, stream_id, expires, max_size)
         if self._expiry is not None and expires < self._expiry.earliest:
             self._expiry.add(exchange, expires)
@@ -441,7 +448,10 @@ class Connection(asyncio.BufferedProtocol):
         stream = self.streams[opened.id] = Stream(self, opened)
         if not self.is_hurried and self._keep_alive is not None:
             self._keep_alive.hurry(self)
-        self.outbox.sent()
+        if end:
+            self.outbox.sent()
+        else:
+            self.outbox.sent_head()
         return stream
 
     # ---------------------------------------------------------------- closing

@@ -1,7 +1,8 @@
 """Fast path: a request that was sent in one piece, and whose reply will probably arrive in one piece, with OK.
 
 An exchange stands in for the call's `Stream`, and is also what its task waits for. If anything but such a reply comes,
-it creates that stream and passes the news on, so that only `Stream` has the rules for it.
+it creates that stream and passes the news on, so that only `Stream` has the rules for it. A reply of several frames
+comes that way, too, and `collect` takes it back.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from orbit_lite._runtime.wakeup import Wakeup
+from orbit_lite.errors import OrbitError
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.events import ResponsesReceived
 from orbit_lite.http2.fields import HeaderBlock
@@ -16,7 +18,7 @@ from orbit_lite.http2.streams import closed
 from orbit_lite.rpc.link.endings import Ending
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
-from orbit_lite.rpc.wire.headers import OK, Outcome
+from orbit_lite.rpc.wire.headers import OK, Outcome, read_outcome, read_response
 from orbit_lite.rpc.wire.metadata import Metadata
 
 if TYPE_CHECKING:
@@ -28,7 +30,9 @@ _PREFIX_SIZE = PREFIX.size
 
 
 class Exchange(Wakeup):
-    """Await it once. If it has a `reply` then, the connection has forgotten it. If not, continue with `stream`.
+    """Await it once. If it has a `reply` then, the connection has forgotten it. If not, `collect` it.
+
+    If that gives none either, continue with `stream`.
 
     expires: when to reset it, in monotonic seconds. max_size: most bytes of a reply.
     """
@@ -62,6 +66,23 @@ class Exchange(Wakeup):
             h2 = connection.h2.find(self._id) or closed(self._id)
             self._stream = connection.streams[self._id] = Stream(connection, h2)
         return self._stream
+
+    def collect(self) -> bytes | None:
+        """Set and return `reply` if the stream has got all of it in one piece, with OK."""
+        stream = self._stream
+        if stream is None or stream.head is None or stream.tail is None or stream.failure is not None:
+            return None
+        try:
+            read_response(stream.head)
+        except OrbitError:
+            return None
+        if read_outcome(stream.tail).status is OK:
+            self.reply = stream.take_whole(self.max_size)
+        if self.reply is not None:
+            self.head = stream.head
+            self.tail = stream.tail
+            stream.release()
+        return self.reply
 
     # ---------------------------------------------------------------- called by the connection, see `Stream`
     # There is no `on_data`: HTTP/2 allows no DATA before a header block.

@@ -102,6 +102,9 @@ class Outbox:
 
     def sent(self, weight: int = CALL, *, is_last: bool = False) -> None:
         """Note that a call has added to the output. is_last: it sends nothing more."""
+        if len(self._h2.out) >= BATCH_BYTES:
+            self.flush()
+            return
         if self.is_answering:
             self._unsent += weight
             if self._unsent >= BATCH:
@@ -118,6 +121,13 @@ class Outbox:
         if self._unsent >= BATCH or (not self._has_flushed and not self.is_busy and len(self._streams) <= 1):
             self._has_flushed = True
             self.flush()
+
+    def sent_head(self) -> None:
+        """Note that a call has added a header block, which leaves with its first message or at the end of the turn."""
+        if self.turn is None and not self.is_answering:
+            self.turn = self._loop.call_soon(self._end_turn)
+            self._has_flushed = False
+        self._calls += not self.is_answering
 
     def sent_message(self) -> None:
         """Note that a stream has added one of several messages. Like `sent`, but with ever larger batches.

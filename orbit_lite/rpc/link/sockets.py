@@ -18,8 +18,8 @@ from orbit_lite.rpc.link.settings import ConnectionSettings
 
 __all__ = ["disconnect", "has_unread", "keep_from_children", "last_words", "peer_of", "read_buffer", "tune"]
 
-#: Bytes that are read at once.
-READ_SIZE = 256 * 1024
+#: Bytes that are read at once: what a stream sends at once (`SLICE`), with the heads of its frames.
+READ_SIZE = 260 * 1024
 
 _read_buffers: WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview] = WeakKeyDictionary()
 

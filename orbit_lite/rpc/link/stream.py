@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from orbit_lite import _compat
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.fast import FAST
+from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import Stream as Http2Stream
@@ -24,7 +25,7 @@ from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.endings import ConnectionEnded, Ending, StreamReset
 from orbit_lite.rpc.link.outbox import MESSAGE
 from orbit_lite.rpc.link.waiting import Backlog
-from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
+from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES, Framed, LongMessage
 from orbit_lite.rpc.wire.metadata import Headers
 
 if TYPE_CHECKING:
@@ -43,6 +44,15 @@ READ = 64 * 1024
 _SMALL = 256
 _MERGED = 4 * 1024
 _PREFIX_SIZE = PREFIX.size
+
+
+def put(engine: Http2, stream: Http2Stream, data: Framed, *, end: bool = False) -> None:
+    """Add a message that fits into the windows to the output. end: nothing follows."""
+    if isinstance(data, LongMessage):
+        prefix, content = data.cut(0, len(data))
+        engine.send_data(stream, content, end=end, prefix=prefix)
+    else:
+        engine.send_data(stream, data, end=end)
 
 
 class Stream:
@@ -257,6 +267,11 @@ class Stream:
         return self.connection.h2.is_held_up(self.h2)
 
     @property
+    def is_overdrawn(self) -> bool:
+        """Whether the connection's incomplete messages take more memory than they may."""
+        return self.connection.h2.is_overdrawn(self.connection.unfinished.size)
+
+    @property
     def receive_timeout(self) -> float | None:
         """Seconds that the peer has to complete a message."""
         return self.connection.settings.receive_timeout
@@ -290,26 +305,41 @@ class Stream:
             self.turns = BURST
             await asyncio.sleep(0)
 
-    def send_headers(self, headers: Headers, *, end: bool = False) -> None:
-        """Send a header block. end: nothing follows. Raises the error that ended the stream."""
+    def send_headers(self, headers: Headers, *, end: bool = False, before_data: bool = False) -> None:
+        """Send a header block. Raises the error that ended the stream.
+
+        Args:
+            end: nothing follows.
+            before_data: a message follows at once, and both leave together.
+        """
         self._raise_if_closed()
         self._send_ended = end
         connection = self.connection
         connection.h2.send_headers(self.h2, headers, end=end)
-        connection.outbox.sent()
+        if before_data:
+            connection.outbox.sent_head()
+        else:
+            connection.outbox.sent()
 
-    def send_reply(self, head: Headers, data: bytes, tail: Headers) -> bool:
+    def send_reply(self, head: Headers, data: Framed, tail: Headers) -> bool:
         """Send a whole response and return True, or False if it would have to wait. Raises what ended the stream."""
         if self.failure is not None or self._send_ended or not self.h2.can_send:
             self._raise_if_closed()
         connection = self.connection
-        if not FAST or connection.outbox.is_paused or not connection.h2.reply(self.h2.id, head, data, tail):
+        engine = connection.h2
+        if not FAST or connection.outbox.is_paused:
             return False
+        if type(data) is not bytes or not engine.reply(self.h2.id, head, data, tail):
+            if len(data) > min(SLICE, self.h2.send_window, engine.send_window):
+                return False
+            engine.send_headers(self.h2, head)
+            put(engine, self.h2, data)
+            engine.send_headers(self.h2, tail, end=True)
         self._send_ended = True
         connection.outbox.sent(is_last=True)
         return True
 
-    def send_now(self, data: bytes, is_alone: bool = False) -> bool:
+    def send_now(self, data: Framed, is_alone: bool = False) -> bool:
         """Send a small message and return True; return False if it would have to wait or other tasks need a turn.
 
         After False, call `share` and `send_data`, which also raise any error. is_alone: it leaves at once, not
@@ -330,7 +360,10 @@ class Stream:
             or not h2.can_send
         ):
             return False
-        engine.send_data(h2, data)
+        if type(data) is bytes:  # the same as `put`, without the cost of a call
+            engine.send_data(h2, data)
+        else:
+            put(engine, h2, data)
         if is_alone:
             connection.outbox.flush()
         else:
@@ -338,7 +371,7 @@ class Stream:
             connection.outbox.sent_message()
         return True
 
-    async def send_data(self, data: bytes, *, end: bool = False) -> None:
+    async def send_data(self, data: Framed, *, end: bool = False) -> None:
         """Send bytes as DATA frames, as fast as the peer's windows allow. end: nothing follows.
 
         Only one caller at a time. A cancellation between two frames resets the stream, since the rest cannot be sent
@@ -349,10 +382,10 @@ class Stream:
         size = len(data)
         if size <= SLICE and (not size or connection.outbox.room(h2) >= size):
             self._send_ended = end
-            connection.h2.send_data(h2, data, end=end)
+            put(connection.h2, h2, data, end=end)
             connection.outbox.sent(MESSAGE)
             return
-        view = memoryview(data)
+        message = data if isinstance(data, LongMessage) else LongMessage(b"", data)
         sent = since_turn = 0
         backlog, taken_at = connection.backlog, connection.loop.time()
         backlog.add(size, taken_at)
@@ -363,15 +396,16 @@ class Stream:
                 if room <= 0:
                     await self._wait_for_room(taken_at)
                     continue
-                piece = view[sent : sent + min(room, SLICE)]
-                sent += len(piece)
-                since_turn += len(piece)
+                length = min(room, SLICE, size - sent)
+                prefix, piece = message.cut(sent, sent + length)
+                sent += length
+                since_turn += length
                 last = sent == size
                 self._send_ended = end and last
-                connection.h2.send_data(h2, piece, end=end and last)
+                connection.h2.send_data(h2, piece, end=end and last, prefix=prefix)
                 connection.outbox.flush()
                 taken_at = connection.loop.time()
-                backlog.took(len(piece), taken_at)
+                backlog.took(length, taken_at)
                 if last:
                     return
                 if since_turn >= SLICE:
@@ -435,12 +469,10 @@ class Stream:
             return
         if self.h2.send_window > 0:
             taken_at = max(taken_at, backlog.taken_at)
-        try:
-            async with asyncio.timeout_at(taken_at + limit):
-                await self.wait()
-        except TimeoutError:
-            if self.h2.send_window <= 0 or self.connection.loop.time() >= backlog.taken_at + limit:
-                self._give_up(ErrorCode.CANCEL, limit)
+        if await self.wait(taken_at + limit):
+            return
+        if self.h2.send_window <= 0 or self.connection.loop.time() >= backlog.taken_at + limit:
+            self._give_up(ErrorCode.CANCEL, limit)
 
     def _give_up(self, code: ErrorCode, limit: float) -> None:
         reason = f"the peer took nothing for {limit:g} s"
@@ -479,17 +511,24 @@ class Stream:
         if not self.h2.can_send:  # the peer reset it, and the event has not been handled yet
             raise StreamReset(ErrorCode.CANCEL, by_peer=True)
 
-    async def wait(self) -> None:
-        """Wait until something changes. Raises the error that ended the stream."""
+    async def wait(self, until: float | None = None) -> bool:
+        """Wait until something changes. Return False if the loop's time reaches `until` first.
+
+        Raises the error that ended the stream.
+        """
         if self.failure is not None:
             raise self.failure.again()
         waiter = Wakeup(self.connection.loop)
         self._waiters = [*self._waiters, waiter]
+        timer = None if until is None else self.connection.loop.call_at(until, waiter.fire_soon)
         try:
             await waiter
-        except BaseException:  # this task was cancelled and waits no more
-            self._waiters = [other for other in self._waiters if other is not waiter]
-            raise
+            return waiter not in self._waiters
+        finally:
+            if timer is not None:
+                timer.cancel()
+            if self._waiters:  # the time has passed, or this task was cancelled
+                self._waiters = [other for other in self._waiters if other is not waiter]
 
     is_too_much = _compat.Moved("connection.backlog.is_too_much")
     received_at = _compat.Moved("connection.last_received")

@@ -35,7 +35,7 @@ from orbit_lite.rpc.wire.errors import (
     ResourceExhausted,
     StatusReply,
 )
-from orbit_lite.rpc.wire.framing import RESULT_PATHS, MessageReader, framer
+from orbit_lite.rpc.wire.framing import RESULT_PATHS, Framed, MessageReader, framer
 from orbit_lite.rpc.wire.headers import (
     OK,
     OK_REPLY,
@@ -96,9 +96,9 @@ class ServedMethod:
             record = stats.replies.new.append
         largest = LARGEST_MESSAGE if method.path in RESULT_PATHS else max_size
         #: Encodes a reply and adds its prefix.
-        self.frame: Callable[[object], bytes] = framer(write, largest, record=record)
+        self.frame: Callable[[object], Framed] = framer(write, largest, record=record, apart=True)
         #: The same for callers that accept compressed messages, or None if this server does not compress.
-        self.frame_packed = framer(write, largest, packed=True, record=record) if packed else None
+        self.frame_packed = framer(write, largest, packed=True, record=record, apart=True) if packed else None
 
     def sort_in(self) -> None:
         """Sort the recorded sizes into their buckets if there are many. A stream calls this every few messages."""
@@ -172,7 +172,7 @@ class ServerCall(Generic[Q, R]):
         self.expires: float | None = None
         #: The caller's identity. A guard sets it if the peer's certificate has none.
         self.identity: Caller | None = None
-        self._reply: bytes | None = None
+        self._reply: Framed | None = None
         self._is_standing = False  # a handler sets it on a stream that never ends by itself: no drain waits for that
         self._may_send_now = False  # whether the stream is open and no task is in the middle of a message
         self._ready: Sequence[bytes] | deque[bytes] = ()  # complete messages that the handler has not received yet
@@ -385,7 +385,7 @@ class ServerCall(Generic[Q, R]):
             if self._sent and not self.method.server_streaming:
                 raise Internal("second reply to a unary call")
             if not self._head_sent:
-                self._send_head(self.opening)
+                self._send_head(self.opening, before_data=True)
             self._sent += 1
             try:
                 await self.stream.share()
@@ -455,11 +455,11 @@ class ServerCall(Generic[Q, R]):
             self.status = Status.CANCELLED
             self.stream.reset(ErrorCode.CANCEL)
 
-    def _send_head(self, headers: Headers) -> None:
+    def _send_head(self, headers: Headers, *, before_data: bool = False) -> None:
         if self.is_over:
             raise self._over()
         try:
-            self.stream.send_headers(headers)
+            self.stream.send_headers(headers, before_data=before_data)
         except _BROKEN as error:
             raise self._over() from error
         self._head_sent = True
@@ -503,7 +503,7 @@ class ServerCall(Generic[Q, R]):
         except _BROKEN as error:
             raise self._over() from error
 
-    async def _take_turn(self, framed: bytes) -> None:
+    async def _take_turn(self, framed: Framed) -> None:
         """Wait like `wait_for_room` with a finished message. Raises ResourceExhausted if too much waits already."""
         stream = self.stream
         if stream.connection.backlog.is_full:
@@ -569,7 +569,7 @@ class ServerCall(Generic[Q, R]):
             return
         await self._take_turn(reply)
         async with self._sending:
-            self._send_head(self.opening)
+            self._send_head(self.opening, before_data=True)
             try:
                 await self.stream.send_data(reply)
             except _BROKEN as error:

@@ -7,12 +7,10 @@ be complete in time once it has begun; the message of a unary request is due fro
 
 from __future__ import annotations
 
-import asyncio
-
 from orbit_lite.errors import Executed
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE
-from orbit_lite.rpc.wire.errors import DeadlineExceeded
+from orbit_lite.rpc.wire.errors import DeadlineExceeded, ResourceExhausted
 from orbit_lite.rpc.wire.framing import MessageReader
 
 __all__ = ["Intake"]
@@ -26,6 +24,7 @@ class Intake:
     def __init__(self, stream: Stream, reader: MessageReader, *, is_unary: bool) -> None:
         self._stream = stream
         self._reader = reader
+        reader.may_reserve = lambda missing: missing <= stream.h2.receive_window  # then the budget has counted them
         self._is_unary = is_unary
         self._kept = 0  # bytes that were read but still count in the stream's window
         self._due_since: float | None = None  # when the client last made progress on the current message
@@ -33,7 +32,8 @@ class Intake:
     async def next(self) -> bytes | None:
         """Return the next message as it was sent, compressed or not, or None at the end of the request.
 
-        Raises what MessageReader raises, what ended the stream, and DeadlineExceeded if a message takes too long.
+        Raises what MessageReader raises, what ended the stream, DeadlineExceeded if a message takes too long, and
+        ResourceExhausted if the connection has too many incomplete ones.
         """
         stream, reader = self._stream, self._reader
         while (message := reader.next()) is None:
@@ -63,17 +63,21 @@ class Intake:
             stream.expect(missing)
         if self._due_since is None:
             self._due_since = stream.loop.time()
-        unfinished, held = stream.unfinished, self._reader.held
+        unfinished, held = stream.unfinished, self._reader.memory
         unfinished.add(held, self._due_since)
         try:
-            async with asyncio.timeout_at(None if limit is None else self._due_since + limit):
-                await stream.wait()
-        except TimeoutError:
+            if held and stream.is_overdrawn:
+                raise ResourceExhausted(
+                    "too many incomplete requests are waiting on this connection",
+                    executed=Executed.NO if self._is_unary else Executed.MAYBE,
+                )
+            if await stream.wait(None if limit is None else self._due_since + limit):
+                return
             if not stream.is_held_up:
                 raise DeadlineExceeded(
                     f"the request did not arrive in time: {missing or 'all'} bytes of a message are missing",
                     executed=Executed.NO if self._is_unary else Executed.MAYBE,
-                ) from None
+                )
             self._due_since = stream.loop.time()  # the client waits for us, so its timeout restarts
         finally:
             unfinished.remove(held)

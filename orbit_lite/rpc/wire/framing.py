@@ -6,15 +6,17 @@ Source: grpc/doc/PROTOCOL-HTTP2.md, `Length-Prefixed-Message`. Messages and DATA
 from __future__ import annotations
 
 import struct
+import sys
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from io import BytesIO
+from typing import Final, TypeAlias
 
 from orbit_lite.errors import Executed
 from orbit_lite.rpc.wire.compression import DEFLATE, IDENTITY, compress
 from orbit_lite.rpc.wire.errors import Internal, ResourceExhausted
 
-__all__ = ["PREFIX", "SHORT", "SHORT_PREFIXES", "MessageReader", "frame_message", "framer"]
+__all__ = ["PREFIX", "SHORT", "SHORT_PREFIXES", "Framed", "LongMessage", "MessageReader", "frame_message", "framer"]
 
 #: A message's prefix: 1 if it is compressed, and its length.
 PREFIX = struct.Struct(">BI")
@@ -22,6 +24,11 @@ PREFIX = struct.Struct(">BI")
 SHORT = 256
 SHORT_PREFIXES = tuple(PREFIX.pack(0, size) for size in range(SHORT))
 _PREFIX_SIZE = PREFIX.size
+#: Bytes above which a message is not joined with its prefix. No DATA frame that we send is longer.
+LONG = 64 * 1024
+#: Most bytes that a reader reserves for a message for each byte that has arrived. Only CPython's BytesIO fills bytes in
+#: place; elsewhere the pieces are joined at the end.
+_MAX_RESERVE = 4 if sys.implementation.name == "cpython" else 0
 #: The replies that `max_message_size` does not limit: those with the result of an actor's method. The actor's state has
 #: changed by then. So a limit would fail a call that has taken effect, and only for callers in another process.
 RESULT_PATHS: Final = frozenset(
@@ -40,8 +47,34 @@ class OverLimit(Exception):
     """The cause of the error for a large message. Its arguments are "Sent" or "Received", the size, and the limit."""
 
 
-def frame_message(message: bytes, max_size: int, *, packed: bool | str = False) -> bytes:
-    """Return the message with its prefix. packed: compress it if that saves something; True = by gzip.
+class LongMessage:
+    """A message and its prefix, which stay apart: joining them would copy the message into fresh memory."""
+
+    __slots__ = ("_message", "_prefix")
+
+    def __init__(self, prefix: bytes, message: bytes) -> None:
+        self._prefix = prefix
+        self._message = memoryview(message if type(message) is bytes else bytes(message))  # it must not change
+
+    def __len__(self) -> int:
+        return len(self._prefix) + len(self._message)
+
+    def cut(self, start: int, stop: int) -> tuple[bytes, memoryview]:
+        """Return the bytes from `start` to `stop`: those of the prefix, and those of the message."""
+        offset = len(self._prefix)
+        return self._prefix[start:stop], self._message[max(0, start - offset) : max(0, stop - offset)]
+
+
+#: A message with its prefix, ready to be sent.
+Framed: TypeAlias = bytes | LongMessage
+
+
+def frame_message(message: bytes, max_size: int, *, packed: bool | str = False, apart: bool = False) -> Framed:
+    """Return the message with its prefix.
+
+    Args:
+        packed: compress it if that saves something; True = by gzip.
+        apart: return a `LongMessage` above LONG bytes. Otherwise the result is always bytes.
 
     Raises ResourceExhausted above max_size bytes. Nothing was sent then, and a retry cannot help.
     """
@@ -54,7 +87,8 @@ def frame_message(message: bytes, max_size: int, *, packed: bool | str = False) 
         ) from OverLimit("Sent", len(message), max_size)
     if packed and (compressed := compress(message, deflate=packed == DEFLATE)) is not None:
         return PREFIX.pack(1, len(compressed)) + compressed
-    return PREFIX.pack(0, len(message)) + message
+    prefix = PREFIX.pack(0, len(message))
+    return LongMessage(prefix, message) if apart and len(message) > LONG else prefix + message
 
 
 def framer(
@@ -63,19 +97,22 @@ def framer(
     *,
     packed: bool | str = False,
     record: Callable[[int], None] | None = None,
-) -> Callable[[object], bytes]:
+    apart: bool = False,
+) -> Callable[[object], Framed]:
     """Return one function for `encode` and then `frame_message`, for a stream's messages. It raises what both raise.
 
     record: gets the size of each message.
     """
 
-    def frame(message: object) -> bytes:
+    largest = min(max_size, LONG)
+
+    def frame(message: object) -> Framed:
         data = encode(message)
         size = len(data)
         if record is not None:
             record(size)
-        if packed or size > max_size:
-            return frame_message(data, max_size, packed=packed)
+        if packed or size > largest:
+            return frame_message(data, max_size, packed=packed, apart=apart)
         return (SHORT_PREFIXES[size] if size < SHORT else PREFIX.pack(0, size)) + data
 
     return frame
@@ -89,11 +126,29 @@ class MessageReader:
 
     `feed` finds all complete uncompressed messages in one loop and puts them into `ready`; the owner may take them from
     the left itself. Anything else (compressed, too large, invalid) stays in place until `next` handles it.
+
+    A long message is collected in the memory that it will keep. With its pieces and their join side by side, the C
+    library would return so much to the system after each message that the next one pays a fault for every page.
     """
 
-    __slots__ = ("_at", "_encoding", "_has_prefix", "_held", "_max_size", "_pieces", "_wanted", "is_packed", "ready")
+    __slots__ = (
+        "_at",
+        "_buffer",
+        "_encoding",
+        "_has_prefix",
+        "_held",
+        "_max_size",
+        "_pieces",
+        "_wanted",
+        "is_packed",
+        "may_reserve",
+        "ready",
+    )
 
     def __init__(self, max_size: int, encoding: str = IDENTITY) -> None:
+        #: Returns whether memory may be reserved for so many bytes that have not arrived.
+        self.may_reserve: Callable[[int], bool] = bool
+        self._buffer: BytesIO | None = None  # has the content of `_pieces` once memory is reserved
         self._encoding = encoding
         self._max_size = max_size
         self._pieces: list[bytes] = []  # the rest behind `ready`: a message that is incomplete or not plain
@@ -114,16 +169,15 @@ class MessageReader:
             self._held += len(data)
             beyond = self._held - self._wanted
             if beyond < 0:
-                pieces.append(data)
+                self._collect(data)
                 return
             if self._has_prefix:
                 pieces.append(data)
                 data = b"".join(pieces)
                 begin += self._at
-            else:  # join a large message only once
-                pieces.append(data[: len(data) - beyond])
-                ready.append(b"".join(pieces))
-                data = data[len(data) - beyond :]
+            else:
+                ready.append(self._complete(memoryview(data)[: len(data) - beyond]))
+                begin += len(data) - beyond
             pieces.clear()
         unpack = PREFIX.unpack_from
         end = len(data)
@@ -138,7 +192,7 @@ class MessageReader:
                     self._keep(data[start:], _PREFIX_SIZE + size, has_prefix=True)
                 return
             if stop > end:
-                self._keep(data[begin:], size, has_prefix=False)
+                self._keep(data, size, has_prefix=False, at=begin)
                 return
             ready.append(data[begin:stop])
             if stop == end:
@@ -148,8 +202,33 @@ class MessageReader:
             self._keep(data[begin:], _PREFIX_SIZE, has_prefix=True)
 
     def _keep(self, rest: bytes, wanted: int, *, has_prefix: bool, at: int = 0) -> None:
+        if not has_prefix and at > _PREFIX_SIZE:  # do not keep the messages before it
+            rest = rest[at:]
+            at = 0
         self._pieces.append(rest)
         self._at, self._held, self._wanted, self._has_prefix = at, len(rest) - at, wanted, has_prefix
+
+    def _collect(self, data: bytes) -> None:
+        """Add bytes that leave the message incomplete."""
+        if self._buffer is not None:
+            self._buffer.write(data)
+            return
+        pieces = self._pieces
+        pieces.append(data)
+        is_due = not self._has_prefix and LONG < self._wanted <= _MAX_RESERVE * self._held
+        if is_due and self.may_reserve(self.missing):
+            self._buffer = BytesIO(bytes(self._wanted))
+            self._buffer.writelines([memoryview(pieces[0])[self._at :], *pieces[1:]])
+            pieces[:] = [b""]
+
+    def _complete(self, last: memoryview) -> bytes:
+        """Return the plain message that ends with these bytes."""
+        buffer = self._buffer
+        if buffer is None:
+            return b"".join([memoryview(self._pieces[0])[self._at :], *self._pieces[1:], last])
+        self._buffer = None
+        buffer.write(last)
+        return buffer.getvalue()
 
     def next(self) -> bytes | None:
         """Return the next complete message, or None if it is incomplete.
@@ -190,6 +269,11 @@ class MessageReader:
     def held(self) -> int:
         """Bytes received of an incomplete message."""
         return self._held if self._pieces and self._held < self._wanted else 0
+
+    @property
+    def memory(self) -> int:
+        """Bytes of memory that this message takes."""
+        return self.held if self._buffer is None else self._wanted
 
     @property
     def missing(self) -> int:

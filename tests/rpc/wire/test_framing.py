@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
+import random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -105,3 +108,35 @@ def test_an_end_inside_a_message_is_a_broken_protocol(stream: bytes) -> None:
     assert reader.next() is None
     with pytest.raises(Internal, match="ended inside a message"):
         reader.end()
+
+
+@given(
+    sizes=st.lists(st.sampled_from([0, 3, 65_536, 65_537, 300_000]), min_size=1, max_size=4),
+    steps=st.lists(st.sampled_from([1, 4, 5, 6, 30_000, 70_000, 262_144]), max_size=6),
+    may_reserve=st.booleans(),
+)
+def test_long_messages_arrive_whole_wherever_they_are_cut(sizes, steps, may_reserve):
+    messages = [random.Random(size).randbytes(size) for size in sizes]
+    wire = b"".join(frame_message(message, 1 << 20) for message in messages)
+    reader = MessageReader(1 << 20)
+    reader.may_reserve = lambda _: may_reserve
+    received = []
+    for step in itertools.cycle([*steps, 50_000]):
+        reader.feed(wire[:step])
+        received += iter(reader.next, None)
+        assert reader.held <= reader.memory <= (4 if may_reserve else 1) * reader.held
+        wire = wire[step:]
+        if not wire:
+            break
+    assert received == messages
+    assert {type(message) for message in received} == {bytes}
+    assert reader.is_empty
+
+
+@given(start=st.integers(0, 9), length=st.sampled_from([1, 2, 5, 9, 100_000]))
+def test_a_long_message_apart_from_its_prefix_has_the_same_bytes(start, length):
+    message = random.Random(0).randbytes(70_000)
+    joined = frame_message(message, 1 << 20)
+    apart = frame_message(message, 1 << 20, apart=True)
+    assert len(apart) == len(joined)
+    assert b"".join(apart.cut(start, start + length)) == joined[start : start + length]

@@ -1,0 +1,44 @@
+"""Messages around the sizes at which the transport changes its steps, and what channels share to be cheap."""
+
+import random
+
+import pytest
+
+import orbit_lite.grpcio
+from orbit_lite.grpcio._link import settings_of
+
+pytestmark = pytest.mark.quick
+
+#: Five bytes below each size are the edges: a frame, the first window, a slice, and what one side may be ahead.
+EDGES = [16 << 10, 64 << 10, 128 << 10, 256 << 10, 512 << 10]
+MESSAGES = [random.Random(edge).randbytes(edge + offset) for edge in EDGES for offset in (-6, -5, -4, 1)]
+
+
+def test_messages_at_the_edges_arrive_whole(sides):
+    assert list(map(sides.method(lambda request, _: request), MESSAGES)) == MESSAGES
+    assert list(sides.method(lambda requests, _: requests, "stream_stream")(iter(MESSAGES))) == MESSAGES
+
+
+def test_a_handler_that_waits_for_a_reader_ends_with_its_call(sides):
+    def flood(request, context):
+        while True:
+            yield MESSAGES[-1]
+
+    call = sides.method(flood, "unary_stream")(b"")
+    assert next(call) == MESSAGES[-1]
+    call.cancel()
+    sides.pool.shutdown()  # returns once the handler's thread is free
+    assert call.cancelled()
+
+
+def test_channels_share_their_parsed_authorities_but_no_sessions(tmp_path, monkeypatch):
+    def tls():
+        return settings_of("host:443", orbit_lite.grpcio.ssl_channel_credentials(), None, None).shown.tls
+
+    first = tls()
+    second = tls()
+    assert first.for_client() is second.for_client()
+    assert first.sessions is not second.sessions
+    monkeypatch.setenv("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", str(tmp_path / "missing.pem"))
+    with pytest.raises(ValueError, match="PEM"):
+        tls()

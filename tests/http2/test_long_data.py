@@ -1,0 +1,127 @@
+"""Long DATA is joined and cut at the ends of reads. Its content and its flow control must not depend on those ends."""
+
+from __future__ import annotations
+
+import random
+from itertools import pairwise
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from orbit_lite.http2 import ErrorCode, Http2Config
+from orbit_lite.http2.events import DataReceived, StreamReset
+from orbit_lite.http2.lending import first_window, is_overdrawn
+from orbit_lite.http2.windows import BandwidthProbe
+from tests.http2.conftest import DATA, END_STREAM, PADDED, Wire, frame, parse
+
+SIZES = st.sampled_from([1, 255, 4095, 4096, 16_384, 65_000])
+
+
+def uploading(*stream_ids: int, config: Http2Config | None = None) -> Wire:
+    server = Wire(config=config)
+    server.give(*map(server.headers, stream_ids))
+    server.events.clear()
+    return server
+
+
+@given(
+    frames=st.lists(st.tuples(st.sampled_from([1, 3]), SIZES, st.booleans()), min_size=1, max_size=8),
+    cuts=st.lists(st.tuples(st.integers(0, 8), st.sampled_from([0, 1, 8, 9, 10, 3000, -1])), max_size=8),
+)
+def test_the_content_is_the_same_wherever_the_reads_end(frames, cuts):
+    server = uploading(1, 3)
+    contents = {1: b"", 3: b""}
+    wire = b""
+    starts = [0]
+    for number, (stream_id, size, is_padded) in enumerate(frames):
+        content = random.Random(number).randbytes(size)
+        contents[stream_id] += content
+        flags = END_STREAM if number == len(frames) - 1 else 0
+        wire += frame(DATA, flags | PADDED * is_padded, stream_id, b"\2" + content + b"\0\0" if is_padded else content)
+        starts.append(len(wire))
+    ends = sorted({0, len(wire), *((starts[index % len(starts)] + offset) % len(wire) for index, offset in cuts)})
+    events = []
+    for start, stop in pairwise(ends):
+        buffer = bytearray(wire[start:stop])
+        events += server.reader.receive(memoryview(buffer), 0.0)
+        buffer[:] = b"?" * len(buffer)  # as the next read does
+        while server.reader.has_more:
+            events += server.reader.receive(b"", 0.0)
+    assert {stream_id: server.content(events, stream_id) for stream_id in contents} == contents
+    assert {type(event.data) for event in events} == {bytes}
+    assert [event.ends for event in events] == [False] * (len(events) - 1) + [True]
+    assert sum(event.size for event in events) == len(wire) - 9 * len(frames)
+    assert not server.reader.is_waiting
+
+
+def test_the_frames_of_one_read_are_one_event():
+    server = uploading(1)
+    (event,) = server.give(server.data(1, bytes(16_384)) * 5, server.data(1, b"end", end=True))
+    assert (len(event.data), event.ends) == (5 * 16_384 + 3, True)
+
+
+def test_frames_before_one_beyond_the_window_arrive():
+    server = uploading(1, config=Http2Config(stream_window=65_535))
+    data, reset = server.give(server.data(1, bytes(30_000)) * 3)
+    assert isinstance(data, DataReceived)
+    assert len(data.data) == 60_000
+    assert isinstance(reset, StreamReset)
+    assert reset.code == ErrorCode.FLOW_CONTROL_ERROR
+
+
+def test_a_frame_that_trickles_in_must_still_be_complete_in_time():
+    server = uploading(1)
+    long_frame = server.data(1, bytes(20_000))
+    server.give(long_frame[:10_000])
+    server.now = 29.0
+    server.give(long_frame[10_000:19_000])
+    assert server.reader.next_timer() == 30.0
+    (failure,) = server.reader.handle_timer(30.0)
+    assert failure.reason == "a frame was not completed in time"
+
+
+def test_the_rest_of_a_frame_is_dropped_if_we_have_reset_its_stream():
+    server = uploading(1, 3)
+    connection = server.connection
+    long_frame = server.data(1, bytes(20_000))
+    (begun,) = server.give(long_frame[:10_009])
+    connection.reset(begun.stream, ErrorCode.CANCEL)
+    assert server.give(long_frame[10_009:15_000]) == []
+    (other,) = server.give(long_frame[15_000:], server.data(3, b"other"))
+    assert other.data == b"other"
+    assert connection.unreturned == 10_000
+
+
+@pytest.mark.parametrize("size", [0, 16_378, 16_379, 16_380, 40_000])
+@pytest.mark.parametrize("prefix", [b"", b"12345"])
+def test_a_prefix_is_sent_as_if_it_began_the_data(size, prefix):
+    content = random.Random(size).randbytes(size)
+    client = Wire(client=True)
+    client.connection.send_data(client.open(end=False), content, end=True, prefix=prefix)
+    frames = parse(bytes(client.connection.take_output()))
+    assert b"".join(got.payload for got in frames) == prefix + content
+    assert [len(got.payload) for got in frames[:-1]] == [16_384] * (len(frames) - 1)
+    assert [got.flags for got in frames] == [0] * (len(frames) - 1) + [END_STREAM]
+    assert client.connection.send_window == 65_535 - len(prefix) - size
+
+
+def test_probes_rest_while_the_window_is_large_enough():
+    probe = BandwidthProbe(1000, 10_000)
+    for _ in range(2):
+        assert probe.received(300, 5.0)
+        assert probe.answered(5.0) is None
+    assert not probe.received(900, 5.05)
+    assert probe.received(900, 5.2)
+    assert probe.answered(5.2) == 2000
+    assert probe.received(900, 5.2)
+
+
+def test_wider_first_windows_do_not_raise_the_bound_for_incomplete_messages():
+    class Wide(Http2Config):
+        _least_share = 128 * 1024
+
+    config = Wide(request_budget=32 << 20, max_concurrent_streams=10_000)
+    assert first_window(config) == 128 * 1024
+    assert not is_overdrawn(config, 10_000 * 65_535)
+    assert is_overdrawn(config, 10_000 * 65_535 + 1)
