@@ -55,6 +55,8 @@ class Wakeup(FutureLike):
             self.is_done = True
             if self._context is not None:
                 self._context.run(self._callback, _FINISHED)  # type: ignore[arg-type]  # both are set together
+                # On Python 3.12 the traceback of an error of the task keeps this frame, which would close a cycle.
+                self._callback = None
 
     def fire_soon(self) -> None:
         """Continue the task in the loop's next turn; do nothing if it already continues."""
