@@ -283,8 +283,8 @@ class Authority:
         folder.mkdir(exist_ok=True)
         issued = Certificate(folder / "certificate.pem", folder / "key.pem", self.roots)
         issued.key.touch(0o600)
-        issued.key.write_text(pair.key, encoding="utf-8")
-        issued.certificate.write_text(pair.certificate, encoding="utf-8")
+        issued.key.write_bytes(pair.key.encode())
+        issued.certificate.write_bytes(pair.certificate.encode())
         return issued
 
 
@@ -340,6 +340,8 @@ def spans() -> Iterator[Any]:
 def postgres() -> Iterator[LocalPostgres]:
     """A real server, which the tests of one process share."""
     pytest.importorskip("pg8000")
+    if sys.platform == "win32":
+        pytest.skip("the tests control their PostgreSQL by signals, which Windows lacks")
     if find_postgres() is None:
         pytest.skip("PostgreSQL is not installed")
     with LocalPostgres(fsync="off") as server:
@@ -354,6 +356,8 @@ def database_url(postgres: LocalPostgres) -> str:
 
 @pytest.fixture
 async def etcd_url(tmp_path):
+    if sys.platform == "win32":
+        pytest.skip("the tests control their etcd by signals, which Windows lacks")
     if find_etcd() is None:
         pytest.skip("etcd is not installed")
     (tmp_path / "etcd").mkdir()

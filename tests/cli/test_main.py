@@ -35,8 +35,9 @@ def test_a_verb_loads_what_it_needs_and_no_more() -> None:
 
 
 def test_a_question_that_orchestrators_ask_all_the_time_loads_even_less(node: dict[str, Any]) -> None:
-    program = f"import sys; from orbit_lite.cli.main import main; main(['health', '-e', {node['url']!r}])"
-    told = subprocess.run([sys.executable, "-c", f"{program}; print(*sys.modules)"], capture_output=True, text=True)
+    health = f"from orbit_lite.cli.main import main; main(['health', '-e', {node['url']!r}])"
+    program = f"import sys; at_start = set(sys.modules); {health}; print(*set(sys.modules) - at_start)"
+    told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     serving, loaded = told.stdout.splitlines()
     assert serving == "SERVING"
     assert not {"asyncio", "ssl", "orbit_lite.rpc", "orbit_lite.model"} & set(loaded.split())

@@ -49,6 +49,7 @@ import pytest
 
 from orbit_lite.cli.main import cli
 from surface import programs_of
+from tests import needs
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -89,6 +90,7 @@ _EVENT = re.compile(
     [pytest.param(page, marks=[pytest.mark.smoke] * (page.name == "network-layer.md")) for page in PAGES],
     ids=lambda page: str(page.relative_to(ROOT)),
 )
+@needs.shell
 def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     follow(page, reader, request)
 

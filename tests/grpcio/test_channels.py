@@ -256,6 +256,7 @@ def test_local_credentials_allow_only_their_kind_of_address(sides):
     assert sides.failure(sides.stub(credentials=other), b"")[0] == "UNAVAILABLE"
 
 
+@needs.posix_files
 def test_a_key_reaches_openssl_through_a_pipe(ours, authority, monkeypatch):
     kinds, load = [], ssl.SSLContext.load_cert_chain
 
@@ -266,6 +267,10 @@ def test_a_key_reaches_openssl_through_a_pipe(ours, authority, monkeypatch):
     monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", watch)
     ours.serve(echo, credentials=ours.server.ssl_server_credentials([pair_of(authority.issue())]))
     assert kinds == [True, True]
+
+
+def test_credentials_that_hold_no_certificate_are_refused(ours, authority):
+    ours.serve(echo)
     for given in [b""], [b"nonsense"], [authority.roots.read_bytes(), b"key", b"chain"]:
         with pytest.raises(ValueError, match=r"(?i)certificate"):
             ours.stub(credentials=ours.client.ssl_channel_credentials(*given))

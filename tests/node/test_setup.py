@@ -6,6 +6,7 @@ from uuid import uuid4
 import pytest
 
 from orbit_lite import ConfigurationError, OrbitNode
+from tests import needs
 
 pytestmark = pytest.mark.quick
 
@@ -73,6 +74,7 @@ async def test_a_function_gives_a_class_what_it_needs_and_cleans_up_after_the_ac
 
 
 @pytest.mark.parametrize("carrier", ["thread", pytest.param("process", marks=pytest.mark.slow)])
+@needs.unix_sockets
 async def test_each_shard_runs_it_in_its_own_event_loop(shop, tmp_path, carrier):
     async with OrbitNode(port=0, actor_modules=(f"{shop}:manager",), shards=2, shard_carrier=carrier) as node:
         answers = {tuple(await node.actor("Till", key).invoke("ask")) for key in range(24)}

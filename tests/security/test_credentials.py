@@ -138,6 +138,13 @@ def _half(_: Any, folder: Path) -> None:
     path.write_text(path.read_text(encoding="utf-8")[:300], encoding="utf-8")
 
 
+def _words_for_a_missing_file() -> str | None:
+    """Windows has its own, in the user's language."""
+    with pytest.raises(FileNotFoundError) as raised:
+        Path(__file__).with_name("missing").stat()
+    return raised.value.strerror
+
+
 def _open_to_all(_: Any, folder: Path) -> None:
     (folder / "key.pem").touch()
     (folder / "key.pem").chmod(0o644)
@@ -148,7 +155,7 @@ def _open_to_all(_: Any, folder: Path) -> None:
     [
         (_other_key, "the key belongs to another certificate"),
         (_half, "no usable PEM"),
-        (lambda _, folder: (folder / "key.pem").unlink(), "No such file"),
+        (lambda _, folder: (folder / "key.pem").unlink(), _words_for_a_missing_file()),
         (lambda _, folder: (folder / "key.pem").write_text(""), "no usable PEM"),
         (lambda authority, folder: authority.issue(NODE.uri, days=-1, into=folder), "certificate has expired"),
         pytest.param(_open_to_all, "everybody can read the key", marks=needs.posix_files),

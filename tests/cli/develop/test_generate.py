@@ -88,7 +88,7 @@ async def test_generated_messages_and_stubs_work_with_server_and_channel(
     told = orbit("generate", "-I", protos, "-o", package, "service.proto")
     assert (told.status, told.err) == (0, "")
     modules = [f"{folder}__init__.py" for folder in ("shop/", "shop/api/", "shop/v1/")]
-    assert told.out.split() == [f"{package}/{path}" for path in ("__init__.py", "descriptors.binpb", *modules)]
+    assert told.out.split() == [str(Path(package, path)) for path in ("__init__.py", "descriptors.binpb", *modules)]
     v1, api = (importlib.import_module(f"{package}.shop.{name}") for name in ("v1", "api"))
     assert issubclass(v1.Order, orbit_lite.codec.Message)
     assert issubclass(api.ShopStub, orbit_lite.codec.ServiceStub)

@@ -3,6 +3,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import pickle
+import re
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -209,7 +210,7 @@ def test_a_variable_may_name_the_file_and_the_command_line_another(write: Write,
 
 def test_a_file_that_is_named_must_be_there(tmp_path: Path) -> None:
     for path in (tmp_path / "absent.toml", tmp_path):
-        with pytest.raises(ConfigurationError, match=f"^{path}: cannot be read: "):
+        with pytest.raises(ConfigurationError, match=f"^{re.escape(str(path))}: cannot be read: "):
             load(path)
 
 
@@ -248,7 +249,7 @@ def test_a_file_that_is_named_must_be_there(tmp_path: Path) -> None:
 )
 def test_an_error_in_a_file_names_file_key_and_value(write: Write, text: str, problem: str) -> None:
     path = write(text)
-    with pytest.raises(ConfigurationError, match=f"^{path}: {problem}"):
+    with pytest.raises(ConfigurationError, match=f"^{re.escape(str(path))}: {problem}"):
         load(path)
 
 

@@ -25,7 +25,8 @@ async def test_connections_are_accepted_a_few_at_a_time_and_the_system_keeps_the
 
     await listeners.open(make, "127.0.0.1", 0, path=None, ssl=None, sock=None, reuse_port=None)
     assert listeners.port is not None
-    clients = [socket.create_connection(("127.0.0.1", listeners.port), timeout=5) for _ in range(200)]
+    count = 64 if sys.platform == "darwin" else 200  # macOS keeps 128 at most, and lets a process open 256 files
+    clients = [socket.create_connection(("127.0.0.1", listeners.port), timeout=5) for _ in range(count)]
     most = before = 0
     while len(made) < len(clients):
         await asyncio.sleep(0)

@@ -745,6 +745,7 @@ async def test_a_peer_that_reads_nothing_cannot_hold_the_server_open(serve: Serv
     peer.send(WindowUpdateFrame(0, window_increment=2**31 - 1 - 65_535))  # … nor on the connection
     peer.reader._transport.pause_reading()  # type: ignore[attr-defined]  # and the socket fills up
     peer.headers(1, REQUEST, end=True)
+    await until(lambda: served.server._connections)
     (connection,) = served.server._connections
     await until(lambda: connection.outbox.is_paused)
     served.server.close()
