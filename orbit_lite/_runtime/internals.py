@@ -6,6 +6,7 @@ Hot paths get aliases and constants, which cost no call. All of it works with uv
 from __future__ import annotations
 
 import asyncio
+import selectors
 import sys
 import threading
 from collections import deque
@@ -131,6 +132,12 @@ class ManualLoop(asyncio.SelectorEventLoop):
     def _close_self_pipe(self) -> None:
         if hasattr(self, "_csock"):
             super()._close_self_pipe()  # type: ignore[misc]
+
+
+def selector_of(loop: asyncio.AbstractEventLoop) -> selectors.BaseSelector | None:
+    """Return the selector in which a loop sleeps, or None for uvloop and the proactor."""
+    selector = getattr(loop, "_selector", None)
+    return selector if isinstance(selector, selectors.BaseSelector) else None
 
 
 def next_timer(loop: asyncio.BaseEventLoop) -> float | None:

@@ -18,6 +18,7 @@ from orbit_lite.grpcio._link import READY, Link, Links, Settings, settings_of
 from orbit_lite.grpcio._metadata import pairs_of
 from orbit_lite.grpcio._rpc import END, MAX_AHEAD, OK, BaseCall, Outcome, ThreadRpc
 from orbit_lite.grpcio._threads import Worker, complete, log, shared_loop
+from orbit_lite.rpc.client.call import is_ready_made
 from orbit_lite.rpc.client.handover import post
 
 
@@ -106,8 +107,10 @@ class _MultiThreadedRendezvous(BaseCall, api.RpcError, api.Call, Future):
 
 
 def _feed(rpc: ThreadRpc, requests: Any) -> None:
+    # The next step of a generator may keep the GIL, and so stop the loop. Its last request must have left by then.
+    ahead = MAX_AHEAD if is_ready_made(requests) else 0
     try:
-        while complete(rpc.write(request := next(requests, END), MAX_AHEAD)) and request is not END:
+        while complete(rpc.write(request := next(requests, END), ahead)) and request is not END:
             pass
     except Exception:  # noqa: BLE001
         log.exception("iterating the requests of %s failed", rpc)

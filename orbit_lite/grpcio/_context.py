@@ -13,6 +13,7 @@ from threading import get_ident
 from typing import Any, NoReturn
 from urllib.parse import quote
 
+from orbit_lite._runtime.baton import in_place_of
 from orbit_lite._runtime.host import ssl
 from orbit_lite._runtime.wakeup import Wakeup
 from orbit_lite.background import spawn
@@ -25,6 +26,7 @@ from orbit_lite.grpcio._rpc import END, MAX_AHEAD, OK, OVERHEAD
 from orbit_lite.grpcio._threads import log
 from orbit_lite.grpcio._tls import names_in
 from orbit_lite.rpc.client.handover import post
+from orbit_lite.rpc.link.stream import SLICE
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.wire.compression import accepts
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, StatusReply
@@ -244,7 +246,8 @@ class ThreadContext(Context, api.ServicerContext):
     def __init__(self, call: ServerCall[bytes, bytes], handler: Any, packed: str, no_deadline: float | None) -> None:
         super().__init__(call, handler, packed)
         self._no_deadline = no_deadline
-        self._unsent: deque[tuple[bytes, bool]] = deque()
+        #: Replies, and whether each stays uncompressed. None stands for one that the transport still holds.
+        self._unsent: deque[tuple[bytes | None, bool]] = deque()
         self._writers: list[threading.Lock] = []  # each blocks a thread until its replies are sent
         self._wakeup, self._flushing = Wakeup(call.stream.loop), asyncio.Lock()
 
@@ -343,12 +346,35 @@ class ThreadContext(Context, api.ServicerContext):
             while self._unsent:
                 data, is_plain = self._unsent[0]
                 self._choose_encoding(is_plain)
-                if len(self._unsent) == 1 or not self._call._send_if_room(data):
+                if data is None:
+                    await self._call.stream.drain()
+                elif len(self._unsent) == 1 or not self._call._send_if_room(data):
                     await self._call.send_message(data)
                 self._unsent.popleft()  # only now, so that no reply follows one that has failed
 
+    def _yield(self, reply: object) -> None:
+        """Send a reply, and return when it has left: the handler's next step may keep the GIL, and so stop the loop."""
+        if not self.is_active():
+            return
+        data = self._serialize(reply)
+        if len(data) > SLICE or not in_place_of(self._call.stream.loop, self._send_now, data):
+            self._unsent.append((data, self._skips_compression))
+        self._skips_compression = False
+        if self._unsent:
+            self._wait_until_sent()
+
+    def _send_now(self, data: bytes) -> bool:
+        self._choose_encoding(self._skips_compression)
+        try:
+            is_sent = self._call._send_now(data)
+        except OrbitError:  # `send_message` raises it again, in the call's own task
+            return False
+        if is_sent and self._call.stream.connection.outbox.needs_loop:
+            self._unsent.append((None, False))
+        return is_sent
+
     def _write(self, reply: object) -> None:
-        """Pass a reply of a stream to the loop. None ends the call."""
+        """Pass a reply of a non-blocking handler to the loop, whose thread may be the caller. None ends the call."""
         if reply is None:
             self._has_returned = True
         elif self.is_active():
@@ -384,7 +410,7 @@ class ThreadContext(Context, api.ServicerContext):
             else:
                 replies, doing = behavior(request, self), "iterating responses"
                 while self.is_active() and (result := next(replies, None)) is not None:
-                    self._write(result)
+                    self._yield(result)
         except BaseException as error:  # noqa: BLE001
             self._failed(error, f"Exception {doing}")
             self._abortion = Exception()  # the traceback of the old one has the handler's variables

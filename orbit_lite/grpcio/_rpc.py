@@ -22,6 +22,7 @@ from math import inf
 from time import monotonic
 from typing import Any, NamedTuple
 
+from orbit_lite._runtime.baton import in_place_of
 from orbit_lite._runtime.eager import may_start_now, start_now
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
 from orbit_lite.background import create_task, spawn, start_thread
@@ -49,6 +50,8 @@ OK = StatusCode.OK
 WITHDRAWN = "Locally cancelled by application!"
 #: Follows the last message of a stream.
 END: Any = object()
+#: Stands among the requests for one that the transport still holds.
+_LEAVING: Any = object()
 #: Most bytes of a stream of requests that a retry repeats, as in gRPC.
 _REPLAY = 256 * 1024
 #: Bytes of messages after which one side waits until the other has taken them all.
@@ -102,6 +105,7 @@ class Rpc:
     _reply: Any = END
     _sent: Any = ()  # the requests of a stream, for another attempt
     _sent_size = 0
+    _sending: Any = None  # the attempt that takes the requests of a stream
     _wants_status = False
     _on_loop: Any = staticmethod(operator.call)
 
@@ -165,13 +169,20 @@ class Rpc:
     async def write(self, request: object, ahead: int = 0) -> bool:
         """Send a request, or END. Return False if the call has ended before. ahead: bytes that may stay queued."""
         data = END if request is END else self._serialize(request)
-        self._requests.append(data)
+        if ahead or data is END or len(data) > SLICE or not self._send_here(data):
+            self._requests.append(data)
+        elif not self._requests:
+            return True
         self._notify_loop()
         self._ahead += OVERHEAD if data is END else OVERHEAD + len(data)
         if self._ahead > ahead:
             self._ahead = 0
             await self.until(lambda: not self._requests)
         return not (self.ends and self._requests)
+
+    def _send_here(self, data: bytes) -> bool:
+        """Send a request without the attempt's task, or return False."""
+        return self._sending is not None and self._sending._stream.turns > 0 and self._send_now(data, turns=1)
 
     async def read(self) -> Any:
         """Return the next reply of a stream, or END once the call has ended in any way."""
@@ -425,6 +436,7 @@ class Rpc:
 
     async def _send(self, call: Any) -> None:
         self._requests[:0], self._sent, self._sent_size = self._sent, [], 0
+        self._sending = call
         try:
             while True:
                 if not self._requests:
@@ -432,17 +444,42 @@ class Rpc:
                     await self._until(self._requests.__len__)
                 if self.ends or call._stream.receive_ended:
                     return
+                if self._requests[0] is _LEAVING:
+                    await call._stream.drain()
+                    del self._requests[0]
+                    continue
                 if self._requests[0] is END:
                     await call.end()
                 elif len(self._requests) == 1 or not call._send_if_room(self._requests[0]):
                     await call.send_message(self._requests[0])
-                self._sent.append(data := self._requests.pop(0))
-                self._sent_size += 0 if data is END else len(data) + 5
-                if self._sent_size > _REPLAY:
-                    self._sent.clear()
+                self._keep_for_retry(self._requests.pop(0))
         except OrbitError as error:
             if call._failure is None and call._outcome is None:  # otherwise the attempt learns of it
                 self.end(self._outcome_of(error))
+        finally:
+            if self._sending is call:
+                self._sending = None
+
+    def _send_now(self, data: bytes, turns: int = 0) -> bool:
+        """Send a request unless it has to wait. turns: what it uses of the stream's share of the loop."""
+        call = self._sending
+        try:
+            if call is None or self._requests or self.ends or not call._send_now(data):
+                return False
+        except OrbitError:  # `send_message` raises it again, in the attempt's task
+            return False
+        call._sent += 1
+        call._stream.turns -= turns
+        self._keep_for_retry(data)
+        if call._stream.connection.outbox.needs_loop:
+            self._requests.append(_LEAVING)
+        return True
+
+    def _keep_for_retry(self, data: Any) -> None:
+        self._sent.append(data)
+        self._sent_size += 0 if data is END else len(data) + 5
+        if self._sent_size > _REPLAY:
+            self._sent.clear()
 
 
 class BaseCall:
@@ -495,6 +532,9 @@ class ThreadRpc(Rpc):
             return
         task = start_now(loop, self._run())
         self._task = None if task.done() else task
+
+    def _send_here(self, data: bytes) -> bool:
+        return in_place_of(self.link.loop, self._send_now, data)
 
     def _notify_loop(self) -> None:
         for waiter, is_met in self._waiters.copy().items():

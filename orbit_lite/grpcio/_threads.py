@@ -16,6 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from orbit_lite._runtime.baton import is_borrowing, lend
 from orbit_lite._runtime.greenlets import run_loop
 from orbit_lite._runtime.internals import running_loop
 from orbit_lite._runtime.loop_hooks import reset_after_fork
@@ -51,13 +52,14 @@ def shared_loop() -> asyncio.AbstractEventLoop:
 
 def can_wait_for(loop: asyncio.AbstractEventLoop) -> bool:
     """Return whether the loop runs while this thread waits. A finalizer may run in its thread, or after its end."""
-    return running_loop() is not loop and not sys.is_finalizing()
+    return running_loop() is not loop and not is_borrowing(loop) and not sys.is_finalizing()
 
 
 async def _idle(start: Future[asyncio.AbstractEventLoop]) -> None:
     _mains.append(asyncio.current_task())
     loop = asyncio.get_running_loop()
     loop.set_default_executor(_ThreadEach())
+    lend(loop)
     start.set_result(loop)
     await asyncio.Event().wait()
 

@@ -345,7 +345,7 @@ def test_a_stream_that_breaks_has_all_earlier_replies_and_no_later_one(ours, sta
 
 
 @pytest.mark.parametrize(("size", "ahead"), [(0, 256), (100_000, 5)])
-def test_a_handler_runs_ahead_of_the_transport_but_not_far(ours, size, ahead):
+def test_a_non_blocking_handler_runs_ahead_of_the_transport_but_not_far(ours, size, ahead):
     is_ahead, is_too_far, seen = threading.Event(), threading.Event(), Queue()
     is_held_up = threading.Event()
 
@@ -353,15 +353,19 @@ def test_a_handler_runs_ahead_of_the_transport_but_not_far(ours, size, ahead):
         is_held_up.set()
         seen.put((is_ahead.wait(20), is_too_far.wait(0.05)))
 
-    def handler(request, context):
-        yield b"first"
+    def handler(request, context, send):
+        send(b"first")
         ours.channel._link().loop.call_soon_threadsafe(hold_up)
         is_held_up.wait()
-        yield from [b"x" * size] * (ahead - 2)
+        for _ in range(ahead - 2):
+            send(b"x" * size)
         is_ahead.set()
-        yield from [b"x" * size] * 3
+        for _ in range(3):
+            send(b"x" * size)
         is_too_far.set()
+        send(None)
 
+    handler.experimental_non_blocking = True
     assert len(list(ours.method(handler, "unary_stream")(b""))) == ahead + 2
     assert seen.get() == (True, False)
 

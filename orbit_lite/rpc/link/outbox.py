@@ -88,6 +88,11 @@ class Outbox:
         if self._hush is None or not self._hush.holds():
             transport.write(self._h2.take_output())
 
+    @property
+    def needs_loop(self) -> bool:
+        """Whether the transport has work left after a `flush`: bytes that the system had no room for, or its end."""
+        return self.is_paused or self.transport is None or self.transport.is_closing()
+
     def hush(self) -> None:
         """From now on, let frames that no call needs wait while the peer sends: see `Hush`."""
         self._hush = self._hush or Hush(self._loop, self._h2, self.flush)

@@ -1,0 +1,70 @@
+"""Let a thread send on the connections of an event loop while that loop sleeps.
+
+A message must have left before the thread that made it goes on, since its next step may keep the GIL for seconds. To
+wake the loop and wait for it costs ten times as much as the sending. But the loop's objects only need one user at a
+time, whichever thread that is. So the loop holds a baton, and puts it down while it sleeps.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import selectors
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from orbit_lite._runtime.internals import selector_of
+from orbit_lite.fast import FAST
+
+_batons: dict[asyncio.AbstractEventLoop, _Baton] = {}
+
+
+class _Baton:
+    def __init__(self, select: Callable[[float | None], Any]) -> None:
+        self.lock = threading.Lock()
+        self.lock.acquire()
+        #: Whether the loop sleeps. Once it wants the baton back, no thread takes it again.
+        self.is_offered = False
+        #: The thread that has borrowed it.
+        self.borrower: int | None = None
+        self._select = select
+
+    def select(self, timeout: float | None = None) -> Any:
+        self.is_offered = True
+        self.lock.release()
+        try:
+            return self._select(timeout)
+        finally:
+            self.is_offered = False
+            self.lock.acquire()
+
+
+def lend(loop: asyncio.AbstractEventLoop) -> None:
+    """Allow `in_place_of` for the running loop, if it is of the usual kind. It must run until the process ends."""
+    selector = selector_of(loop)
+    is_usual = selector is not None and type(selector).__module__ == selectors.__name__  # gevent's needs its hub
+    if FAST and selector is not None and is_usual and not loop.get_debug():  # in debug mode, it checks the thread
+        baton = _batons[loop] = _Baton(selector.select)
+        selector.select = baton.select  # type: ignore[method-assign]
+
+
+def in_place_of(loop: asyncio.AbstractEventLoop, send: Callable[[bytes], bool], data: bytes) -> bool:
+    """Return `send(data)`, during which the loop stands still, or False if the loop does not sleep now.
+
+    The loop does not notice what `send` schedules, so the caller must wake it then.
+    """
+    baton = _batons.get(loop)
+    if baton is None or not baton.is_offered or not baton.lock.acquire(blocking=False):
+        return False
+    try:
+        baton.borrower = threading.get_ident()
+        return send(data)
+    finally:
+        baton.borrower = None
+        baton.lock.release()
+
+
+def is_borrowing(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether this thread is inside `in_place_of`, as a finalizer may be."""
+    baton = _batons.get(loop)
+    return baton is not None and baton.borrower == threading.get_ident()
