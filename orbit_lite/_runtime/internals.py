@@ -189,6 +189,12 @@ def awaited_by(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
     return getattr(task, "_fut_waiter", None)
 
 
+def has_finished_read(transport: asyncio.BaseTransport) -> bool:
+    """Return whether a proactor's read has taken something from the socket, and the protocol has not got it yet."""
+    read = getattr(transport, "_read_fut", None)
+    return read is not None and (read.done() or not read._ov.pending)
+
+
 def has_unseen_exception(task: asyncio.Task[Any]) -> bool:
     """Return whether a task has failed, and nobody has asked for its exception."""
     return task._log_traceback

@@ -292,6 +292,8 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             return self._certificate
         if name == "identity":
             return self._identity
+        if name == "plain_transport":
+            return self._socket
         return default if self._socket is None else self._socket.get_extra_info(name, default)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from weakref import WeakKeyDictionary
 
-from orbit_lite._runtime.internals import raw_socket
+from orbit_lite._runtime.internals import has_finished_read, raw_socket
 from orbit_lite._runtime.loop_hooks import reset_after_fork
 from orbit_lite._system import KEEPALIVE_OPTIONS, USER_TIMEOUT_OPTION, forgive_resets, unix_family
 from orbit_lite.rpc.context import Peer
@@ -41,6 +41,8 @@ def has_unread(transport: asyncio.BaseTransport) -> bool:
     held = transport.get_extra_info("socket")
     if held is None or held.fileno() < 0:
         return False
+    if has_finished_read(transport.get_extra_info("plain_transport", transport)):
+        return True
     # asyncio's wrapper cannot receive, and gevent's sockets would watch the descriptor.
     same = _socket.socket(held.family, held.type, held.proto, held.fileno())
     try:
