@@ -92,6 +92,9 @@ class _MultiThreadedRendezvous(BaseCall, api.RpcError, api.Call, Future):
         return self
 
     def __next__(self) -> Any:
+        return self._next()
+
+    def _next(self) -> Any:
         if (reply := complete(self._rpc.read())) is END:
             raise StopIteration if self.code() is OK else self
         return reply
@@ -132,7 +135,29 @@ class BaseChannel(api.Channel):
         self.close()
 
 
+# A patch of these classes must not reach intercepted channels: it would see each of their calls several times.
+class _UnaryUnaryMultiCallable(_stubs.UnaryUnaryMultiCallable):
+    pass
+
+
+class _UnaryStreamMultiCallable(_stubs.UnaryStreamMultiCallable):
+    pass
+
+
+class _StreamUnaryMultiCallable(_stubs.StreamUnaryMultiCallable):
+    pass
+
+
+class _StreamStreamMultiCallable(_stubs.StreamStreamMultiCallable):
+    pass
+
+
 class Channel(BaseChannel):
+    unary_unary = _stubs.maker(_UnaryUnaryMultiCallable)
+    unary_stream = _stubs.maker(_UnaryStreamMultiCallable)
+    stream_unary = _stubs.maker(_StreamUnaryMultiCallable)
+    stream_stream = _stubs.maker(_StreamStreamMultiCallable)
+
     def __init__(self, settings: Settings) -> None:
         self._links, self._worker = Links(settings), Worker()
         self._subscribers: list[Any] = []

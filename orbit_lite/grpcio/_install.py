@@ -6,6 +6,8 @@ import importlib
 import re
 import sys
 from collections.abc import Callable, Iterator
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, NoReturn
 
@@ -37,22 +39,32 @@ def install() -> None:
     for module in package, package.aio:
         vars(module)["__all__"] = _own_names(vars(module))
     sys.modules["grpc.experimental.aio"] = package.aio
-    for name, members in package._private.MODULES.items():
-        _add_module(name, members)
-    sys.meta_path.insert(0, _Finder())
+    private_modules = package._private.make_modules()
+    # Agents such as New Relic's patch a module when its import passes their own finder, which stands before this one.
+    position = sys.meta_path.index(PathFinder) if PathFinder in sys.meta_path else 0
+    sys.meta_path.insert(position, _Finder(private_modules))
+    for name in private_modules:
+        sys.modules.pop(name, None)
+        importlib.import_module(name)
+    package._private.observe_servers()
 
 
-def _add_module(name: str, members: dict[str, object]) -> None:
-    """Add members to a module, which is new unless this package has one of the same name."""
-    module = sys.modules.setdefault(name, ModuleType(name))
-    vars(module).update(members)
-    parent, _, child = name.rpartition(".")
-    setattr(sys.modules[parent], child, module)
+class _Finder(Loader):
+    """Provides modules that exist already, and the distribution `grpcio`."""
 
+    def __init__(self, modules: dict[str, ModuleType]) -> None:
+        self._modules = modules
 
-class _Finder:
-    def find_spec(self, name: str, *_: object, **__: object) -> None:
-        """Find no modules."""
+    def find_spec(self, name: str, *_: object, **__: object) -> ModuleSpec | None:
+        if name not in self._modules:
+            return None
+        return ModuleSpec(name, self, is_package=any(other.startswith(f"{name}.") for other in self._modules))
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return self._modules[spec.name]
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Do nothing: the module has its members."""
 
     def find_distributions(self, context: Any = None) -> Iterator[Any]:
         """Answer those who ask for grpcio by name: OpenTelemetry instruments nothing otherwise."""

@@ -1,9 +1,10 @@
 """The private and experimental names of grpcio that libraries rely on, each with a library that needs it.
 
-`install` provides `MODULES`, and importing the package sets `_ATTRIBUTES`. Besides, these
+`install` provides `_MODULES`, and importing the package sets `_ATTRIBUTES`. Besides, these
 attributes of our classes have grpcio's names on purpose:
 
     _channel, _interceptor of an intercepted channel        ddtrace, sentry-sdk
+    _method of a channel's method, _next of a call          newrelic
     _response of an interceptor's outcome                   ddtrace
     _method_handlers of a service's handler                 pytest-grpc
     _debug_error_string of AioRpcError                      pyzeebe
@@ -12,16 +13,18 @@ attributes of our classes have grpcio's names on purpose:
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import AsyncIterable, Callable, Iterable, Sequence
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any, NoReturn, TypeVar
 
 from orbit_lite.background import start_thread
-from orbit_lite.grpcio import _channel, _failures, _handlers, _intercept, aio
+from orbit_lite.grpcio import _channel, _failures, _handlers, _intercept, _server, aio
 from orbit_lite.grpcio._context import ThreadContext
 from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._install import missing
+from orbit_lite.grpcio._interfaces import StatusCode
 from orbit_lite.grpcio._metadata import Metadatum
 from orbit_lite.grpcio._rpc import END
 from orbit_lite.grpcio._threads import complete
@@ -52,6 +55,52 @@ class _HandlerState:
     @property
     def details(self) -> bytes | None:
         return self._context.details()
+
+    @property
+    def trailing_metadata(self) -> Any:
+        return self._context.trailing_metadata()
+
+
+class _CallEvent:
+    """The request's headers, as a handler's context has them."""
+
+    def __init__(self, context: ThreadContext) -> None:
+        self.context = context
+
+    @property
+    def invocation_metadata(self) -> Any:
+        return self.context.invocation_metadata()
+
+    @property
+    def call_details(self) -> SimpleNamespace:
+        call: Any = self.context._call
+        host = dict(call.stream.head.fields).get(":authority", "")
+        return SimpleNamespace(method=call.method.path.encode(), host=host.encode())
+
+
+class _ObservedContext(ThreadContext):
+    """Runs its handler by way of the functions in `grpc._server`, so that patches of them see each call."""
+
+    def _run(self, behavior: Any, data: bytes | None) -> None:
+        server = sys.modules["grpc._server"]
+        is_stream = self._handler.response_streaming
+        respond = server._stream_response_in_pool if is_stream else server._unary_response_in_pool
+        respond(_CallEvent(self), _HandlerState(self), behavior, data)
+
+    def _failed(self, error: BaseException, text: str) -> None:
+        super()._failed(error, text)
+        if not self._call.is_over:
+            sys.modules["grpc._server"]._abort(_HandlerState(self))
+
+
+def _respond(rpc_event: _CallEvent, state: _HandlerState, behavior: Any, data: bytes | None) -> None:
+    ThreadContext._run(rpc_event.context, behavior, data)
+    sys.modules["grpc._server"]._completion_code(state)
+
+
+def _code_number(state: _HandlerState) -> int:
+    code = state.code or StatusCode.OK
+    return int((code if isinstance(code, StatusCode) else StatusCode.UNKNOWN).value[0])
 
 
 class _ChannelCore:
@@ -127,7 +176,7 @@ def _not_in_core(name: str) -> NoReturn:
 _SHAPES = "unary_unary", "unary_stream", "stream_unary", "stream_stream"
 
 #: The members of each module. A parent stands before its children.
-MODULES: dict[str, dict[str, Any]] = {
+_MODULES: dict[str, dict[str, Any]] = {
     "grpc._channel": {
         "_InactiveRpcError": _failures._InactiveRpcError,  # programs catch these three
         "_MultiThreadedRendezvous": _channel._MultiThreadedRendezvous,
@@ -135,6 +184,11 @@ MODULES: dict[str, dict[str, Any]] = {
         "_RPCState": _failures._RPCState,  # the argument of _InactiveRpcError
         "_handle_event": _handle_event,  # ydb
         "_EMPTY_FLAGS": 0,  # ydb
+        "_UnaryUnaryMultiCallable": _channel._UnaryUnaryMultiCallable,  # newrelic patches these four
+        "_UnaryStreamMultiCallable": _channel._UnaryStreamMultiCallable,
+        "_StreamUnaryMultiCallable": _channel._StreamUnaryMultiCallable,
+        "_StreamStreamMultiCallable": _channel._StreamStreamMultiCallable,
+        "Channel": _channel.Channel,  # annotations of programs
     },
     "grpc._cython": {},
     "grpc._cython.cygrpc": {
@@ -155,6 +209,11 @@ MODULES: dict[str, dict[str, Any]] = {
     },
     "grpc._server": {
         "_validate_generic_rpc_handlers": _handlers._check_handlers,  # pytest-grpc
+        "_unary_response_in_pool": _respond,  # newrelic patches these five
+        "_stream_response_in_pool": _respond,
+        "_completion_code": _code_number,
+        "_abortion_code": _code_number,
+        "_abort": lambda state: None,
     },
     "grpc._utilities": {
         "first_version_is_lower": _is_older,  # each generated _pb2_grpc.py
@@ -197,6 +256,7 @@ MODULES: dict[str, dict[str, Any]] = {
 #: The attributes of our classes, as functions of an instance.
 _ATTRIBUTES: list[tuple[type, str, Callable[[Any], object]]] = [
     (ThreadContext, "_state", _HandlerState),  # ddtrace, py-grpc-prometheus
+    (_channel.Channel, "target", lambda channel: channel._links.settings.target.encode),  # newrelic
     (_channel.Channel, "_channel", _ChannelCore),  # pymilvus
     (AioChannel, "_channel", _ChannelCore),  # pymilvus
     (ChannelCredentials, "_credentials", _core_of_credentials),  # pytest-grpc
@@ -206,3 +266,16 @@ _ATTRIBUTES: list[tuple[type, str, Callable[[Any], object]]] = [
 ]
 for _owner, _name, _getter in _ATTRIBUTES:
     setattr(_owner, _name, property(_getter))
+
+
+def make_modules() -> dict[str, ModuleType]:
+    """Return the private modules by name."""
+    modules = {name: ModuleType(name) for name in _MODULES}
+    for name, module in modules.items():
+        vars(module).update(_MODULES[name])
+    return modules
+
+
+def observe_servers() -> None:
+    """Let synchronous servers call the functions of `grpc._server`, which must have been imported."""
+    _server._Server._thread_context = _ObservedContext

@@ -80,6 +80,8 @@ class BaseServer:
 
     #: What `time_remaining` returns without a deadline.
     _no_deadline: float | None = None
+    #: The context of a handler that runs in a thread.
+    _thread_context = ThreadContext
     #: Returns the handler that the interceptors choose, or None.
     _find: Any
 
@@ -192,7 +194,8 @@ class BaseServer:
 
     async def _answer(self, call: ServerCall[bytes, bytes], handler: Any, behavior: Any, data: bytes | None) -> None:
         """Run a handler in a thread. data: its only request."""
-        loop, context = call.stream.loop, ThreadContext(call, handler, self._packed, self._no_deadline)
+        loop = call.stream.loop
+        context = self._thread_context(call, handler, self._packed, self._no_deadline)
         pool = getattr(behavior, "experimental_thread_pool", None) or self._pool
         submit = partial(loop.run_in_executor, None) if pool is None else pool.submit
         job = submit(copy_context().run, context._run, behavior, data)

@@ -150,3 +150,28 @@ def test_every_name_that_grpcio_exports_is_there(run):
     grpc = pytest.importorskip("grpc")
     names, aio_names = run("import grpc; print(*grpc.__all__); print(*dir(grpc.aio))")
     assert set(grpc.__all__) - set(names.split()) == set(grpc.aio.__all__) - set(aio_names.split()) == set()
+
+
+@pytest.mark.slow
+def test_an_agent_sees_the_import_of_private_modules_and_its_patches_see_each_call(run):
+    agent = """
+        import sys
+        class Finder:
+            def find_spec(self, name, *_):
+                if name in ("grpc._channel", "grpc._server"):
+                    print("import", name)
+        sys.meta_path.insert(0, Finder())
+    """
+    program = """
+        def patch(owner, name):
+            original = getattr(owner, name)
+            setattr(owner, name, lambda *args, **options: print(name) or original(*args, **options))
+        patch(grpc._channel._UnaryUnaryMultiCallable, "with_call")
+        patch(grpc._server, "_unary_response_in_pool")
+        class Interceptor(grpc.UnaryUnaryClientInterceptor):
+            def intercept_unary_unary(self, continuation, details, request):
+                return continuation(details, request)
+        grpc.intercept_channel(channel, Interceptor()).unary_unary("/a/b").with_call(b"")
+    """
+    expected = ["import grpc._channel", "import grpc._server", "with_call", "_unary_response_in_pool"]
+    assert run(agent, ECHO, program) == expected
