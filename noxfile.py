@@ -15,6 +15,7 @@ import tempfile
 from pathlib import Path
 
 import nox
+from nox.command import CommandFailed
 from nox.virtualenv import find_uv
 from packaging.requirements import Requirement
 
@@ -37,6 +38,11 @@ PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
 #: The dependencies whose insides we subclass. The tests marked `subclassed` notice when those change.
 SUBCLASSED = ("pg8000", "uvicorn")
 LOCK = ROOT / "requirements-dev.txt"
+#: The tests of libraries that were written for grpcio. Each of these folders has an environment of its own.
+LIBRARIES = ROOT / "tests" / "grpcio" / "libraries"
+LIBRARY_FOLDERS = sorted(path.parent.name for path in LIBRARIES.glob("*/requirements.in"))
+#: The release of grpcio that is their oracle.
+GRPCIO = "1.86.1"
 RUNNING = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 nox.needs_version = ">=2026.10"
@@ -223,11 +229,61 @@ def wheel(session: nox.Session) -> None:
 
 @nox.session
 def without_grpcio(session: nox.Session) -> None:
-    """Run libraries that were written for grpcio on orbit_lite.grpcio, where grpcio is not installed."""
+    """Run a few libraries that were written for grpcio on orbit_lite.grpcio; `-- --grpcio` runs them on grpcio."""
     session.install(".[testing]", *groups("test", "grpcio-users"))
-    uninstall = (find_uv()[1], "pip", "uninstall") if session.venv_backend == "uv" else ("pip", "uninstall", "--yes")
-    session.run(*uninstall, "grpcio", external=True, silent=True)
-    session.run("python", "-m", "orbit_lite.grpcio", "-m", "pytest", "tests/grpcio/libraries.py", *session.posargs)
+    run_libraries(session, [LIBRARIES / "basics.py"])
+
+
+@nox.session(python=PYTHONS[0])
+@nox.parametrize("folder", LIBRARY_FOLDERS, ids=LIBRARY_FOLDERS)
+def libraries(session: nox.Session, folder: str) -> None:
+    """Run all other such libraries, in the versions of their folder; `-- --grpcio` runs them on grpcio."""
+    pins = LIBRARIES / folder / "requirements.txt"
+    session.install("--no-deps", ".", "-r", str(pins), env={"UV_CONSTRAINT": ""})
+    # These libraries warn of each other's deprecations, and some take long to import.
+    run_libraries(session, sorted(pins.parent.glob("*.py")), "-o", "filterwarnings=ignore", "--timeout=300")
+
+
+def run_libraries(session: nox.Session, files: list[Path], *options: str) -> None:
+    """Install the stand-in for grpcio, or grpcio itself, and run each file in a process of its own."""
+    arguments = [argument for argument in session.posargs if argument != "--grpcio"]
+    if "--grpcio" in session.posargs:
+        session.env["ORBIT_GRPC"] = "grpc"
+        session.install(f"grpcio==={GRPCIO}", env={"UV_CONSTRAINT": ""})  # `==` would accept the stand-in
+    else:
+        session.env["ORBIT_GRPC"] = "orbit_lite.grpcio"
+        stand_in = session.run("python", "-m", "orbit_lite.grpcio", "--stand-in", session.cache_dir, silent=True)
+        session.install(str(stand_in).strip(), env={"UV_CONSTRAINT": ""})
+    session.env["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"  # those of ddtrace and Locust patch the whole process
+    pytest = [str(Path(session.bin, "pytest")), "-p", "asyncio", "-p", "timeout", "-p", "hypothesispytest", *options]
+    prefix = loopback_only(session)
+    success = [0, NO_TESTS] if arguments else [0]  # `-k` may choose nothing in a file
+    failed = []
+    for path in files:
+        try:
+            session.run(*prefix, *pytest, path, *arguments, external=True, success_codes=success)
+        except CommandFailed:
+            failed.append(path.name)
+    if failed:
+        session.error(f"tests failed in {', '.join(failed)}")
+
+
+def loopback_only(session: nox.Session) -> list[str]:
+    """Return the words before a command that give it a network with only loopback, if this system allows that."""
+    prefix = [
+        "unshare",
+        "--map-current-user",
+        "--keep-caps",
+        "--net",
+        "sh",
+        "-c",
+        'ip link set lo up && exec "$@"',
+        "sh",
+    ]
+    if shutil.which("unshare") and subprocess.run([*prefix, "true"], capture_output=True, check=False).returncode == 0:
+        return prefix
+    session.warn("no network namespace: only the tests' own guard keeps the libraries on loopback")
+    return []
 
 
 @nox.session(python="3.14t")
@@ -405,6 +461,13 @@ def lock(session: nox.Session) -> None:
         *("--all-extras", *(f"--group={name}" for name in PROJECT["dependency-groups"]), "--constraints", str(pins)),
         env={"UV_CONSTRAINT": "", "UV_CUSTOM_COMPILE_COMMAND": "nox -s lock"},
     )
+    for folder in LIBRARY_FOLDERS:
+        session.run(
+            *("uv", "pip", "compile", "pyproject.toml", LIBRARIES / "requirements.in"),
+            *(LIBRARIES / folder / "requirements.in", "--output-file", LIBRARIES / folder / "requirements.txt"),
+            *("--quiet", "--upgrade", "--python-version", PYTHONS[0], "--no-annotate", "--no-emit-package", "grpcio"),
+            env={"UV_CONSTRAINT": "", "UV_CUSTOM_COMPILE_COMMAND": "nox -s lock"},
+        )
 
 
 @nox.session

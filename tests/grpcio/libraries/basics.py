@@ -1,6 +1,5 @@
-"""Libraries that were written for grpcio, unchanged, against servers on loopback: `nox -s without_grpcio`."""
+"""The libraries that every change is checked with: `nox -s without_grpcio`."""
 
-from concurrent.futures import ThreadPoolExecutor
 from queue import Queue
 
 import aetcd
@@ -23,26 +22,9 @@ from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_serv
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 
-import orbit_lite.grpcio
 from orbit_lite.testing.etcd import LocalEtcd, find_etcd
 
-assert grpc is orbit_lite.grpcio
 CHECK, SERVING, NOT_SERVING = health_pb2.HealthCheckRequest(), 1, 2
-
-
-@pytest.fixture
-def serve(ours):
-    """Return a function that adds a servicer to a new server, and returns the target."""
-
-    def serve(add, servicer, credentials=None):
-        server = grpc.server(ours.stack.enter_context(ThreadPoolExecutor(4)))
-        add(servicer, server)
-        port = server.add_secure_port("localhost:0", credentials or grpc.insecure_server_credentials())
-        server.start()
-        ours.stack.callback(server.stop, None)
-        return f"localhost:{port}"
-
-    return serve
 
 
 def test_health_checking_has_more_watchers_than_threads(serve):
@@ -72,9 +54,11 @@ def refuse(request, context):
     context.abort_with_status(rpc_status.to_status(not_found()))
 
 
-async def test_status(ours):
-    assert rpc_status.from_call(ours.method(refuse).future(b"").exception()) == not_found()
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{ours.port}") as channel:
+async def test_status(mock):
+    target = mock(unary={"Do": refuse})
+    with grpc.insecure_channel(target) as channel:
+        assert rpc_status.from_call(channel.unary_unary("/test.Any/Do").future(b"").exception()) == not_found()
+    async with grpc.aio.insecure_channel(target) as channel:
         assert await rpc_status.aio.from_call(channel.unary_unary("/test.Any/Do")(b"")) == not_found()
 
 
@@ -95,11 +79,11 @@ def test_the_otlp_exporter(serve):
 
 
 @pytest.mark.parametrize("kind", ["Grpc", "GrpcAio"])
-async def test_the_instrumentation_joins_the_spans_of_both_sides(ours, serve, spans, kind):
+async def test_the_instrumentation_joins_the_spans_of_both_sides(stack, serve, spans, kind):
     for side in "Client", "Server":
         instrumentor = getattr(instrumentation, f"{kind}Instrumentor{side}")()
         instrumentor.instrument()
-        ours.stack.callback(instrumentor.uninstrument)
+        stack.callback(instrumentor.uninstrument)
     add = health_pb2_grpc.add_HealthServicer_to_server
     if kind == "Grpc":
         with grpc.insecure_channel(serve(add, health.HealthServicer())) as channel:
