@@ -103,6 +103,7 @@ nav:
   - Reference:
       - Glossary: glossary.md
       - gRPC: reference/grpc.md
+      - Differences from grpcio: reference/grpcio.md
       - Generated messages: reference/messages.md
       - Converters: reference/converters.md
       - gRPC services: reference/services.md
