@@ -36,6 +36,8 @@ from orbit_lite.rpc.client.handover import post
 _Message = TypeVar("_Message")
 #: The only operation that a program may begin on the core of a call.
 _RECEIVE = "receive_message"
+#: The shapes of methods, as grpcio names its functions.
+_SHAPES = "unary_unary", "unary_stream", "stream_unary", "stream_stream"
 
 
 class _HandlerState:
@@ -173,7 +175,18 @@ def _not_in_core(name: str) -> NoReturn:
     raise AttributeError(f"orbit_lite.grpcio has no cygrpc.{name}. For channelz, CSDS and the like, use grpcio")
 
 
-_SHAPES = "unary_unary", "unary_stream", "stream_unary", "stream_stream"
+def _public(names: str, pattern: str | None = None) -> dict[str, Any]:
+    """Return public members of `aio`. Editors write imports from the modules where grpcio defines them.
+
+    Args:
+        names: names with blanks between them.
+        pattern: the name of a class for each shape, such as "{}Call".
+    """
+    chosen = names.split()
+    if pattern is not None:
+        chosen += [pattern.format(shape.title().replace("_", "")) for shape in _SHAPES]
+    return {name: getattr(aio, name) for name in chosen}
+
 
 #: The members of each module. A parent stands before its children.
 _MODULES: dict[str, dict[str, Any]] = {
@@ -201,6 +214,7 @@ _MODULES: dict[str, dict[str, Any]] = {
         "OperationType": SimpleNamespace(receive_message=_RECEIVE),  # ydb
         "ReceiveMessageOperation": lambda flags: _RECEIVE,  # ydb
         "get_fork_epoch": lambda: 0,  # ydb
+        **_public("EOF AbortError BaseError InternalError UsageError"),
         "__getattr__": _not_in_core,
     },
     "grpc._interceptor": {
@@ -209,23 +223,39 @@ _MODULES: dict[str, dict[str, Any]] = {
     },
     "grpc._server": {
         "_validate_generic_rpc_handlers": _handlers._check_handlers,  # pytest-grpc
+        "_Context": ThreadContext,  # annotations of programs
+        "_Server": _server._Server,  # the same
         "_unary_response_in_pool": _respond,  # newrelic patches these five
         "_stream_response_in_pool": _respond,
         "_completion_code": _code_number,
         "_abortion_code": _code_number,
         "_abort": lambda state: None,
     },
+    "grpc._typing": {  # momento takes MetadataType
+        "ChannelArgumentType": tuple[str, Any],
+        "DeserializingFunction": Callable[[bytes], Any],
+        "DoneCallbackType": Callable[[Any], None],
+        "MetadataType": Sequence[tuple[str, str | bytes]],
+        "RequestIterableType": Iterable[Any],
+        "RequestType": RequestType,
+        "ResponseIterableType": Iterable[Any],
+        "ResponseType": ResponseType,
+        "SerializingFunction": Callable[[Any], bytes],
+    },
     "grpc._utilities": {
         "first_version_is_lower": _is_older,  # each generated _pb2_grpc.py
     },
+    "grpc.aio._base_call": _public("Call RpcContext", "{}Call"),
+    "grpc.aio._base_channel": _public("Channel", "{}MultiCallable"),
+    "grpc.aio._base_server": _public("Server ServicerContext"),
     "grpc.aio._call": {
-        "AioRpcError": aio.AioRpcError,  # programs catch it
+        **_public("AioRpcError"),
         **{call.__name__: call for call in aio._call.CALLS.values()},  # pymilvus
     },
-    "grpc.aio._interceptor": {  # sentry-sdk takes UnaryStreamCall; the others are the public classes of that module
-        **{call.__name__: call for call in aio._call.CALLS.values()},
+    "grpc.aio._interceptor": {
+        **_public("ClientCallDetails ClientInterceptor ServerInterceptor", "{}ClientInterceptor"),
         **{call.__name__: call for call in aio_intercept.INTERCEPTED.values()},
-        **{name: value for name, value in vars(aio).items() if name.endswith(("Interceptor", "CallDetails"))},
+        **{call.__name__: call for call in aio._call.CALLS.values()},  # sentry-sdk
     },
     "grpc.aio._typing": {  # ddtrace, pymilvus and weaviate-client take some of these aliases
         "ChannelArgumentType": aio.ChannelArgumentType,

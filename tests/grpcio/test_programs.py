@@ -175,3 +175,12 @@ def test_an_agent_sees_the_import_of_private_modules_and_its_patches_see_each_ca
     """
     expected = ["import grpc._channel", "import grpc._server", "with_call", "_unary_response_in_pool"]
     assert run(agent, ECHO, program) == expected
+
+
+@pytest.mark.interop
+def test_public_classes_are_also_in_the_modules_where_grpcio_defines_them(run):
+    grpc = pytest.importorskip("grpc")
+    classes = [member for member in map(vars(grpc.aio).get, grpc.aio.__all__) if isinstance(member, type)]
+    lines = [f"from {kind.__module__} import {kind.__name__} as kind\n" for kind in classes]
+    checks = [f"{line}assert kind is grpc.aio.{kind.__name__}\n" for line, kind in zip(lines, classes, strict=True)]
+    assert run("import grpc\n", *checks, "print('all')") == ["all"]

@@ -4,6 +4,7 @@ import abc
 import asyncio
 import copy
 import enum
+import importlib
 import inspect
 import pickle
 from collections import abc as protocols
@@ -294,3 +295,10 @@ def test_members_of_enums_can_be_pickled(name):
     member = attrgetter(name)(ours)
     assert repickle(member) is member
     assert repr(member) == repr(attrgetter(name)(theirs))
+
+
+def test_each_private_name_is_one_of_grpcio():
+    importlib.import_module("grpc.experimental.aio")  # a member of its package from now on
+    for name, module in ours._private.make_modules().items():
+        names = {member for member in vars(module) if not member.startswith("__")}
+        assert names - set(dir(importlib.import_module(name))) == set(), name
