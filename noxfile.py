@@ -22,7 +22,8 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).parent
 PROJECT = nox.project.load_toml("pyproject.toml")
 PYTHONS = nox.project.python_versions(PROJECT)
-PYPY_UNAVAILABLE = 3  # exit status of scripts/pypy.py when it finds no PyPy
+UNAVAILABLE = 3  # exit status of scripts/pypy.py and scripts/wine.py where their Python cannot be had
+WINDOWS_PYTHON = "3.12"  # the version that runs under Wine
 NO_TESTS = 5  # exit status of pytest when it collects none
 #: Markers with a session of their own.
 OWN = "bench or compat or crash or released or upgrade"
@@ -161,7 +162,7 @@ def pypy_full(session: nox.Session) -> None:
 
 def run_on_pypy(session: nox.Session, jit: str, arguments: list[str]) -> None:
     found = subprocess.run([sys.executable, "scripts/pypy.py"], cwd=ROOT, capture_output=True, text=True, check=False)
-    if found.returncode == PYPY_UNAVAILABLE:
+    if found.returncode == UNAVAILABLE:
         give_up = session.error if os.environ.get("CI") else session.skip
         give_up(found.stderr.strip().splitlines()[-1])
     if found.returncode:
@@ -189,6 +190,36 @@ def runs(python: str) -> bool:
         return subprocess.run([python, "-c", ""], check=False).returncode == 0
     except OSError:
         return False
+
+
+@nox.session
+def wine(session: nox.Session) -> None:
+    """Run the tests marked `systems` on a Python for Windows, under Wine; `-- quick` runs those of scripts/test."""
+    set_up = [sys.executable, "scripts/wine.py", WINDOWS_PYTHON]
+    result = subprocess.run(set_up, cwd=ROOT, capture_output=True, text=True, check=False)
+    if result.returncode == UNAVAILABLE:
+        session.skip(result.stderr.strip().splitlines()[-1])
+    if result.returncode:
+        session.error(result.stderr)
+    python = Path(result.stdout.strip())
+
+    session.install("uv>=0.9,<1")
+    target = python.parent / "python/Lib/site-packages"
+    for_windows = (f"--target={target}", "--python-platform=windows", f"--python-version={WINDOWS_PYTHON}")
+    packages = ("-r", "pyproject.toml", "--extra=testing", "--extra=generate", *groups("test", "peers"), "pip")
+    session.run("uv", "pip", "install", "--quiet", *for_windows, *packages)
+    with tempfile.TemporaryDirectory() as folder:
+        session.run("uv", "build", "--quiet", "--wheel", "--out-dir", folder)
+        # Only an installer that runs on Windows writes orbit-lite.exe.
+        pip = ("-m", "pip", "--isolated", "install", "--quiet", "--no-index", "--no-deps", "--force-reinstall")
+        session.run(python, *pip, "--no-compile", *Path(folder).glob("*.whl"), external=True)
+
+    chosen = session.posargs or ["--files-with=systems", "-m", f"systems and not ({OWN})"]
+    if session.posargs[:1] == ["quick"]:
+        chosen = [*QUICK_TESTS, "-n", "auto", "--dist", "worksteal", *session.posargs[1:]]
+    session.env["HYPOTHESIS_PROFILE"] = "quick"
+    # -P: import the installed package. Wine takes seconds to start a process, and far longer on a busy machine.
+    session.run(python, "-P", "-m", "pytest", "--timeout=300", *chosen, external=True)
 
 
 @nox.session

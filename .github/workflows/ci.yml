@@ -1,4 +1,4 @@
-# Provides the machine. All checks are in .ci/run, so that they are the same everywhere.
+# Provides the machines. All checks for Linux are in .ci/run, so that they are the same everywhere.
 name: CI
 
 on:
@@ -31,3 +31,35 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
+
+  # The two commands of the README, as a newcomer types them.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: ./scripts/demo --no-keep
+      - run: ./scripts/test
+      - run: ./scripts/test -s tests-3.13 -- --files-with=systems -m systems
+
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 30
+    defaults:
+      run:
+        shell: cmd
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: .\scripts\demo.cmd --no-keep
+      - run: .\scripts\test.cmd
+      - run: .\scripts\test.cmd -s tests-3.13 -- --files-with=systems -m systems
