@@ -46,6 +46,7 @@ OPEN = {
     "_admin.Health": "what a user's `Subject` returns",
     "_admin.Source": "what users pass to `ActivityService`",
     "directory.Ask": "functions with an optional argument, which `Callable` cannot express",
+    "grpcio.HandlerCallDetails": "what programs pass to interceptors; it is a protocol in grpcio, too",
     "rpc.CardinalityLike": "grpclib's `Cardinality`",
     "rpc.Servable": "users' services",
     "services.AddNode": "functions with a keyword argument, which `Callable` cannot express",
