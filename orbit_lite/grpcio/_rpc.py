@@ -168,7 +168,7 @@ class Rpc:
 
     async def write(self, request: object, ahead: int = 0) -> bool:
         """Send a request, or END. Return False if the call has ended before. ahead: bytes that may stay queued."""
-        data = END if request is END else self._serialize(request)
+        data: Any = END if request is END else self._serialize(request)
         if ahead or data is END or len(data) > SLICE or not self._send_here(data):
             self._requests.append(data)
         elif not self._requests:

@@ -31,12 +31,17 @@ _LINGER = 1.0
 #: The first entry gives this process's loop. A list settles a race without a lock, which a fork could leave locked.
 _starts: list[Future[asyncio.AbstractEventLoop]] = []
 in_forked_child(_starts.clear)
+#: That loop once it runs, so that a call need not take the future's lock.
+_loops: list[asyncio.AbstractEventLoop] = []
+in_forked_child(_loops.clear)
 #: A forked child must not collect its parent's loop, since both share the selector.
 _mains: list[object] = []
 
 
 def shared_loop() -> asyncio.AbstractEventLoop:
     """Return the loop of all synchronous channels and servers. It runs until the process ends."""
+    if _loops:
+        return _loops[0]
     if not _starts:
         start: Future[asyncio.AbstractEventLoop] = Future()
         _starts.append(start)
@@ -60,6 +65,7 @@ async def _idle(start: Future[asyncio.AbstractEventLoop]) -> None:
     loop = asyncio.get_running_loop()
     loop.set_default_executor(_ThreadEach())
     lend(loop)
+    _loops.append(loop)
     start.set_result(loop)
     await asyncio.Event().wait()
 

@@ -74,17 +74,18 @@ async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, tim
         stream.release()
         del exchange  # it refers to the task, whose error will refer to this frame
         raise
-    if exchange.reply is None and exchange.collect() is None:
+    data = exchange.collect() if exchange.reply is None else exchange.reply
+    if data is None:
         call = ClientCall(sender.caller(exchange, unary, now, now + timeout), unary.method, metadata, Deadline(at))
         call.take_over(exchange.stream(), framed)
         del framed, exchange  # the call holds the request, and drops it when an answer arrives
         async with call:
             return await call.recv_message()
     try:
-        reply = unary.decode(exchange.reply)
+        reply = unary.decode(data)
     except OrbitError as error:
         sender.answered(exchange, Status.INTERNAL, unary, now)
-        del framed, exchange  # otherwise the error's traceback would keep their messages alive
+        del framed, exchange, data  # otherwise the error's traceback would keep their messages alive
         forget_frames(error)
         raise undecodable(error).at(peer=target.url, method=unary.path) from error
     sender.answered(exchange, OK, unary, now)

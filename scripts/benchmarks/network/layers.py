@@ -163,7 +163,7 @@ def http2(messages: Messages, seconds: float) -> Cost:
     """Measure two ends of a connection with nothing between them: whole requests and whole replies."""
     from orbit_lite.http2 import Connection, FrameReader, Http2Config  # noqa: PLC0415
     from orbit_lite.http2.events import DataReceived, RequestReceived, RequestsReceived  # noqa: PLC0415
-    from orbit_lite.rpc.wire.framing import frame_message  # noqa: PLC0415
+    from orbit_lite.rpc.wire.framing import PREFIX  # noqa: PLC0415
 
     client, server = (Connection(Http2Config(), client=is_client, now=0.0) for is_client in (True, False))
     from_server, from_client = FrameReader(client), FrameReader(server)
@@ -171,7 +171,7 @@ def http2(messages: Messages, seconds: float) -> Cost:
         from_client.receive(bytes(client.take_output()), 0.0)
         from_server.receive(bytes(server.take_output()), 0.0)
     head, response, tail = heads(messages.path)
-    request, reply = (frame_message(data, 1 << 24) for data in (messages.request, messages.reply))
+    request, reply = (PREFIX.pack(0, len(data)) + data for data in (messages.request, messages.reply))
     spent, count, now = dict.fromkeys(SIDES, 0.0), 0, time.process_time
     begun = now()
     while now() - begun < seconds or count < 2 * BATCH:
