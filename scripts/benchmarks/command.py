@@ -33,6 +33,7 @@ from benchmarks.cluster.etcd import etcd
 from benchmarks.cluster.failover import CASES, failover
 from benchmarks.cluster.join import join
 from benchmarks.cluster.raft import raft
+from benchmarks.network import cost_chart
 from benchmarks.network.balancing import balancing
 from benchmarks.network.codec import codec
 from benchmarks.network.drop_in import drop_in
@@ -122,7 +123,7 @@ def arguments() -> argparse.Namespace:
     add("--quick", action="store_true", help="one short repeat of everything: shows that it runs, not how fast")
     add("--json", type=Path, metavar="FILE", help="write all figures of all repeats")
     add("--svg", type=Path, metavar="FILE", help="write a plot")
-    add("--markdown", type=Path, metavar="FILE", help="renew the tables of this page, by default all")
+    add("--markdown", type=Path, metavar="FILE", help="renew the tables and the chart of this page, by default all")
     add = parser.add_argument_group("the scenario failover").add_argument
     add("--case", action="append", default=[], metavar="TEXT", help="only cases with this in their name")
     add("--tls", action="store_true", help="nodes and clients use certificates")
@@ -210,3 +211,5 @@ def write(options: argparse.Namespace, run: Run, facts: report.Facts) -> None:
     if options.markdown:
         page: Path = options.markdown
         page.write_text(summary.renewed(page.read_text(encoding="utf-8"), run, facts.caption), encoding="utf-8")
+        if chart := cost_chart.chart(run.results):
+            page.with_name(cost_chart.NAME).write_text(chart, encoding="utf-8")

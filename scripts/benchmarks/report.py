@@ -31,6 +31,12 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("decode_us", "decode", 2),
         ("read_us", "read", 2),
     ),
+    "drop-in": (
+        ("cpu_us", "CPU µs, both sides", 0),
+        ("client_us", "client", 0),
+        ("server_us", "server", 0),
+        ("calls_per_s", "calls or messages/s", 0),
+    ),
     "memory": (("kb", "KB each", 1),),
     "balancing": (
         ("calls_per_s", "calls/s", 0),
@@ -137,6 +143,7 @@ CALLS = (
 )
 PEER = {
     "codec": "protobuf upb",
+    "drop-in": "grpcio",
     "raft": "etcd",
     "etcd": "python-etcd3",
     "actors": "ray",

@@ -13,12 +13,15 @@ from dataclasses import dataclass
 from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import containers, etcd, failover, raft
-from benchmarks.network import balancing, drop_in, first_reply, memory, stream, telemetry, tls, unary
+from benchmarks.network import balancing, costs, drop_in, first_reply, memory, stream, telemetry, tls, unary
 from benchmarks.network import table as echo_table
 from benchmarks.operations import following
 from benchmarks.results import Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
 from benchmarks.targets import against, times
+
+#: The mark of the table of CPU against size.
+COSTS = "costs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +74,9 @@ TABLES = {
             for case in first_reply.CASES
         ),
     ),
+    COSTS: (Figure("", costs.SCENARIO, costs.case(costs.APIS[0], costs.SIZED[0], costs.SMALL), "cpu_us"),),
     "grpcio": tuple(
-        Figure(f"{case.name}, calls/s", drop_in.SCENARIO, case.name, peers=(drop_in.THEIRS,)) for case in drop_in.CASES
+        Figure(f"{case.name}, calls/s", costs.SCENARIO, case.name, peers=(costs.THEIRS,)) for case in drop_in.CASES
     ),
     "overhead": (
         Figure("tiny calls/s with mutual TLS", "tls", tls.CALLS, peers=(REFERENCE,)),
@@ -175,7 +179,8 @@ def renewed(page: str, run: Run, caption: str) -> str:
         if not any(run.results.get(each.scenario, str(each.case), OURS, each.metric) for each in figures):
             return marked[0]  # --case has left them out
         others = [each.name for each in run.of_kind(OURS) if each.name != OURS]
-        cells = _stage_rows(run.results) if marked[2] == STAGES else _rows(figures, run.results, others)
+        special = {STAGES: _stage_rows, COSTS: _cost_rows}.get(marked[2])
+        cells = special(run.results) if special else _rows(figures, run.results, others)
         lines = "".join(f"| {' | '.join(row)} |\n" for row in cells)
         below = "" if is_whole else f"{_caption_of(figures, caption)}\n\n"
         return f"{marked[1]}\n{lines}\n{below}{marked[3]}"
@@ -229,6 +234,20 @@ def _stage_rows(results: Results) -> Iterator[list[str]]:
     for stage, text in _TOTALS.items():
         counts = (results.get(STAGES, stage, OURS, metric)[0] for metric in COUNTS)
         yield [text, *(_rounded(round(count, 1)) for count in counts)]
+
+
+def _cost_rows(results: Results) -> Iterator[list[str]]:
+    yield ["CPU ÷ grpcio's", *costs.SIZES.values()]
+    yield ["---", *["---:"] * len(costs.SIZES)]
+    for api in costs.APIS:
+        for shape in costs.SHAPES:
+            ratios = (costs.ratio(results, api, shape, size) for size in costs.SIZES)
+            yield [f"{api}, {shape.name}", *("" if ratio is None else _cost(ratio.median) for ratio in ratios)]
+
+
+def _cost(ratio: float) -> str:
+    """Return a ratio of costs, in bold if it is a loss."""
+    return f"**{ratio:.2f}**" if round(ratio, 2) > 1 else f"{ratio:.2f}"
 
 
 def _rounded(value: float) -> str:

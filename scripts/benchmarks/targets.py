@@ -8,7 +8,7 @@ from itertools import chain
 
 from benchmarks.actors import burst, commit, durable, live, queues, rows, shards, workflows
 from benchmarks.cluster import containers, failover, join
-from benchmarks.network import balancing, drop_in, first_reply, table
+from benchmarks.network import balancing, costs, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
 from benchmarks.operations import data, following, listing
@@ -136,9 +136,15 @@ def _large_message_targets() -> Iterator[Target]:
 
 def _drop_in_targets() -> Iterator[Target]:
     for case in drop_in.CASES:
-        speed = times(drop_in.SCENARIO, case.name, theirs=drop_in.THEIRS)
+        speed = times(costs.SCENARIO, case.name, theirs=costs.THEIRS)
         if case.least:
             yield Target(f"grpcio's API, {case.name}, against grpcio", speed, case.least, case.goal)
+    for api in costs.APIS:
+        for shape in costs.SHAPES:
+            for size, (most, goal) in shape.bounds.items():
+                name = costs.case(api, shape, size)
+                cpu = times(costs.SCENARIO, name, "cpu_us", theirs=costs.THEIRS)
+                yield Target(f"CPU on grpcio's API, {name}, against grpcio", cpu, most, goal, more=False)
 
 
 def _data_targets() -> Iterator[Target]:

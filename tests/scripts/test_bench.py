@@ -28,7 +28,7 @@ from benchmarks.actors import (
 )
 from benchmarks.cluster import containers, raft, raft_side
 from benchmarks.load import turns
-from benchmarks.network import foreign
+from benchmarks.network import cost_chart, costs, foreign
 from benchmarks.operations import data
 from benchmarks.plot import svg
 from benchmarks.processes import Contender, halves
@@ -377,6 +377,24 @@ def test_a_wrong_reply_ends_the_measurement() -> None:
 def test_a_plot_is_xml_with_a_bar_for_each_contender() -> None:
     root = ElementTree.fromstring(svg(results([100, 120], [50])))  # noqa: S314  # our own
     assert [element.text for element in root.iter() if element.text in {OURS, REFERENCE}] == [OURS, REFERENCE]
+
+
+def test_the_chart_and_the_table_of_costs_show_each_ratio_and_mark_losses():
+    run = Run((Contender(OURS, OURS),))
+    assert cost_chart.chart(run.results) is None
+    for api in costs.APIS:
+        for shape in costs.SIZED:
+            for size in costs.SIZES:
+                name = costs.case(api, shape, size)
+                run.results.add(costs.SCENARIO, name, OURS, {"cpu_us": 120 if size == 4_000_000 else 50})
+                run.results.add(costs.SCENARIO, name, costs.THEIRS, {"cpu_us": 100})
+    table = summary.renewed("<!-- scripts/bench writes costs -->\n<!-- to here -->", run, "")
+    assert "| aio, unary echo | 0.50 | 0.50 | 0.50 | 0.50 | **1.20** |" in table
+    root = ElementTree.fromstring(cost_chart.chart(run.results))  # noqa: S314  # our own
+    lines = root.findall("{*}g/{*}polyline")
+    heights = {tuple(point.split(",")[1] for point in line.get("points").split()) for line in lines}
+    assert len(lines) == 6
+    assert heights == {("132.0", "132.0", "132.0", "132.0", "8.8")}
 
 
 def test_a_run_renews_the_tables_that_it_has_measured_and_nothing_else() -> None:

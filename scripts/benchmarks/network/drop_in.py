@@ -1,4 +1,4 @@
-"""The same programs, with google.protobuf's messages, on grpcio and on orbit_lite.grpcio."""
+"""The same programs on grpcio and on orbit_lite.grpcio: their `costs`, and rates with google.protobuf's messages."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ from dataclasses import replace
 from itertools import groupby
 from typing import NamedTuple
 
+from benchmarks.network.costs import SCENARIO, THEIRS, costs
 from benchmarks.network.unary import measured
 from benchmarks.processes import Contender
 from benchmarks.run import OURS, Run, Step
-
-SCENARIO, THEIRS = "drop-in", "grpcio"
 
 
 class Case(NamedTuple):
@@ -23,13 +22,11 @@ class Case(NamedTuple):
     in_flight: int
     least: float
     goal: float
-    size: int = 0
 
 
 CASES = (
     Case("aio, tiny, 1 in flight", "grpc.aio", "tiny", 1, 2, 4),
     Case("aio, tiny, 16 in flight", "grpc.aio", "tiny", 16, 4, 10),
-    Case("aio, 3 MB", "grpc.aio", "payload", 1, 0.9, 1.5, 3_000_000),
     Case("aio, 10 KB of rows", "grpc.aio table", "same table", 1, 2, 5),
     Case("aio, 10 KB of rows, each built and read in Python", "grpc.aio table", "table", 1, 0, 0),
     Case("synchronous, 1 thread", "grpcio", "tiny", 1, 0.8, 2),
@@ -41,9 +38,10 @@ def drop_in(run: Run) -> Iterator[Step]:
     if not run.of_kind("grpc.aio", "grpcio"):
         run.results.note(SCENARIO, OURS, "not measured: grpcio is not among the contenders")
         return
+    yield from costs(run)
     for kind, cases in groupby(CASES, lambda case: case.kind):
         own = replace(run, contenders=[Contender(OURS, f"our {kind}"), Contender(THEIRS, kind)], pairs={}, closing=[])
         run.closing.append(own.end)
         for case in cases:
-            yield from measured(own, SCENARIO, case.name, case.work, case.in_flight, size=case.size)
+            yield from measured(own, SCENARIO, case.name, case.work, case.in_flight)
         yield f"{SCENARIO}: end", own.end
