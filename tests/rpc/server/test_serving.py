@@ -173,6 +173,9 @@ async def test_a_large_message_passes_both_ways(serve: Serve) -> None:
 
 async def test_calls_are_counted(serve: Serve) -> None:
     async def handler(stream: Any) -> None:
+        now = asyncio.get_running_loop().time
+        began = now()
+        await until(lambda: now() > began)  # before Python 3.13, the clock of Windows ticks every 16 ms
         message = await stream.recv_message()
         if message.value == "bad":
             raise NotFound("bad")
