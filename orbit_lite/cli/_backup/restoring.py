@@ -201,7 +201,7 @@ def print_next(beginning: Beginning, data_dir: Path, node_id: NodeId) -> None:
         how = (
             "the command that `orbit-lite invite` prints"
             if beginning.has_authority
-            else f"--join {shell_line(renamed)}"
+            else shell_line(["--join", "HOST:PORT", *renamed])
         )
         print(f"\nNext: start the node, with its usual further options:\n\n  {shell_line(words + renamed + secure)}\n")
         print(f"Stop the old nodes. Others join with empty data directories, and {how}.")

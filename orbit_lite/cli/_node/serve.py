@@ -148,7 +148,10 @@ async def _tell_how_to_join(node: OrbitNode) -> None:
     directory = f" --directory {shell_word(SecretUrl(config.directory).shown)}" if config.directory else ""
     if config.bind == NodeConfig().bind:  # no other machine can reach it
         command = join_command(f"localhost:{node.port}", cluster_id=config.cluster_id, bind=None)
-        print(f"Add a node in another terminal:\n\n  {command} --grpc-port {node.port + 1}{modules}{directory}\n")
+        port = node.port + 1
+        if port == config.http_port:
+            port += 1
+        print(f"Add a node in another terminal:\n\n  {command} --grpc-port {port}{modules}{directory}\n")
         return
     try:
         place = await node.invite()

@@ -108,7 +108,7 @@ class BlockingChannel:
         proxy: str | bool | None = None,
     ) -> BlockingChannel:
         """Return a channel to an address in any form that `Channel.from_url` accepts. Raises ParseError."""
-        endpoint = Credentials(ssl, proxy=proxy).endpoint(url)
+        endpoint = Credentials(ssl or None, proxy=proxy).member(url)
         context = (ssl or True) if endpoint.tls else None
         return cls(
             endpoint.host, endpoint.port, path=endpoint.path, ssl=context, config=config, metadata=metadata, proxy=proxy

@@ -179,8 +179,11 @@ class Channel(CallMethods):
         tracing: CallTracing | None = None,
         proxy: str | bool | None = None,
     ) -> Channel:
-        """Return a channel to an `http(s)://`, `grpc(s)://` or `unix:` URL, or to `host:port`. Raises ParseError."""
-        endpoint = Credentials(ssl, proxy=proxy).endpoint(url)
+        """Return a channel to an `http(s)://`, `grpc(s)://` or `unix:` URL, or to `host:port`. Raises ParseError.
+
+        A `host:port` without a scheme has TLS if you pass `ssl`.
+        """
+        endpoint = Credentials(ssl or None, proxy=proxy).member(url)
         context = (ssl or True) if endpoint.tls else None
         return cls(
             endpoint.host,

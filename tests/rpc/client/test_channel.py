@@ -589,3 +589,9 @@ async def test_windows_adapt_if_they_may(serve: Any, adaptive: bool) -> None:
     connection = served.channel._connection
     assert connection is not None
     assert connection.settings.http2.adaptive_window is adaptive
+
+
+async def test_an_address_without_a_scheme_has_tls_if_ssl_is_given() -> None:
+    async with Channel.from_url("localhost:1", ssl=trusting()) as secure, Channel.from_url("localhost:1") as plain:
+        assert secure.endpoint.tls
+        assert not plain.endpoint.tls
