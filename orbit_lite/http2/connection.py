@@ -20,7 +20,7 @@ from orbit_lite.http2.errors import ConnectionFault, ErrorCode, LocalProtocolErr
 from orbit_lite.http2.fields import Fields, HeaderEncoder, HeaderMemory, ReadyBlock
 from orbit_lite.http2.frames import END_HEADERS, END_STREAM, HEAD
 from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
-from orbit_lite.http2.lending import Lending, first_window, is_overdrawn
+from orbit_lite.http2.lending import Lending, first_window
 from orbit_lite.http2.settings import LARGEST_WINDOW, PeerSettings
 from orbit_lite.http2.streams import CLOSED, Stream
 from orbit_lite.http2.windows import PROBE, BandwidthProbe
@@ -440,10 +440,6 @@ class Connection:
     def is_held_up(self, stream: Stream) -> bool:
         """Whether the peer must wait for other messages to complete before it can complete this stream's."""
         return self._lending is not None and self._lending.is_waiting(stream.id)
-
-    def is_overdrawn(self, size: int) -> bool:
-        """Return whether `size` bytes of incomplete messages are more than the streams may hold together."""
-        return is_overdrawn(self.config, size - (0 if self._lending is None else self._lending.lent))
 
     def _lend(self) -> bool:
         """Grant waiting loans while there is room. Return whether any was granted."""

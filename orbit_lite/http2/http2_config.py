@@ -105,7 +105,7 @@ class Http2Config(Config):
 
     # Whether a request's path may lack its slash, against RFC 9113 §8.3.1. No setting: only grpcio's servers need it.
     _allows_bare_paths = False
-    # The least window with which a stream begins under a request_budget. No setting either: see `is_overdrawn`.
+    # The least window with which a stream begins under a request_budget. No setting either.
     _least_share = DEFAULT_WINDOW
 
     def __post_init__(self) -> None:

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import math
 
-from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
+from orbit_lite.http2.http2_config import Http2Config
 
-__all__ = ["Lending", "first_window", "is_overdrawn"]
+__all__ = ["Lending", "first_window"]
 
 
 def first_window(config: Http2Config) -> int:
@@ -23,17 +23,6 @@ def first_window(config: Http2Config) -> int:
         return config.stream_window
     share = config.request_budget // config.max_concurrent_streams
     return min(config.stream_window, max(share, config._least_share))
-
-
-def is_overdrawn(config: Http2Config, size: int) -> bool:
-    """Return whether incomplete messages take too much, with `size` bytes besides their loans.
-
-    First windows may promise more than fits, where thousands of streams are allowed but few are expected. Even then the
-    streams together get no more than with HTTP/2's default window.
-    """
-    if config.request_budget is None:
-        return False
-    return size > max(config.request_budget, config.max_concurrent_streams * DEFAULT_WINDOW)
 
 
 class Lending:

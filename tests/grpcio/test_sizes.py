@@ -19,6 +19,16 @@ def test_messages_at_the_edges_arrive_whole(sides):
     assert list(sides.method(lambda requests, _: requests, "stream_stream")(iter(MESSAGES))) == MESSAGES
 
 
+@pytest.mark.slow
+def test_all_allowed_calls_may_have_an_incomplete_request_at_once(sides):
+    requests = [bytes(40 << 20), *[bytes(140_000)] * 399]  # the others wait for the first, with full windows
+    options = [("grpc.max_concurrent_streams", len(requests)), ("grpc.max_receive_message_length", -1)]
+    method = sides.method(lambda request, _: b"", options=options)
+    method(b"")  # now the client knows the server's limits
+    futures = [method.future(request) for request in requests]
+    assert {future.code().name for future in futures} == {"OK"}
+
+
 def test_a_handler_that_waits_for_a_reader_ends_with_its_call(sides):
     def flood(request, context):
         while True:

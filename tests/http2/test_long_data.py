@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from orbit_lite.http2 import ErrorCode, Http2Config
 from orbit_lite.http2.events import DataReceived, StreamReset
-from orbit_lite.http2.lending import first_window, is_overdrawn
 from orbit_lite.http2.windows import BandwidthProbe
 from tests.http2.conftest import DATA, END_STREAM, PADDED, Wire, frame, parse
 
@@ -115,13 +114,3 @@ def test_probes_rest_while_the_window_is_large_enough():
     assert probe.received(900, 5.2)
     assert probe.answered(5.2) == 2000
     assert probe.received(900, 5.2)
-
-
-def test_wider_first_windows_do_not_raise_the_bound_for_incomplete_messages():
-    class Wide(Http2Config):
-        _least_share = 128 * 1024
-
-    config = Wide(request_budget=32 << 20, max_concurrent_streams=10_000)
-    assert first_window(config) == 128 * 1024
-    assert not is_overdrawn(config, 10_000 * 65_535)
-    assert is_overdrawn(config, 10_000 * 65_535 + 1)

@@ -267,11 +267,6 @@ class Stream:
         return self.connection.h2.is_held_up(self.h2)
 
     @property
-    def is_overdrawn(self) -> bool:
-        """Whether the connection's incomplete messages take more memory than they may."""
-        return self.connection.h2.is_overdrawn(self.connection.unfinished.size)
-
-    @property
     def receive_timeout(self) -> float | None:
         """Seconds that the peer has to complete a message."""
         return self.connection.settings.receive_timeout

@@ -10,7 +10,7 @@ from __future__ import annotations
 from orbit_lite.errors import Executed
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE
-from orbit_lite.rpc.wire.errors import DeadlineExceeded, ResourceExhausted
+from orbit_lite.rpc.wire.errors import DeadlineExceeded
 from orbit_lite.rpc.wire.framing import MessageReader
 
 __all__ = ["Intake"]
@@ -32,8 +32,7 @@ class Intake:
     async def next(self) -> bytes | None:
         """Return the next message as it was sent, compressed or not, or None at the end of the request.
 
-        Raises what MessageReader raises, what ended the stream, DeadlineExceeded if a message takes too long, and
-        ResourceExhausted if the connection has too many incomplete ones.
+        Raises what MessageReader raises, what ended the stream, and DeadlineExceeded if a message takes too long.
         """
         stream, reader = self._stream, self._reader
         while (message := reader.next()) is None:
@@ -66,11 +65,6 @@ class Intake:
         unfinished, held = stream.unfinished, self._reader.memory
         unfinished.add(held, self._due_since)
         try:
-            if held and stream.is_overdrawn:
-                raise ResourceExhausted(
-                    "too many incomplete requests are waiting on this connection",
-                    executed=Executed.NO if self._is_unary else Executed.MAYBE,
-                )
             if await stream.wait(None if limit is None else self._due_since + limit):
                 return
             if not stream.is_held_up:

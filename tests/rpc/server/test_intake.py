@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from orbit_lite.errors import Executed
-from orbit_lite.rpc import DeadlineExceeded, Internal, ResourceExhausted
+from orbit_lite.rpc import DeadlineExceeded, Internal
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE, Backlog
 from orbit_lite.rpc.server.intake import Intake
@@ -23,7 +23,7 @@ class Arriving:
     """A stream, as `Intake` sees it. sent: the client's data with times; nothing follows."""
 
     receive_timeout: float | None = 30.0
-    is_held_up = is_overdrawn = False
+    is_held_up = False
 
     def __init__(self, *sent: tuple[float, bytes], ends: bool = False) -> None:
         self.loop = asyncio.get_running_loop()
@@ -140,18 +140,5 @@ def test_a_request_that_ends_inside_a_message_is_refused() -> None:
     async def scenario() -> None:
         with pytest.raises(Internal, match="inside a message"):
             await intake(Arriving((0.0, MESSAGE[:7]), ends=True)).next()
-
-    run(scenario())
-
-
-def test_a_message_does_not_wait_on_a_connection_that_holds_too_many_incomplete_ones() -> None:
-    async def scenario() -> None:
-        stream = Arriving((0.0, MESSAGE), (0.0, MESSAGE[:6]))
-        stream.is_overdrawn = True
-        messages = intake(stream)
-        assert await messages.next() == b"abc"
-        with pytest.raises(ResourceExhausted, match="too many incomplete requests"):
-            await messages.next()
-        assert stream.unfinished.size == 0
 
     run(scenario())
