@@ -1,5 +1,6 @@
 """Messages around the sizes at which the transport changes its steps, and what channels share to be cheap."""
 
+import asyncio
 import random
 
 import pytest
@@ -27,6 +28,26 @@ def test_all_allowed_calls_may_have_an_incomplete_request_at_once(sides):
     method(b"")  # now the client knows the server's limits
     futures = [method.future(request) for request in requests]
     assert {future.code().name for future in futures} == {"OK"}
+
+
+async def test_a_request_waits_as_long_as_its_handler_does_not_read(aio, monkeypatch):
+    async def count(requests, context):
+        if dict(context.invocation_metadata()).get("late"):
+            has_begun.set()
+            await may_read.wait()
+        return b"%d" % sum([len(request) async for request in requests])
+
+    has_begun = asyncio.Event()
+    may_read = asyncio.Event()
+    method = await aio.method(count, "stream_unary")
+    call = method([bytes(1_000_000)], metadata=[("late", "yes")])
+    await has_begun.wait()
+    await method([b""])  # by now the first call has filled its window
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr(loop, "time", lambda time=loop.time: time() + 60)
+    await method([b""])  # by now the timers of that minute have run
+    may_read.set()
+    assert await call == b"1000000"
 
 
 def test_a_handler_that_waits_for_a_reader_ends_with_its_call(sides):

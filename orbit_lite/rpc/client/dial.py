@@ -29,7 +29,7 @@ from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.secure import SecureTransport
-from orbit_lite.rpc.link.settings import ConnectionSettings
+from orbit_lite.rpc.link.settings import STALL_TIMEOUT, ConnectionSettings
 from orbit_lite.rpc.rpc_config import TransportConfig
 
 __all__ = ["Dialer"]
@@ -63,6 +63,8 @@ class Dialer:
         #: The name that TLS asks for and verifies, if not the endpoint's.
         self.server_hostname: str | None = None
         self.http2: Http2Config | None = None  # in place of the usual limits
+        #: Seconds that a request waits for a server that does not read; None = until its deadline.
+        self.stall_timeout: float | None = STALL_TIMEOUT
         self._config = config
         self._credentials = credentials
         self._proxy = credentials.proxy_for(endpoint)
@@ -149,7 +151,7 @@ class Dialer:
     def make(self, on_leave: OnLeave | None = None) -> Connection:
         """Return a connection without a transport."""
         return Connection(
-            _settings(self._config, self._keep_alive, self.http2),
+            _settings(self._config, self._keep_alive, self.http2, self.stall_timeout),
             on_start=self._started,
             on_leave=partial(self._left, on_leave),
             on_end=self._ended,
@@ -223,7 +225,9 @@ def _reason(error: Exception) -> str:
 
 
 @lru_cache(100)
-def _settings(config: TransportConfig, keep_alive: float | None, http2: Http2Config | None) -> ConnectionSettings:
+def _settings(
+    config: TransportConfig, keep_alive: float | None, http2: Http2Config | None, stall_timeout: float | None
+) -> ConnectionSettings:
     """Return the connection settings. Creating them validates them, which costs as much as several calls."""
     return ConnectionSettings(
         client=True,
@@ -231,4 +235,5 @@ def _settings(config: TransportConfig, keep_alive: float | None, http2: Http2Con
         keep_alive_interval=keep_alive,
         keep_alive_timeout=config.keep_alive_timeout or DEFAULT_KEEP_ALIVE_TIMEOUT,
         tcp_keepalive=config.tcp_keepalive,
+        stall_timeout=stall_timeout,
     )

@@ -10,6 +10,9 @@ from orbit_lite.http2.http2_config import Http2Config
 
 __all__ = ["ConnectionSettings", "client_memory"]
 
+#: Seconds that a sender waits for a peer that does not read.
+STALL_TIMEOUT = 30.0
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConnectionSettings:
@@ -20,7 +23,7 @@ class ConnectionSettings:
     keep_alive_interval: float | None = None
     keep_alive_timeout: float = 20.0
     tcp_keepalive: float | None = None
-    stall_timeout: float | None = 30.0  # how long a sender waits for a peer that does not read
+    stall_timeout: float | None = STALL_TIMEOUT
     receive_timeout: float | None = None  # how long an incomplete message may take, see `Intake`
     max_unsent: int = 4 << 20  # bytes of waiting messages above which no further message should be made
 
