@@ -7,6 +7,7 @@ import ipaddress
 import re
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
+from functools import lru_cache
 from itertools import chain
 from pathlib import Path
 
@@ -108,6 +109,7 @@ def _exists(path: Path) -> bool:
         return False
 
 
+@lru_cache(64)  # each new channel asks several times
 def ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """Return a host as an IP address; None if it is a name."""
     try:

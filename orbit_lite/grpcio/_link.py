@@ -166,15 +166,22 @@ class Link(EndpointGroup):
     def connect(self) -> None:
         """Leave the state IDLE, and dial until an endpoint is ready."""
         if self.state is IDLE:
-            self._is_connecting = True
+            self.leave_idle()
+            self.keep_dialling()
+
+    def leave_idle(self) -> None:
+        """Begin to connect. The caller must wait until an endpoint is ready, or else call `keep_dialling`."""
+        self._is_connecting = True
+        self.wake()
+
+    def keep_dialling(self) -> None:
+        """Dial in the background until an endpoint is ready."""
+        if self._is_connecting and not self._is_closed:
             self.spawn(self._connect(), f"connect {self.name}")
-            self.wake()
 
     async def _connect(self) -> None:
         with suppress(ConnectError):  # it was closed
             await self.wait(self.pick_now(monotonic()), inf, for_ready=True)
-        self._is_connecting = False
-        self.wake()
 
     def wake(self) -> None:
         super().wake()
@@ -185,6 +192,7 @@ class Link(EndpointGroup):
             state = SHUTDOWN
         elif ready:
             state = READY
+            self._is_connecting = False
         elif not self._is_connecting:
             state = IDLE
         else:

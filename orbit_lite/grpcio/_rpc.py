@@ -29,7 +29,7 @@ from orbit_lite.background import create_task, spawn, start_thread
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.grpcio._failures import describe, details_of_call
 from orbit_lite.grpcio._interfaces import AuthMetadataContext, StatusCode
-from orbit_lite.grpcio._link import READY, TRANSIENT_FAILURE, Link
+from orbit_lite.grpcio._link import IDLE, READY, TRANSIENT_FAILURE, Link
 from orbit_lite.grpcio._metadata import sendable
 from orbit_lite.grpcio._options import encoding_of
 from orbit_lite.grpcio._stubs import Stub
@@ -85,10 +85,17 @@ class _Course(Course):
         if member is not None and (self.is_sent or member.is_ready):
             self._tried.append(member)
             return PooledChannel(member.pooled)
-        link.connect()
-        if link.state is TRANSIENT_FAILURE and not self.plan.rules.wait_for_ready:
-            raise ConnectError(link.problems())
-        return await super().pick()
+        is_first = link.state is IDLE
+        if is_first:
+            link.leave_idle()  # while this call waits, the link needs no task of its own
+        try:
+            if link.state is TRANSIENT_FAILURE and not self.plan.rules.wait_for_ready:
+                raise ConnectError(link.problems())
+            return await super().pick()
+        except (OrbitError, asyncio.CancelledError):
+            if is_first:
+                link.keep_dialling()
+            raise
 
 
 class Rpc:
@@ -174,7 +181,8 @@ class Rpc:
         elif not self._requests:
             return True
         self._notify_loop()
-        self._ahead += OVERHEAD if data is END else OVERHEAD + len(data)
+        is_copy = data is not request  # the program's own bytes take no further memory here
+        self._ahead += OVERHEAD + len(data) if is_copy else OVERHEAD
         if self._ahead > ahead:
             self._ahead = 0
             await self.until(lambda: not self._requests)

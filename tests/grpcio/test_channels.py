@@ -82,6 +82,19 @@ def test_a_call_fails_at_once_or_waits_for_the_server(sides, reserve_port):
     sides.channel.unsubscribe(note)
 
 
+@pytest.mark.parametrize("wait_for_ready", [False, True])
+def test_a_channel_goes_on_dialling_after_its_first_call_has_failed(ours, reserve_port, wait_for_ready):
+    target = f"127.0.0.1:{reserve_port()}"
+    states = Queue()
+    method = ours.stub(target=target, initial_reconnect_backoff_ms=100, max_reconnect_backoff_ms=100)
+    ours.channel.subscribe(lambda state: states.put(state.name))
+    call = method.future(b"", wait_for_ready=wait_for_ready)
+    assert set(iter(states.get, "TRANSIENT_FAILURE")) <= {"IDLE", "CONNECTING"}
+    call.cancel()
+    ours.serve(echo, at=target)
+    assert states.get(timeout=30) == "READY"
+
+
 def test_sizes_are_limited_as_the_options_say(sides):
     limit, refused = 4 << 20, "RESOURCE_EXHAUSTED"
     method = sides.method(lambda request, _: request + b"x")

@@ -65,6 +65,7 @@ class Dialer:
         self.http2: Http2Config | None = None  # in place of the usual limits
         #: Seconds that a request waits for a server that does not read; None = until its deadline.
         self.stall_timeout: float | None = STALL_TIMEOUT
+        self._aborts: dict[Connection, asyncio.TimerHandle] = {}  # for the connections that are closing
         self._config = config
         self._credentials = credentials
         self._proxy = credentials.proxy_for(endpoint)
@@ -165,6 +166,8 @@ class Dialer:
     def _ended(self, connection: Connection) -> None:
         if (unhook := self.connections.pop(connection, None)) is not None:
             unhook()
+        if connection in self._aborts:
+            self._aborts.pop(connection).cancel()
 
     async def _end_with_loop(self, connection: Connection) -> None:
         self.end(connection, "its event loop was closed")
@@ -183,8 +186,8 @@ class Dialer:
         Its running calls fail with Cancelled and the given reason.
         """
         connection.close(reason)
-        if not connection.has_closed:
-            connection.loop.call_later(CLOSE_GRACE, connection.abort)
+        if not connection.has_closed and connection not in self._aborts:
+            self._aborts[connection] = connection.loop.call_later(CLOSE_GRACE, connection.abort)
 
     def give_up(self, reason: str, is_refused: Callable[[Peer], bool] = lambda _: True) -> None:
         """Drop every connection, or those to some peers, without waiting for the peer. The next call dials again."""

@@ -39,12 +39,13 @@ def read_buffer(loop: asyncio.AbstractEventLoop) -> memoryview:
 def has_unread(transport: asyncio.BaseTransport) -> bool:
     """Return whether the system holds bytes of a connection, or its end, that the event loop has not read."""
     held = transport.get_extra_info("socket")
-    if held is None or held.fileno() < 0:
+    descriptor = -1 if held is None else held.fileno()
+    if descriptor < 0:
         return False
     if has_finished_read(transport.get_extra_info("plain_transport", transport)):
         return True
-    # asyncio's wrapper cannot receive, and gevent's sockets would watch the descriptor.
-    same = _socket.socket(held.family, held.type, held.proto, held.fileno())
+    # asyncio's wrapper cannot receive, and gevent's sockets would watch the descriptor. Receiving ignores the family.
+    same = _socket.socket(_socket.AF_INET, _socket.SOCK_STREAM, 0, descriptor)
     try:
         same.setblocking(False)
         same.recv(1, socket.MSG_PEEK)

@@ -31,15 +31,21 @@ class Balancer(Generic[B]):
     def __init__(self, rules: Balancing, draw: Callable[[], float]) -> None:
         #: Endpoints that were considered and are not ready. The caller dials them and clears the list.
         self.wanted: list[B] = []
+        self._rules = rules
         self._draw = draw
-        self._policies: dict[Locality, Policy[B]] = {locality: make_policy(rules, draw) for locality in Locality}
+        self._policies: dict[Locality, Policy[B]] = {}  # made on first use, since most services have one locality
         self._in_use: list[Policy[B]] = []
 
     def update(self, backends: Sequence[B]) -> None:
         """Replace the endpoints."""
-        for locality, policy in self._policies.items():
+        for backend in backends:
+            if backend.locality not in self._policies:
+                self._policies[backend.locality] = make_policy(self._rules, self._draw)
+        self._in_use = []
+        for locality, policy in sorted(self._policies.items()):
             policy.update([backend for backend in backends if backend.locality is locality])
-        self._in_use = [policy for policy in self._policies.values() if policy.backends]
+            if policy.backends:
+                self._in_use.append(policy)
 
     def pick(self, now: float, tried: Container[B] = ()) -> B | None:
         """Return the endpoint for a call, or None. If it is not ready, wait for that until its `awaited_until`."""
