@@ -6,6 +6,7 @@ import asyncio
 import enum
 import logging
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Protocol
 
 from orbit_lite._actors.ports import OtherNodes
@@ -84,6 +85,8 @@ class LocalNode:
         self._is_embedded = True
         #: Whether the node has tried in vain to open the database of its records, and has not succeeded since.
         self._lacks_records = False
+        #: Whether to keep a drain from the peers, because they would start this node's actors while those still run.
+        self._claims_its_actors = False
         self._refusal: OrbitError | None = None
         self._stop_requested = asyncio.Event()
 
@@ -110,7 +113,10 @@ class LocalNode:
 
     def announcement(self) -> Announcement:
         """Return what the node tells its peers about itself."""
-        return Announcement(self.info, self.config.cluster_id, self.incarnation)
+        info = self.info
+        if self.state is NodeState.DRAINING and self._claims_its_actors:
+            info = replace(info, status=NodeStatus.ACTIVE)
+        return Announcement(info, self.config.cluster_id, self.incarnation)
 
     def refuse_to_run(self, reason: OrbitError) -> None:
         """Stop a node that cannot take part in its cluster: `serve_forever` raises the reason.

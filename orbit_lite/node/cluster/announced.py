@@ -77,6 +77,7 @@ class AnnouncedMembership(Membership):
     # ------------------------------------------------------------ this node
 
     async def _join(self) -> None:
+        self._node._claims_its_actors = True
         self._describe()
         await self._announcer.start(self._node.config.seed_nodes.values(), timeout=_JOIN)
 
@@ -97,6 +98,7 @@ class AnnouncedMembership(Membership):
                 # meanwhile.
                 actors.hold()
                 await actors.leave(min(limit, _LEAVE))
+            self._node._claims_its_actors = False
             self._describe()
             await self._announcer.announce_now(limit)
         finally:

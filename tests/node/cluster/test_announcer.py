@@ -265,6 +265,30 @@ async def test_no_actor_lives_twice_while_a_node_drains(start: Start) -> None:
     assert first.actors.count() == 1
 
 
+async def test_a_node_announces_its_drain_only_when_its_actors_have_stopped(start: Start) -> None:
+    has_begun = asyncio.Event()
+    may_end = asyncio.Event()
+
+    @actor("Slow")
+    class Slow:
+        async def work(self) -> None:
+            has_begun.set()
+            await may_end.wait()
+
+    second = await start("n2", await start("n1"))
+    second.register(Slow)
+    call = asyncio.create_task(second.actor(Slow, "a").work())
+    await has_begun.wait()
+    drain = asyncio.create_task(second.drain(timeout=60.0))
+    while second.info.status is not NodeStatus.DRAINING:  # noqa: ASYNC110  (a status is no event)
+        await asyncio.sleep(0)
+    announced = second.announcement().node.status
+    may_end.set()
+    await asyncio.gather(call, drain)
+    assert announced is NodeStatus.ACTIVE
+    assert second.announcement().node.status is NodeStatus.DRAINING
+
+
 async def test_the_list_of_members_is_made_anew_only_when_they_have_changed(start: Start) -> None:
     first = await start("n1")
     administration = Administration(first, first._wiring.kept)
