@@ -134,7 +134,7 @@ class ConnectionPool:
         channel = Channel.from_url(
             endpoint,
             config=config or self.config,
-            ssl=shown.tls,
+            ssl=shown.tls if shown.endpoint(endpoint).tls else None,  # as for the pool's other connections
             metadata=shown.metadata,
             tracing=self.tracing if is_traced else None,
             proxy=shown.proxy,
