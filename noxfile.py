@@ -102,7 +102,7 @@ def exhaustive(session: nox.Session) -> None:
     """Run the tests that `tests` leaves out: all variants, all pages, other implementations, etcd and PostgreSQL."""
     session.install(".[testing,generate]", *groups("test", "peers", "types"))
     install_grpc_js(session)
-    workers = str((os.cpu_count() or 1) + 2)  # the slow tests mostly wait
+    workers = str((os.cpu_count() or 1) + 1)  # the slow tests mostly wait
     run_in_workers(session, "-m", f"not ({QUICK}) and not ({OWN})", *session.posargs, workers=workers)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from typing import Any
 
@@ -19,6 +20,12 @@ IMPATIENT = ServerConfig(max_queue_time=0.005)
 WAVE = 32
 #: How many calls it takes until a queue stands depends on how the server's reads group them.
 FLOODS = [WAVE << n for n in range(3, 8)]
+
+
+@pytest.fixture(autouse=True)
+def distant_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the client go on sending, as it would from another process. Here the server's work blocks its loop, too."""
+    monkeypatch.setattr("orbit_lite.rpc.link.connection.BUSY_REST", math.inf)
 
 
 class Busy:
