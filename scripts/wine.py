@@ -74,7 +74,8 @@ def set_up(version: str) -> Path:
         "WINEPATH": ";".join(f"Z:{folder}/python/{name}" for name in ("", "Scripts", "Library/bin")),
         "LC_ALL": "C.UTF-8",  # the encoding of file names on Linux's side; Python still has Windows' code page
     }
-    wine = ["env", *(f"{name}={value}" for name, value in variables.items()), loader]
+    # With Linux's TMPDIR, pytest under Wine would try to clean up after the tests that run beside it.
+    wine = ["env", "-u", "TMPDIR", *(f"{name}={value}" for name, value in variables.items()), loader]
     if not launcher.exists():  # it is written last, so a set-up that was interrupted begins anew
         unpack_python(version, folder / "python")
         print(f"making a Wine prefix in {folder}", file=sys.stderr, flush=True)
@@ -93,7 +94,7 @@ def set_up(version: str) -> Path:
 
 
 def find_wine() -> str:
-    if sys.platform != "linux" or platform.machine() != "x86_64":
+    if platform.system() != "Linux" or platform.machine() != "x86_64":
         raise Unavailable("it needs Linux on x86-64")
     for name in LOADERS:
         path = shutil.which(name)
