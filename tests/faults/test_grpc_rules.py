@@ -63,10 +63,15 @@ async def test_a_request_ends_on_data(hostile: Hostile) -> None:
     assert seen == [(HEADERS, 0, -1), (DATA, END_STREAM, 8)]
     seen.clear()
     async with channel.request(PATH, Cardinality.STREAM_UNARY, StringValue, StringValue, timeout=5.0) as call:
-        await call.send_message(StringValue("q"))
-        await call.end()
+        await call.send_message(StringValue("q"), end=True)
         await call.recv_message()
     assert seen == [(HEADERS, 0, -1), (DATA, END_STREAM, 8)]
+    seen.clear()
+    async with channel.request(PATH, Cardinality.STREAM_UNARY, StringValue, StringValue, timeout=5.0) as call:
+        await call.send_message(StringValue("q"))  # it has left when this returns, so the end needs a frame of its own
+        await call.end()
+        await call.recv_message()
+    assert seen == [(HEADERS, 0, -1), (DATA, 0, 8), (DATA, END_STREAM, 0)]
 
 
 async def test_trailers_say_ok_too(serve: Serve) -> None:
