@@ -41,7 +41,8 @@ PROGRAMS = {
         [await run.status() async for run in c.runs(Item.nap)]""",
     "stopped runs": """r = await each(lambda i: c.launch(a.nap, 5)); await each(lambda i: r[i].resume())
         await each(lambda i: r[i].cancel() if i % 2 else r[i].terminate())""",
-    "retries": "r = await each(lambda i: c.launch(a.fail)); await sleep(1); await each(lambda i: r[i].retry())",
+    "retries": """r = await each(lambda i: c.launch(a.fail))
+        await each(lambda i: gather(r[i].result(), return_exceptions=True)); await each(lambda i: r[i].retry())""",
     "rounds": "await a.rounds(n)",
 }
 METHODS = {
@@ -75,6 +76,7 @@ async def do(job, c, a, n):
         return await asyncio.gather(*map(work, range(n)))
 
     names = {"c": c, "a": a, "n": n, "each": each, "same": same, "sleep": asyncio.sleep, "Item": Item}
+    names["gather"] = asyncio.gather
     exec(f"async def job():\n        {JOBS[job]}", names)  # noqa: S102
     await names["job"]()
 

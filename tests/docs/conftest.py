@@ -244,7 +244,8 @@ class Reader:
             return captured(lambda: main(words[1:]))
         if words[0] == "python" and len(words) == 2:
             code = Path(words[1]).read_text(encoding="utf-8")
-            return captured(lambda: self.execute(Path(words[1]), 0, code))
+            if "grpcio.install()" not in code:  # that would replace `grpc` for all later tests of this process
+                return captured(lambda: self.execute(Path(words[1]), 0, code))
         done = subprocess.run(["sh", "-c", real], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         return done.returncode, done.stdout
 

@@ -293,7 +293,7 @@ async def test_wrong_keys_and_damage_are_found_and_leave_nothing(command, monkey
         await command("restore", "backup", "--passphrase-file", "passphrase", status=1)
     assert not Path("one.orbit").exists()
     assert not (await command("restore", "backup", "--without-keys", "--json")).document["has_keys"]
-    assert "hint: for a backup, use another one" in (await command("restore", "damaged", status=1)).err
+    assert "hint: if a backup is damaged, use another backup" in (await command("restore", "damaged", status=1)).err
 
 
 async def test_a_restore_that_was_killed_can_be_run_again(command, monkeypatch):
