@@ -82,6 +82,7 @@ def test_the_bill_of_materials_names_every_dependency_with_its_range(wheel: Path
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # it builds the package twice
 def test_every_build_gives_the_same_bytes(wheel: Path, tmp_path: Path) -> None:
     """Also one from an unpacked sdist, where files are younger and have other permissions."""
     sdist = build("sdist", ROOT, tmp_path)

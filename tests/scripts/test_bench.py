@@ -312,6 +312,7 @@ def test_a_quick_run_of_containers_measures_all_its_targets() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # it starts several nodes, and waits for whole runs
 def test_without_restate_workflows_are_measured_alone_with_a_note(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workflows, "find_restate", lambda: None)
     monkeypatch.setattr(workflows, "CLUSTERS", {1: "one node"})
@@ -329,6 +330,7 @@ def test_without_restate_workflows_are_measured_alone_with_a_note(monkeypatch: p
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)  # it starts several nodes, and waits for whole runs
 def test_queued_jobs_are_measured_with_their_entries_and_messages() -> None:
     run = Run((Contender(OURS, OURS),), repeats=1, seconds=0.01, quick=True)
     try:
