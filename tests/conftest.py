@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import random
 import re
@@ -162,6 +163,16 @@ def _state(tmp_path_factory: pytest.TempPathFactory) -> None:
 def _forget_folders() -> None:
     """Let no test meet the remembered folder of an earlier test's node, whose name and port it may have."""
     shutil.rmtree(Path(os.environ["XDG_STATE_HOME"], "orbit-lite", "nodes"), ignore_errors=True)
+
+
+@pytest.fixture(autouse=True)
+def _restore_log_levels() -> Iterator[None]:
+    """Let no test inherit the log level that an earlier test's node or command has set."""
+    levels = {logger: logger.level for logger in (logging.getLogger(), logging.getLogger("orbit_lite"))}
+    yield
+    for logger, level in levels.items():
+        if logger.level != level:
+            logger.setLevel(level)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -70,6 +70,13 @@ class Job:
         while not (HERE / "go").exists():
             await asyncio.sleep(0.05)
         self.state.value += 1
+
+    async def sleep_twice(self):
+        # It never wakes to poll: a call whose code runs at the moment of a kill is blamed for that kill.
+        self._note("sleep_twice")
+        if len((HERE / "sleep_twice").read_text().split()) <= 2:
+            await asyncio.sleep(1000)
+        self.state.value += 1
 """
 
 
@@ -206,16 +213,16 @@ async def test_a_scheduled_call_that_crashes_is_parked_and_the_one_beside_it_goe
 
 async def test_a_call_that_merely_meets_two_kills_goes_on(cluster):
     async with await cluster.form(3) as client:
-        waiting = asyncio.ensure_future(call(client, 0, "wait"))
+        sleeping = asyncio.ensure_future(call(client, 0, "sleep_twice"))
         for count in (1, 2):
-            await cluster.until(lambda count=count: len(cluster.runs("wait")) == count)
-            await cluster.ask("raft", "status", node=cluster.runs("wait")[-1])  # so the method has begun to wait
-            cluster.processes[cluster.runs("wait")[-1]].kill()
-        await cluster.until(lambda: len(cluster.runs("wait")) == 3)
-        cluster.go()
-        await waiting
+            await cluster.until(lambda count=count: sleeping.done() or len(cluster.runs("sleep_twice")) == count)
+            assert not sleeping.done(), sleeping.exception()
+            home = cluster.runs("sleep_twice")[-1]
+            await cluster.ask("raft", "status", node=home)  # so the method has begun to sleep
+            cluster.processes[home].kill()
+        await cluster.result(sleeping)
         assert await call(client, 0, "value") == 1
-        assert len(cluster.runs("wait")) == 3
+        assert len(cluster.runs("sleep_twice")) == 3
 
 
 async def test_a_blocked_shard_is_named_while_it_is_blocked_and_a_pause_is_no_stall(cluster):
