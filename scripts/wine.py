@@ -75,7 +75,8 @@ def set_up(version: str) -> Path:
         "LC_ALL": "C.UTF-8",  # the encoding of file names on Linux's side; Python still has Windows' code page
     }
     # With Linux's TMPDIR, pytest under Wine would try to clean up after the tests that run beside it.
-    wine = ["env", "-u", "TMPDIR", *(f"{name}={value}" for name, value in variables.items()), loader]
+    wine = ["env", "-u", "TMPDIR", *(f"{name}={value}" for name, value in variables.items())]
+    wine += [*without_random_addresses(), loader]
     if not launcher.exists():  # it is written last, so a set-up that was interrupted begins anew
         unpack_python(version, folder / "python")
         print(f"making a Wine prefix in {folder}", file=sys.stderr, flush=True)
@@ -101,6 +102,18 @@ def find_wine() -> str:
         if path is not None:
             return path
     raise Unavailable("Wine is not installed; the package of Debian and Ubuntu is wine64")
+
+
+def without_random_addresses() -> list[str]:
+    """Return the words before a command that turn off address randomization, if this system allows that.
+
+    Windows has a page at a fixed address. About once in 2,500 starts, Linux puts the heap of a Wine process there,
+    and the start fails with error 1359.
+    """
+    prefix = ["setarch", "--addr-no-randomize"]
+    if shutil.which("setarch") and subprocess.run([*prefix, "true"], capture_output=True, check=False).returncode == 0:
+        return prefix
+    return []
 
 
 def unpack_python(version: str, folder: Path) -> None:
