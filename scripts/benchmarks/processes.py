@@ -14,6 +14,8 @@ from types import TracebackType
 from typing import Any, Self
 
 ROOT = Path(__file__).resolve().parents[2]
+#: The variables that `orbit-lite serve` sets on PyPy. It sets neither if it finds the first.
+PYPY_COLLECTOR = {"PYPY_GC_INCREMENT_STEP": "1MB", "PYPY_GC_NURSERY": "16MB"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,10 +37,10 @@ class SideFailed(Exception):
 def environment(variables: dict[str, str] | None = None) -> dict[str, str]:
     """Return the environment for child processes: any interpreter imports the project from this checkout.
 
-    PyPy's garbage collector makes small steps, as in nodes that `orbit-lite serve` runs.
+    PyPy's garbage collector gets the settings of `orbit-lite serve`.
     """
     paths = [str(ROOT), str(ROOT / "gen"), str(ROOT / "scripts")]
-    return {"PYPY_GC_INCREMENT_STEP": "1MB", **os.environ, "PYTHONPATH": os.pathsep.join(paths), **(variables or {})}
+    return {**PYPY_COLLECTOR, **os.environ, "PYTHONPATH": os.pathsep.join(paths), **(variables or {})}
 
 
 def halves(cpus: Sequence[int]) -> tuple[list[int], list[int]]:

@@ -20,6 +20,8 @@ FLOOR = "asyncio echo"
 
 #: Seconds of work before the first measurement of a scenario, with a just-in-time compiler and without one.
 WARM_UP_PYPY, WARM_UP = 4.0, 0.3
+#: Further seconds in which PyPy compiles the long path of a commit.
+COMPILING = 60.0
 
 
 @dataclass(slots=True)
@@ -48,6 +50,10 @@ class Run:
     def of_kind(self, *kinds: str) -> list[Contender]:
         return [contender for contender in self.contenders if contender.kind in kinds]
 
+    def ours_without_compiler(self) -> list[Contender]:
+        """Return orbit-lite on all interpreters but PyPy, which would still get faster between two phases of work."""
+        return [contender for contender in self.of_kind(OURS) if not contender.pypy]
+
     def pair(self, contender: Contender) -> Pair:
         """Return the contender's two processes with default settings, which live as long as the run."""
         if contender.name not in self.pairs:
@@ -59,6 +65,10 @@ class Run:
         if self.quick:
             return self.seconds * (4 if contender.pypy else 1)
         return WARM_UP_PYPY if contender.pypy else WARM_UP
+
+    def must_compile(self, contender: Contender) -> bool:
+        """Return whether the contender's nodes need COMPILING seconds of work before they reach their speed."""
+        return contender.pypy and not self.quick
 
     def interleaved(self, contenders: Sequence[Contender]) -> Iterator[tuple[int, Contender]]:
         """Yield each contender in turn for each repeat, and reverse the order in every second repeat."""

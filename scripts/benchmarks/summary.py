@@ -211,19 +211,22 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
         found = figure.of(results)
         return f"{_rounded(found.low)}–{_rounded(found.high)}" if found and found.low != found.high else ""
 
+    def elsewhere(figure: Figure) -> dict[str, str]:
+        return {} if figure.quotient else dict(medians(figure, others))
+
     varies = any(map(spread, figures))
     compares = any(figure.peers for figure in figures)
-    interpreters = (name.removeprefix(f"{OURS}, ") for name in others)
+    measured = [name for name in others if any(name in elsewhere(figure) for figure in figures)]
+    interpreters = (name.removeprefix(f"{OURS}, ") for name in measured)
     yield ["figure", "median", *["range"] * varies, *interpreters, *["beside"] * compares]
-    yield ["---", *["---:"] * (1 + varies + len(others)), *["---"] * compares]
+    yield ["---", *["---:"] * (1 + varies + len(measured)), *["---"] * compares]
     for figure in figures:
         if ours := figure.of(results):
-            elsewhere = {} if figure.quotient else dict(medians(figure, others))
             yield [
                 figure.text,
                 _rounded(ours.median),
                 *[spread(figure)] * varies,
-                *(elsewhere.get(name, "") for name in others),
+                *(elsewhere(figure).get(name, "") for name in measured),
                 *[", ".join(beside(figure))] * compares,
             ]
 

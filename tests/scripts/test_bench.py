@@ -430,6 +430,13 @@ def test_a_table_of_single_samples_has_no_ranges():
     assert "| figure | median | beside |\n| --- | ---: | --- |\n| puts/s, 64 in flight | 7 |  |\n" in table
 
 
+def test_a_table_has_no_column_for_an_interpreter_that_did_not_run_its_scenario():
+    run = Run((Contender(OURS, OURS), Contender(f"{OURS}, PyPy", OURS)))
+    run.results.add("raft", "64 in flight", OURS, {"calls_per_s": 7})
+    table = summary.renewed("<!-- scripts/bench writes raft -->\n<!-- to here -->", run, "")
+    assert "| figure | median | beside |\n" in table
+
+
 def test_the_page_has_a_place_for_each_table() -> None:
     assert sorted(re.findall(r"<!-- scripts/bench writes (\w+) -->", PAGE.read_text("utf-8"))) == sorted(
         [summary.CAPTION, *summary.TABLES]

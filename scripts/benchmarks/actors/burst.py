@@ -11,7 +11,7 @@ from functools import partial
 
 from benchmarks.actors.workflows import CLUSTERS
 from benchmarks.processes import Contender, Process
-from benchmarks.run import OURS, Run, Step
+from benchmarks.run import Run, Step
 
 BURST = "burst"
 HOT, MIXED = "one hot actor", "calls and transactions"
@@ -38,6 +38,6 @@ def burst(run: Run) -> Iterator[Step]:
         finally:
             side.end()
 
-    for contender in run.of_kind(OURS):
+    for contender in run.ours_without_compiler():
         for nodes, text in CLUSTERS.items():
             yield f"burst: {text}", partial(measure, contender, nodes)

@@ -24,14 +24,12 @@ from benchmarks.actors.durable import IN_FLIGHT, POSTGRES, Side
 from benchmarks.actors.postgres import missing, server_cpu
 from benchmarks.cluster.failover import OTHER
 from benchmarks.contender import HOST
-from benchmarks.processes import ROOT, Contender, Process, SideFailed, cpu_of, environment
-from benchmarks.run import OURS, Run, Step
+from benchmarks.processes import PYPY_COLLECTOR, ROOT, Contender, Process, SideFailed, cpu_of, environment
+from benchmarks.run import COMPILING, OURS, Run, Step
 from orbit_lite.testing.postgres import LocalPostgres
 
 COMMIT, RELEASE, COST, STAGES = "commit", "release", "cost", "stages"
 KEYS, QUICK_KEYS = 1_000, 50
-#: Seconds of calls in which PyPy compiles the path of a commit.
-COMPILING = 30.0
 #: Case: nodes, calls in flight, and the least and the wanted ratio to PostgreSQL.
 CALLS = {
     "one node, 1 in flight": (1, 1, 0.55, 1),
@@ -86,7 +84,8 @@ class Nodes(Side):
         self.url, self.folder = urls[0], folder
         self._nodes = []
         variables = environment(own | founders)
-        del variables["PYPY_GC_INCREMENT_STEP"]  # so that each release sets up its collector itself
+        for name in PYPY_COLLECTOR:  # each release sets up its collector itself
+            del variables[name]
         for number, port in enumerate(ports):
             this = [*command, "--node-id", f"n{number}", "--data-dir", f"n{number}", "--grpc-port", str(port)]
             node = subprocess.Popen(this, cwd=folder, env=variables, stdout=subprocess.PIPE)
@@ -139,7 +138,7 @@ class Sides:
         if (side := self._sides.get(key)) is None:
             start = Database if contender.kind == POSTGRES else partial(Nodes, contender, size)
             side = self._sides[key] = start(keys, self._ending)
-            if contender.pypy and not run.quick:
+            if run.must_compile(contender):
                 side.run(work, IN_FLIGHT, COMPILING)
         if (contender.name, case) not in self._warm:
             self._warm.add((contender.name, case))

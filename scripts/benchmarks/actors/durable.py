@@ -23,7 +23,7 @@ from typing import Any
 
 from benchmarks.actors.postgres import missing, server_cpu
 from benchmarks.processes import Contender, Process, busy
-from benchmarks.run import OURS, Run, Step
+from benchmarks.run import COMPILING, OURS, Run, Step
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
 DURABLE, TRANSACTIONS, RECORDS = "durable", "transactions", "records"
@@ -237,6 +237,7 @@ class State:
 
     def __init__(self) -> None:
         self._sides: dict[str, Side] = {}
+        self._compiled: set[tuple[str, str]] = set()
 
     def start(self, run: Run, contenders: list[Contender], accounts: int) -> None:
         run.closing.append(self.end)
@@ -247,6 +248,9 @@ class State:
 
     def measure(self, run: Run, contender: Contender, work: str, in_flight: int, *, is_first: bool) -> dict[str, float]:
         side = self._sides[contender.name]
+        if run.must_compile(contender) and (contender.name, work) not in self._compiled:
+            self._compiled.add((contender.name, work))
+            side.measure(work, IN_FLIGHT, COMPILING)
         if is_first:
             side.measure(work, in_flight, run.warm_up(contender))
         return side.measure(work, in_flight, run.seconds)

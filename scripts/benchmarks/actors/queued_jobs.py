@@ -14,7 +14,7 @@ from functools import partial
 
 from benchmarks.cluster.failover import OTHER
 from benchmarks.processes import Contender, Process
-from benchmarks.run import OURS, Run, Step
+from benchmarks.run import COMPILING, OURS, Run, Step
 
 SCENARIO = "jobs"
 CONCURRENCY = 12
@@ -45,6 +45,8 @@ def queued_jobs(run: Run) -> Iterator[Step]:
         ending.callback(side.end)
         sides[contender] = side
         side.ask("start", python=contender.python if is_other else None)
+        if run.must_compile(contender):
+            side.ask("run", in_flight=CONCURRENCY, seconds=COMPILING)
         side.ask("run", in_flight=CONCURRENCY, seconds=run.warm_up(contender) * LENGTH)
 
     def measure(contender: Contender, case: str) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 from benchmarks.actors.workflows import CLUSTERS, SECOND_HALF
 from benchmarks.processes import Contender, Process
-from benchmarks.run import OURS, Run, Step
+from benchmarks.run import Run, Step
 from orbit_lite.testing.postgres import LocalPostgres, find_postgres
 
 SCENARIO = "queues"
@@ -64,7 +64,7 @@ def queues(run: Run) -> Iterator[Step]:
 
     if (python := os.environ.get("DBOS_PYTHON")) and find_postgres():
         yield "queues: DBOS", partial(ask_dbos, python)
-    for contender in run.of_kind(OURS):
+    for contender in run.ours_without_compiler():
         remark = "" if python and find_postgres() else "; DBOS needs DBOS_PYTHON and PostgreSQL"
         run.results.note(SCENARIO, contender.name, f"{waiting:,} runs wait{remark}")
         for nodes in [1] if run.quick else CLUSTERS:

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from benchmarks.processes import Contender, Process
-from benchmarks.run import OURS, Run, Step
+from benchmarks.run import COMPILING, OURS, Run, Step
 
 SPEED, SIZE = "workflows", "runs"
 RESTATE = "Restate"
@@ -49,6 +49,8 @@ def workflows(run: Run) -> Iterator[Step]:
         side = sides[name, nodes] = Process(contender.python, f"benchmarks.actors.{module}")
         stack.callback(side.end)
         side.ask("start", **arguments)
+        if run.must_compile(contender):
+            side.ask("run", in_flight=max(IN_FLIGHT), seconds=COMPILING)
         side.ask("run", in_flight=max(IN_FLIGHT), seconds=run.warm_up(contender) * 3)
 
     def measure(in_flight: int, repeat: int) -> None:

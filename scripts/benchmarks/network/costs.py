@@ -58,7 +58,7 @@ SHAPES = (
     *SIZED,
     Shape("round on a two-way stream", "rounds", 200, {SMALL: (1.2, 0.8)}),
     Shape("new channel with its first call", "channels", 20, {SMALL: (1.3, 0.8)}),
-    Shape("the same over TLS", "secure_channels", 10, {SMALL: (1.3, 0.8)}),
+    Shape("new TLS channel with its first call", "secure_channels", 10, {SMALL: (1.3, 0.8)}),
 )
 
 
