@@ -19,7 +19,7 @@ from pathlib import Path
 
 from benchmarks.contender import HOST
 from benchmarks.processes import ROOT, Contender, Process, SideFailed, busy, cpu_of
-from benchmarks.run import OURS, Run, Step
+from benchmarks.run import COMPILING, OURS, Run, Step
 from orbit_lite.testing.etcd import LocalEtcd
 from orbit_lite.testing.processes import ClusterFailed, ProcessCluster
 
@@ -143,6 +143,8 @@ class State:
             raise SideFailed("raft: there is no client")
         client.ask("connect", port=cluster.leader(), connections=1, pool=None)
         work = {"work": "put", "in_flight": in_flight, "size": VALUE}
+        if warm and run.must_compile(contender):
+            client.ask("run", **work, seconds=COMPILING / len(IN_FLIGHT))
         if warm:
             client.ask("run", **work, seconds=run.warm_up(contender))
         fsyncs, cpu, machine, started = cluster.fsyncs(), cluster.cpu(), busy(), time.perf_counter()
