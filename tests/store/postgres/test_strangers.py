@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowCancelled, actor, workflow
+from orbit_lite.errors import CommitRefused
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.store.postgres.faults import hurry, link_to, until
 from tests.store.postgres.test_pooler import pooling
@@ -106,6 +107,14 @@ async def recoveries(node: OrbitNode, count: int) -> None:
     await until(lambda: store.writes >= enough)
 
 
+async def note_beside_run(node: OrbitNode, key: str) -> int:
+    """Write to an actor whose run is on a stranger. That run writes too, and the write that loses is refused."""
+    for _ in range(5):
+        with suppress(CommitRefused):
+            return await node.actor(Errand, key).note()
+    return await node.actor(Errand, key).note()
+
+
 @pytest.fixture
 async def pair(database_url: str, caplog: pytest.LogCaptureFixture) -> AsyncIterator[tuple[OrbitNode, OrbitNode]]:
     async with node_with(database_url) as old, node_with(database_url) as new:
@@ -156,7 +165,7 @@ async def test_a_call_passes_a_strangers_outside_step(pair: tuple[OrbitNode, Orb
     old, new = pair
     run = await old.launch(old.actor(Errand, "a").outside, "a")
     await until(lambda: begun)
-    assert await new.actor(Errand, "a").note() == 1
+    assert await note_beside_run(new, "a") == 1
     await recoveries(old, 3)
     ended.add("a")
     assert (await run.result(), begun) == ("a", {"a": 1})
@@ -212,7 +221,7 @@ async def test_a_node_that_drains_ends_its_step_and_hands_its_other_work_over(da
         await old.actor(Errand, "b").promise("later")
         leaving = asyncio.create_task(old.drain(40))
         await until(lambda: begun["later"])
-        await new.actor(Errand, "a").note()
+        assert await note_beside_run(new, "a") == 1
         ended.add("a")
         await leaving
         assert await new.get_run(new.actor(Errand, "a").outside, run.id).result() == "a"
