@@ -26,7 +26,7 @@ from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.targets import class_target, target_of
-from orbit_lite._values.arguments import render_arguments
+from orbit_lite._values.arguments import render_arguments, split_stamps
 from orbit_lite._values.changes.stamps import doubt_listeners
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, InvalidQuery, InvocationFailed, ParseError, quote
@@ -400,7 +400,8 @@ class ActorAccess:
             raise Misuse("watch takes an actor's method and its arguments, as in watch(order.total, 'EUR')")
         actor_type = proxy._actor_type
         watched = actor_type.method(method.__name__).typed()
-        topic = Topic(proxy._reference, watched.name, arguments_for(watched, args))
+        arguments, _ = split_stamps(arguments_for(watched, args))
+        topic = Topic(proxy._reference, watched.name, arguments)
         return Subscription(self._way(), topic, watched.result, actor_type.errors)
 
     def events(self, actor: object, /, *, after: str | None = None, drafts: bool = False) -> Subscription[Any]:
@@ -766,9 +767,9 @@ class ActorContext(ActorAccess):
             workflows.primitives.signal(name, value, "" if run is None else workflows.messages.parse_run_id(run), type)
         )
 
-    def start_over(self, *args: object) -> NoReturn:
+    def start_over(self, /, *args: object, **keywords: object) -> NoReturn:
         """In a workflow, forget the run's steps, and begin the run again with these arguments. Its signals are kept."""
-        workflows.primitives.start_over(args)
+        workflows.primitives.start_over(args, keywords)
 
     def patched(self, name: str) -> bool:
         """In a workflow, choose between old and new code while runs are open.

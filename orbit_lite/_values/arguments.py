@@ -4,12 +4,17 @@ The text of arguments is an array. Orbit-RS's client puts each argument into an 
 "dynamic"}`; others write bare values. We read both. We wrap a bare value that itself looks like such an object, so the
 receiver always reads what was sent. We also wrap a value that has notes, such as a time zone: its `type_name` holds
 them, which other receivers ignore.
+
+Saved arguments have names; see `_actors.calls.parameters`. They are a note of the first value that applies to no path,
+so releases up to 0.4.0 read the values by position. If there are keywords, which have no position, the note has `null`
+for its paths. Those releases refuse that.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from functools import lru_cache
 from json.encoder import encode_basestring
 from typing import Any, TypeGuard
 
@@ -36,6 +41,13 @@ _NOTES = "dynamic;notes="
 #: The same for a number, whose notes release 0.2.0 would refuse.
 _NUMBER_NOTES = f"number;{_NOTES}"
 
+#: Begins the notes of a first value that has the names.
+_NAMES = '[[{"names":'
+#: Begins the name of an argument that has no position.
+KEYWORD = "="
+
+Names = tuple[str, ...]
+
 MAX_DEPTH = DEEPEST_VALUE
 
 #: Integers between these are written without checking their size.
@@ -45,6 +57,26 @@ _LOW, _HIGH = -(1 << 64), 1 << 64
 _SCALARS = frozenset({str, int, float, bool, type(None)})
 #: Bytes that parsed text takes for each value (we count commas), and in addition for each list and object.
 _VALUE_SIZE, _LIST_SIZE, _OBJECT_SIZE = 48, 64, 232
+
+
+class NamedArguments(list[Json]):
+    """The values of arguments that have names."""
+
+    __slots__ = ("names",)
+
+    names: Names
+
+
+def names_of(args: Sequence[Json]) -> Names:
+    """Return the names of what `parse_arguments` has returned; empty if it has none."""
+    return args.names if type(args) is NamedArguments else ()
+
+
+def read_names(names: object, count: int) -> Names:
+    """Return the names of so many arguments, from their JSON form. Raises SerializationError."""
+    if type(names) is not list or len(names) < count or set(map(type, names)) != {str}:
+        raise SerializationError("the names of the arguments do not fit their values")
+    return tuple(names)
 
 
 def parse_arguments(text: JsonText) -> list[Json]:
@@ -60,14 +92,27 @@ def parse_arguments(text: JsonText) -> list[Json]:
         raise SerializationError(f"arguments {_shown(text)!r} are not a JSON array; write [] for none")
     if dict not in map(type, values):
         return values
-    return [_unwrapped(value) if type(value) is dict and _is_wrapper(value) else value for value in values]
+    names = None
+    for position, value in enumerate(values):
+        if type(value) is dict and _is_wrapper(value):
+            values[position], its_names = _unwrap(value)
+            names = names or its_names
+    if names is None:
+        return values
+    named = NamedArguments(values)
+    named.names = read_names(names, len(values))
+    return named
 
 
-def _unwrapped(wrapper: dict[str, Any]) -> Any:
+def _unwrap(wrapper: dict[str, Any]) -> tuple[Any, object]:
+    """Return the value in a wrapper with its notes, and the names of all arguments if the wrapper has them."""
     if not wrapper["type_name"].startswith((_NOTES, _NUMBER_NOTES)):
-        return wrapper["value"]
+        return wrapper["value"], None
     try:
-        return attach(wrapper["value"], parse_strictly(wrapper["type_name"].partition(_NOTES)[2]), Run(ARGUMENT))
+        text = wrapper["type_name"].partition(_NOTES)[2]
+        notes = parse_strictly(text)
+        names = notes.pop(0)[0]["names"] if text.startswith(_NAMES) else None
+        return attach(wrapper["value"], notes, Run(ARGUMENT)) if notes else wrapper["value"], names
     except (AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
         raise SerializationError("the notes in the `type_name` of an argument do not fit its value") from error
 
@@ -101,33 +146,70 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
     """
     if not wrapped and (texts := _simple_texts(args)) is not None:
         return f"[{','.join(texts)}]"
+    return _render(args, (), wrapped)
+
+
+def render_named(args: Sequence[Json], names: Names) -> str:
+    """Like `render_arguments`, with the arguments' names if they have any."""
+    if not names or not args:
+        return render_arguments(args)
+    texts = _simple_texts(args)
+    if texts is None:
+        return _render(args, names, False)
+    texts[0] = f'{{"value":{texts[0]},"type_name":{_type_name_with(names)}}}'
+    return f"[{','.join(texts)}]"
+
+
+@lru_cache(1_024)
+def _type_name_with(names: Names) -> str:
+    return encode_basestring(_NOTES + write_json([_note_with(names)]))
+
+
+def _note_with(names: Names) -> Json:
+    has_keywords = any(name.startswith(KEYWORD) for name in names)
+    return [{"names": json_copy(names, "the name of an argument")}, None if has_keywords else []]
+
+
+def _render(args: Sequence[Json], names: Names, wrapped: bool) -> str:
     values: list[Json] = []
     for position, arg in enumerate(args, 1):
         value = json_copy(arg, f"argument {position}")
-        if note_of(arg):
-            kind = _NUMBER_NOTES if isinstance(value, int | float) else _NOTES
-            value = {"value": value, "type_name": kind + write_json(detach(arg))}
+        notes = detach(arg) if note_of(arg) else []
+        kind = _NUMBER_NOTES if notes and isinstance(value, int | float) else _NOTES
+        if names and position == 1:
+            notes.insert(0, _note_with(names))
+        if notes:
+            value = {"value": value, "type_name": kind + write_json(notes)}
         elif wrapped or _is_wrapper(value):
             value = {"value": value, "type_name": _TYPE_NAME}
         values.append(value)
     return write_json(values)
 
 
-def with_stamps(args: Sequence[Json], stamps: Sequence[str]) -> str:
+def with_stamps(args: Sequence[Json], stamps: Sequence[str], names: Names = ()) -> str:
     """Return the text of arguments with their stamps as notes. An empty stamp removes one."""
     values = list(args)
     for position, (arg, stamp) in enumerate(zip(args, stamps, strict=False)):
         if not isinstance(arg, bool | None) and (stamp or "stamp" in note_of(arg)):
             note = {name: item for name, item in note_of(arg).items() if name != "stamp"}
             values[position] = noted(arg, note | {"stamp": stamp} if stamp else note, Run(ARGUMENT))
-    return render_arguments(values)
+    return render_named(values, names)
 
 
 def split_stamps(text: str) -> tuple[str, list[str]]:
-    """Return the text of saved arguments as people and programs see it, and their stamps if they have any."""
+    """Return the text of saved arguments as people and programs see it, and their stamps if they have any.
+
+    The text has no names, but ends with an object of the keywords if there are any.
+    """
     args = parse_arguments(text) if _NOTES in text else []
     stamps = [note_of(arg).get("stamp", "") for arg in args]
-    return (with_stamps(args, [""] * len(args)), stamps) if any(stamps) else (text, [])
+    names = names_of(args)
+    if not names and not any(stamps):
+        return text, []
+    keywords = {name[1:]: arg for name, arg in zip(names, args, strict=False) if name.startswith(KEYWORD)}
+    if keywords:
+        args = [*args[: -len(keywords)], keywords]
+    return with_stamps(args, [""] * len(args)), stamps if any(stamps) else []
 
 
 def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:

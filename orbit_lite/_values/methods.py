@@ -24,6 +24,8 @@ _Result = TypeVar("_Result")
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 _READ_ONLY = "__orbit_read_only__"
+#: The attribute of a function whose arguments always travel with their names.
+TAKES_KEYWORDS = "__orbit_takes_keywords__"
 #: How many valid combinations of argument types each method caches.
 _REMEMBERED = 64
 #: The instructions at which a coroutine may suspend.
@@ -68,16 +70,18 @@ class Method:
     result: Form | None = None
     fitting: set[tuple[type, ...]] = field(default_factory=set, compare=False)
     label: str = field(init=False)
+    _remembered: dict[object, Any] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "label", f"{self.owner}.{self.name}")
 
     @classmethod
     def of(cls, owner: str, name: str, function: Callable[..., Any]) -> Method:
-        """Inspect a function. Raises ConfigurationError for a keyword-only parameter without a default."""
+        """Inspect a function. Raises ConfigurationError for a required keyword that no caller can give."""
         signature = inspect.signature(function)
         own = list(signature.parameters.values())[1:]
         least, most = 0, 0.0
+        has_keywords = hasattr(function, TAKES_KEYWORDS)
         for parameter in own:
             match parameter.kind:
                 case inspect.Parameter.POSITIONAL_ONLY | inspect.Parameter.POSITIONAL_OR_KEYWORD:
@@ -85,7 +89,9 @@ class Method:
                     least += parameter.default is inspect.Parameter.empty
                 case inspect.Parameter.VAR_POSITIONAL:
                     most = float("inf")
-                case inspect.Parameter.KEYWORD_ONLY if parameter.default is inspect.Parameter.empty:
+                case inspect.Parameter.KEYWORD_ONLY if (
+                    parameter.default is inspect.Parameter.empty and not has_keywords
+                ):
                     raise ConfigurationError(
                         f"actor {owner}: {name} needs the keyword {parameter.name!r}, but arguments "
                         "travel by position; give it a default or move it before the *"
@@ -188,6 +194,18 @@ class Method:
         except SerializationError as error:
             error.executed = Executed.YES
             raise
+
+
+def remembered(method: Method, compute: Callable[..., _Result], *arguments: object) -> _Result:
+    """Return `compute(method, *arguments)`. The method caches the first results."""
+    cache: dict[object, _Result] = method._remembered
+    key = compute, arguments
+    if key in cache:
+        return cache[key]
+    result = compute(method, *arguments)
+    if len(cache) < _REMEMBERED:
+        cache[key] = result
+    return result
 
 
 def _may_wait(function: Callable[..., Any]) -> bool:

@@ -52,7 +52,7 @@ CONSTANTS = {
     "steps": STEPS_VERSION,
 }
 #: These formats store no number. Their writers only ask `allowed_version`.
-UNNUMBERED = {"ids": 2, "stamps": 2}
+UNNUMBERED = {"ids": 2, "stamps": 3}
 TODAY = CONSTANTS | UNNUMBERED
 #: The first release shares its number with the second.
 NUMBERS = list(VERSIONS.values())[1:]

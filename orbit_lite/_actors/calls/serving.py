@@ -17,9 +17,10 @@ from typing import Any, TypeVar
 from orbit_lite._actors.call import RUNNING, SAVING, ActorCall, current_call
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import lease_over, method_failed
+from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.mailbox import MailboxState
-from orbit_lite._values.arguments import parse_arguments, parsed_size, render_json
+from orbit_lite._values.arguments import NamedArguments, parse_arguments, parsed_size, render_json
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import (
@@ -210,7 +211,11 @@ def _begin(cell: Cell, call: ActorCall, method: Method) -> Any:
             size = parsed_size(arguments)
             if size > call.size:
                 cell.shared.in_flight.grow(call, size - call.size)
-        arguments = tuple(parse_arguments(arguments))
+        values = parse_arguments(arguments)
+        if type(values) is NamedArguments:  # those of a scheduled call
+            binding = binding_for(method, values)
+            return binding.call(cell.instance, binding.method.take(values, UNSTAMPED))
+        arguments = tuple(values)
     if tuple(map(type, arguments)) not in method.fitting:
         arguments = method.take(arguments, UNSTAMPED if call.id and delivery_of(call.id) else None)
     return method.function(cell.instance, *arguments)

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta, tzinfo
 
 from cronsim import CronSim, CronSimError
 
+from orbit_lite._actors.calls.parameters import Binding, bind, name_arguments
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._values.arguments import (
     json_copy,
     parse_arguments,
@@ -18,7 +21,7 @@ from orbit_lite._values.arguments import (
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite._values.methods import Method
 from orbit_lite.config import DURATION, Duration, seconds_of
-from orbit_lite.errors import ConfigurationError, ParseError, SerializationError, quote
+from orbit_lite.errors import ConfigurationError, OrbitError, ParseError, SerializationError, quote
 from orbit_lite.model import Json
 
 __all__ = ["arguments_for", "check_name", "check_time", "first_time", "is_cron", "latest_time", "next_time", "rule_of"]
@@ -30,13 +33,30 @@ _LATEST = 253_402_300_799_999
 _PLAIN = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?(ms|s|m|h|d)?")
 
 
-def arguments_for(method: Method, args: Sequence[object], *, is_saved: bool = False) -> str:
-    """Return the text of a scheduled call's arguments, given as their types or in their JSON form.
+def arguments_for(
+    method: Method, args: Sequence[object], keywords: Mapping[str, object] | None = None, *, is_saved: bool = False
+) -> str:
+    """Return the text of a scheduled call's or a run's arguments, given as their types or in their JSON form.
 
     is_saved: stamp them. Raises OrbitError if the method would refuse them.
     """
     if method.gives_many:
         raise method.refuse_form()
+    if not keywords:
+        return write_arguments(bind(method, (), len(args)), args, is_saved=is_saved)
+    try:
+        values, names = name_arguments(method.function, args, keywords, fills_gaps=True)
+    except TypeError as error:
+        raise Misuse(f"{method.name}(): {error}") from None
+    with suppress(OrbitError):  # a default may be no value, or may not fit its annotation
+        return write_arguments(bind(method, names, len(values)), values, is_saved=is_saved)
+    values, names = name_arguments(method.function, args, keywords, fills_gaps=False)
+    return write_arguments(bind(method, names, len(values)), values, is_saved=is_saved)
+
+
+def write_arguments(binding: Binding, args: Sequence[object], *, is_saved: bool = False) -> str:
+    """Like `arguments_for`, for values in the order of a binding."""
+    method = binding.method
     values: list[Json] = []
     for arg, (name, form) in zip(args, method.forms(len(args)), strict=True):
         try:
@@ -49,7 +69,7 @@ def arguments_for(method: Method, args: Sequence[object], *, is_saved: bool = Fa
             except SerializationError:
                 raise error from None
     stamps = method.stamps(values) if is_saved else ()
-    text = with_stamps(values, ["" if stamp == BLANK else stamp for stamp in stamps])
+    text = with_stamps(values, ["" if stamp == BLANK else stamp for stamp in stamps], binding.names)
     method.take(parse_arguments(text))
     return text
 

@@ -19,7 +19,7 @@ from orbit_lite._actors.proxy import MAKE_STUB
 from orbit_lite._actors.queues.declaring import QUEUE, Queue
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.targets import OWNER, make_stub
-from orbit_lite._values.methods import Method
+from orbit_lite._values.methods import TAKES_KEYWORDS, Method
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.messages import WORKFLOW
@@ -99,6 +99,7 @@ def workflow(
     setattr(in_workflow, DECLARATION, declaration)
     setattr(in_workflow, _MARK, seconds)
     setattr(in_workflow, MAKE_STUB, make_stub)
+    setattr(in_workflow, TAKES_KEYWORDS, True)
     setattr(in_workflow, QUEUE, queue)
     if every is not None or zone is not None:
         setattr(in_workflow, SCHEDULE, (every, zone))

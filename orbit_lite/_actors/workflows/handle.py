@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
 
+from orbit_lite._actors.calls.parameters import signature_of
 from orbit_lite._actors.idempotency import call_digest, keyed_id
 from orbit_lite._actors.ports import ActorCaller
-from orbit_lite._actors.proxy import by_position
 from orbit_lite._actors.queues.declaring import place_of, queue_of
 from orbit_lite._actors.raised import read_exception
 from orbit_lite._actors.runs.links import Placement
@@ -23,7 +23,7 @@ from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.turns.writers import current_turn
-from orbit_lite._actors.workflows.keywords import check_keywords, how_to_pass
+from orbit_lite._actors.workflows.keywords import how_to_pass
 from orbit_lite._actors.workflows.messages import Action, RunRequest, caller_form, start_arguments
 from orbit_lite._actors.workflows.step_waits import lending
 from orbit_lite._actors.workflows.stops import stop_run
@@ -119,20 +119,12 @@ class Target:
         """
         placement = place_of(queue_key, priority)
         for name in placement:
-            if name in dict(self.method.takes[argument_count:]) and name not in keywords:
+            is_given = name in dict(self.method.takes[:argument_count]) or name in keywords
+            if name in signature_of(self.method.function).parameters and not is_given:
                 raise Misuse(f"`{name}=` is for the queue: {how_to_pass(name, self.method.function)}")
             if queue_of(self.method) is None:
                 raise Misuse(f"`{name}=` needs a queue, and `{self.method.name}` has none: see @workflow(queue=…)")
         return replace(self, placement=cast(Placement, placement)) if placement else self
-
-    def by_position(
-        self, subject: str, args: Sequence[object], keywords: Mapping[str, object], options: Sequence[str]
-    ) -> Sequence[object]:
-        """Return all arguments of a run by position, as they travel. Raises Misuse; see `check_keywords`."""
-        if not keywords:
-            return args
-        check_keywords(subject, self.method.function, keywords, options)
-        return by_position(self.method, args, keywords)
 
     def own_runs(self) -> Any:
         """Return the `ActorRuns` of the actor if the caller is in its turn, where a call would wait for itself."""
@@ -179,11 +171,11 @@ class Target:
                     return cast(RunView, await send())
         return cast(RunView, await send())
 
-    async def call(self, args: Sequence[object]) -> Any:
+    async def call(self, args: Sequence[object], keywords: Mapping[str, object]) -> Any:
         """Start a run, and return its result."""
         clock = asyncio.get_running_loop().time
         began = clock()
-        view = await self.start(None, arguments_for(self.method, args), waits=True)
+        view = await self.start(None, arguments_for(self.method, args, keywords), waits=True)
         if view["status"] in ENDED:
             return self.result_of(view)
         return await self.result_within(view["id"], self.timeout, spent=clock() - began)

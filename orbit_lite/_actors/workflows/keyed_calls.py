@@ -1,6 +1,7 @@
 """Scheduled calls with an idempotency key. A scheduled call has no field for one, so it travels as a call of WORKFLOW.
 
-Its arguments are then `["once", id, method, arguments]`. That text is part of the stored format.
+Its arguments are then `["once", id, method, arguments]`. That text is part of the stored format. The names of the
+inner arguments are a note of their list.
 """
 
 from __future__ import annotations
@@ -8,10 +9,18 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, cast
 
-from orbit_lite._values.arguments import parse_arguments, render_arguments, split_stamps
+from orbit_lite._values.arguments import (
+    Names,
+    names_of,
+    parse_arguments,
+    read_names,
+    render_arguments,
+    render_named,
+    split_stamps,
+)
 from orbit_lite._values.base import ARGUMENT, Run
 from orbit_lite._values.notes import note_of, noted
-from orbit_lite.model import LaterCall
+from orbit_lite.model import Json, LaterCall
 from orbit_lite.model.messages import WORKFLOW
 
 
@@ -25,7 +34,13 @@ def without_key(call: LaterCall) -> LaterCall:
     if not has_key(call.method, call.arguments):
         return call
     _, _, method, values = cast(Any, parse_arguments(call.arguments))
-    return replace(call, method=method, arguments=render_arguments(values))
+    return replace(call, method=method, arguments=render_named(values, inner_names(values)))
+
+
+def inner_names(values: list[Json]) -> Names:
+    """Return the names of the arguments inside a call with a key."""
+    names = note_of(values).get("names")
+    return read_names(names, len(values)) if names else ()
 
 
 def as_written(call: LaterCall) -> LaterCall:
@@ -37,6 +52,8 @@ def as_written(call: LaterCall) -> LaterCall:
 def with_key(once: str, method: str, arguments: str) -> str:
     """Return the arguments of the call that `without_key` reads."""
     values = parse_arguments(arguments)
-    if any(map(note_of, values)):
+    if names_of(values):
+        values = noted([*values], {"inside": True, "names": [*names_of(values)]}, Run(ARGUMENT))
+    elif any(map(note_of, values)):
         values = noted(values, {"inside": True}, Run(ARGUMENT))
     return render_arguments(["once", once, method, values])

@@ -9,7 +9,7 @@ from typing import Any
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.workflows.handle import Target
-from orbit_lite._actors.workflows.keywords import LAUNCH_OPTIONS, check_option, without_partial
+from orbit_lite._actors.workflows.keywords import LAUNCH_OPTIONS, check_keywords, check_option, without_partial
 from orbit_lite._actors.workflows.messages import parse_run_id
 from orbit_lite._actors.workflows.targets import target_of
 
@@ -49,6 +49,8 @@ def launch_of(
     target = target_of(workflow).placed(queue_key, priority, len(args), keywords)
     if run_id is not None:
         check_option("launch", "id", workflow, len(args), keywords)
-    arguments = arguments_for(target.method, target.by_position("launch", args, keywords, LAUNCH_OPTIONS))
+    if keywords:
+        check_keywords("launch", target.method.function, keywords, LAUNCH_OPTIONS)
+    arguments = arguments_for(target.method, args, keywords)
     name = None if run_id is None else parse_run_id(run_id)
     return Launch(target, name, arguments)

@@ -152,12 +152,12 @@ def signal(name: str, value: object, run: str, annotation: Any) -> Signal:
     return Signal(name, text, run=run, stamp=stamp)
 
 
-def start_over(args: Sequence[object]) -> NoReturn:
+def start_over(args: Sequence[object], keywords: Mapping[str, object]) -> NoReturn:
     """See `ActorContext.start_over`."""
     replay = running_replay("start_over")
     if asyncio.current_task() is not replay.main:
         raise Misuse("`self.context.start_over` works only in the workflow's own task")
-    raise StartOver(check_size(arguments_for(replay.method, args), "the arguments of a run"))
+    raise StartOver(check_size(arguments_for(replay.method, args, keywords), "the arguments of a run"))
 
 
 def patched(name: str) -> bool:
@@ -219,10 +219,12 @@ def step(
             check_option(f"step {name!r}", "retries" if retries else "timeout", function, len(args), keywords)
             raise Misuse(f"step {name!r}: a child takes no `retries` or `timeout`; for a limit, use asyncio.timeout")
         target = target_of(function).placed(queue_key, priority, len(args), keywords)
-        values = target.by_position(f"step {name!r}", args, keywords, STEP_OPTIONS)
+        if keywords:
+            check_keywords(f"step {name!r}", target.method.function, keywords, STEP_OPTIONS)
+        arguments = arguments_for(target.method, args, keywords, is_saved=True)
         kind = StepKind.CHILD
         form = target.method.result
-        work = Child(target, check_size(arguments_for(target.method, values, is_saved=True), "the arguments of a run"))
+        work = Child(target, check_size(arguments, "the arguments of a run"))
     elif type(function) is MethodType and function.__self__ is context and function.__name__ == "launch" and args:
         start = _launch_in(args, {"queue_key": queue_key, "priority": priority} | keywords)
         kind = StepKind.STEP

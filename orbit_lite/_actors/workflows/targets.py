@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from orbit_lite._actors import workflows
 from orbit_lite._actors.definition import definition_of
 from orbit_lite._actors.ports import ActorCaller
-from orbit_lite._actors.proxy import MAKE_STUB, Proxy, address_of, by_position, proxy_to
+from orbit_lite._actors.proxy import MAKE_STUB, Proxy, address_of, proxy_to
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._values.methods import Method
 from orbit_lite.model import AddressableReference
@@ -30,7 +30,7 @@ def make_stub(method: Method) -> Callable[..., Any]:
     @wraps(method.function)
     def call(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
         target = target_of(getattr(self, method.name))
-        return target.call(by_position(method, args, named) if named else args)
+        return target.call(args, named)
 
     setattr(call, _METHOD, method)
     return call

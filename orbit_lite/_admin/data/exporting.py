@@ -37,12 +37,13 @@ def chunks_of(
     types: Collection[str] = (),
     actors: Collection[str] = (),
     has_stamps: bool = True,
+    has_names: bool = True,
 ) -> Generator[lite.ExportChunk, None, None]:
     """Yield a whole export; see `parts_of`. It blocks. opening: from `Store._snapshot`. Raises OrbitError."""
     count, start = 0, start_line(unix_ms(), is_selection=bool(types or actors))
     for batch in _batches(opening, types, actors):
         count += sum(part.number == 1 for part in batch)
-        yield lite.ExportChunk(start + b"".join(line_of(part, has_stamps) for part in batch), count)
+        yield lite.ExportChunk(start + b"".join(line_of(part, has_stamps, has_names) for part in batch), count)
         start = b""
     yield lite.ExportChunk(start + end_line(count), count)
 
@@ -106,8 +107,10 @@ def exported_chunks(
     journal: Journal, store: Store, types: Collection[str] = (), actors: Collection[str] = ()
 ) -> AsyncGenerator[lite.ExportChunk, None]:
     """Yield an export that has every acknowledged change. Close it at the end. Raises OrbitError."""
-    has_stamps = allowed_version("stamps", 2, journal.compatible_with) > 1
-    return _in_thread(journal, lambda: chunks_of(store._snapshot(), types, actors, has_stamps))
+    version = allowed_version("stamps", 3, journal.compatible_with)
+    return _in_thread(
+        journal, lambda: chunks_of(store._snapshot(), types, actors, has_stamps=version > 1, has_names=version > 2)
+    )
 
 
 def exported_parts(

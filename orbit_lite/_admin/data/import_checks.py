@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, cast
 
+from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.collections.discovery import Declarable
 from orbit_lite._actors.registry import ActorType
 from orbit_lite._actors.runs.rows import RunRow, Signal, StepRow
@@ -221,4 +222,5 @@ def check_call(hosted: ActorType, call: LaterCall) -> None:
     method = hosted.method(name)
     if method.gives_many:
         raise method.refuse_form()
-    method.take(parse_arguments(arguments), UNSTAMPED)
+    values = parse_arguments(arguments)
+    binding_for(method, values).method.take(values, UNSTAMPED)

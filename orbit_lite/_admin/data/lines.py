@@ -19,11 +19,11 @@ from orbit_lite._actors.scheduled.schedule import check_time, next_time
 from orbit_lite._actors.turns.declared import key_of_position, position_of_key
 from orbit_lite._store.dump import Part
 from orbit_lite._store.keys import untyped_key, value_of
-from orbit_lite._values.arguments import parse_arguments, split_stamps, with_stamps
+from orbit_lite._values.arguments import names_of, parse_arguments, read_names, split_stamps, with_stamps
 from orbit_lite._values.plain import Misfit
 from orbit_lite._values.record import split_stamp, with_stamp
 from orbit_lite.config import suggestion
-from orbit_lite.errors import ParseError, quote
+from orbit_lite.errors import ParseError, SerializationError, quote
 from orbit_lite.model import AddressableReference, Int32Key, Key, LaterCall
 from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
 from orbit_lite.model._rows import SpaceChange
@@ -52,7 +52,7 @@ _ACTOR: Final = frozenset({"type", "key", "key_kind"})
 _PART: Final = _ACTOR | _forms("state") | {"version", "stamp", "collections", "calls", "part", "more"}
 _SPACE: Final = frozenset({"floor", "stamp", "rows", *_forms("header")})
 _ROW: Final = frozenset({"key", "position", "key_hex", "value", "stamp", *_forms("data")})
-_CALL: Final = frozenset({"name", "target", "method", "due_ms", "every", "stamps", *_forms("arguments")})
+_CALL: Final = frozenset({"name", "target", "method", "due_ms", "every", "stamps", "names", *_forms("arguments")})
 
 
 class Loss(NamedTuple):
@@ -94,15 +94,15 @@ def loss_line(loss: Loss, remains: Part | None) -> bytes:
     """Return the line for a loss. remains: a part of what is left of its actor."""
     if remains is None or remains.is_empty:
         return _line({LOSS: str(loss)})
-    return _line({LOSS: str(loss), "remains": _part_fields(remains, has_stamps=True)})
+    return _line({LOSS: str(loss), "remains": _part_fields(remains, has_stamps=True, has_names=True)})
 
 
-def line_of(part: Part, has_stamps: bool = True) -> bytes:
-    """Return the line for a part. has_stamps: False for release 0.2.0, which refuses these fields."""
-    return _line(_part_fields(part, has_stamps))
+def line_of(part: Part, has_stamps: bool = True, has_names: bool = True) -> bytes:
+    """Return the line for a part. Release 0.2.0 refuses stamps, and those up to 0.4.0 the names of arguments."""
+    return _line(_part_fields(part, has_stamps, has_names))
 
 
-def _part_fields(part: Part, has_stamps: bool) -> dict[str, Any]:
+def _part_fields(part: Part, has_stamps: bool, has_names: bool) -> dict[str, Any]:
     fields = _actor_fields(part.actor)
     if part.number > 1:
         fields["part"] = part.number
@@ -116,7 +116,7 @@ def _part_fields(part: Part, has_stamps: bool) -> dict[str, Any]:
     if part.spaces:
         fields["collections"] = {name: _space_fields(space, has_stamps) for name, space in part.spaces.items()}
     if part.calls:
-        fields["calls"] = [_call_fields(call, has_stamps) for call in part.calls]
+        fields["calls"] = [_call_fields(call, has_stamps, has_names) for call in part.calls]
     if part.has_more:
         fields["more"] = True
     return fields
@@ -177,12 +177,15 @@ def _value_field(data: bytes) -> dict[str, Any]:
     return fields["data"] if [*fields.get("data", ())] == ["value"] else fields
 
 
-def _call_fields(call: LaterCall, has_stamps: bool) -> dict[str, Any]:
+def _call_fields(call: LaterCall, has_stamps: bool, has_names: bool) -> dict[str, Any]:
     fields = {"name": call.name, "target": _actor_fields(call.target), "method": call.method}
     arguments, stamps = split_stamps(call.arguments)
     fields |= _bytes_field("arguments", arguments.encode(), list)
     if stamps and has_stamps:
         fields["stamps"] = stamps
+    names = names_of(parse_arguments(call.arguments)) if has_names and arguments != call.arguments else ()
+    if names:
+        fields["names"] = [*names]
     return {**fields, "due_ms": call.due, **({"every": call.every} if call.every else {})}
 
 
@@ -325,8 +328,11 @@ def _call(fields: Any) -> LaterCall:
             next_time(every, due, due)  # raises for a wrong rule
         if not isinstance(parse_strictly(arguments := _bytes(fields, "arguments", list)), list):
             raise ParseError("its arguments must be an array")
-        if stamps := _get(fields, "stamps", list, []):
-            arguments = with_stamps(parse_arguments(arguments), [*map(_stamp, stamps)]).encode()
+        stamps = _get(fields, "stamps", list, [])
+        if stamps or "names" in fields:
+            values = parse_arguments(arguments)
+            names = read_names(fields["names"], len(values)) if "names" in fields else ()
+            arguments = with_stamps(values, [*map(_stamp, stamps)], names).encode()
         return LaterCall(name, _actor(target), _get(fields, "method", str), arguments.decode(), due, every)
-    except (ParseError, ValueError, RecursionError) as error:
+    except (ParseError, SerializationError, ValueError, RecursionError) as error:
         raise ParseError(f"call {quote(name)!r}: {getattr(error, 'message', error)}") from None

@@ -24,6 +24,7 @@ from orbit_lite._actors.workflows.stops import ask_by_node, stop_run
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._part import Part
 from orbit_lite._runtime.internals import running_loop
+from orbit_lite._values.arguments import split_stamps
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
 from orbit_lite.config import suggestion
@@ -149,7 +150,7 @@ class Runs(lite.RunsBase):
         earlier = page.rows[len(steps) - 1][0] if has_earlier else b""
         traceback = await saved_traceback(self._records, actor, run)
         run.trace = await saved_trace(self._records, actor, run)
-        values = run.arguments, run.result
+        values = split_stamps(run.arguments)[0], run.result
         return lite.GetRunResponse(_run(actor, run), *values, steps[::-1], earlier, traceback, run.trace_id)
 
     async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:

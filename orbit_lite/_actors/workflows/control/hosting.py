@@ -16,6 +16,7 @@ from orbit_lite._actors.call import RUNNING, SEEKING, ActorCall
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.outages import Database
+from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.calls.routing import Moved
 from orbit_lite._actors.definition import Catalog
 from orbit_lite._actors.idempotency import key_mark
@@ -314,7 +315,8 @@ class Workflows:
         has_key = bool(key_mark(call.id))
         run_id = short_digest(origin, name) if origin and not has_key else None
         if delivery is not None:  # its class may have changed since it was scheduled
-            target.method.take(parse_arguments(arguments), UNSTAMPED)
+            values = parse_arguments(arguments)
+            binding_for(target.method, values).method.take(values, UNSTAMPED)
 
         async def run() -> Json:
             key = start_id(call.id, name, None, arguments) if has_key else ""

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
+from orbit_lite._actors.calls.parameters import bind
 from orbit_lite._actors.collections.discovery import NoState
 from orbit_lite._actors.runs.marks import mark_of
 from orbit_lite._actors.runs.problems import Problem, problem_of_waiting
@@ -30,9 +31,10 @@ from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.execution import Origin
 from orbit_lite._actors.workflows.execution.executions import Executions
 from orbit_lite._actors.workflows.handle import start_id
+from orbit_lite._actors.workflows.keyed_calls import inner_names
 from orbit_lite._actors.workflows.messages import Action, RunRequest, Stop
 from orbit_lite._actors.workflows.stops import stopped_name
-from orbit_lite._values.arguments import json_copy, render_arguments
+from orbit_lite._values.arguments import json_copy, render_named
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite.errors import (
     AuthenticationError,
@@ -272,14 +274,16 @@ class Operations:
         cell = self._host.cell
         with self._for_caller(once.method):
             method = cell.actor_type.method(once.method)
+            names = inner_names(once.arguments)
             if is_workflow(method.function):
                 if outer.transaction is not None:
                     raise InvocationFailed.because("is a workflow: give the step the method of its class's proxy")
-                text = render_arguments(once.arguments)
+                text = render_named(once.arguments, names)
                 await self.starter.start(once.method, None, text, key=start_id(once.key, once.method, None, text))
                 return None
             stamps = UNSTAMPED if outer.transaction is None else None
-            work = method.function(cell.instance, *method.take(once.arguments, stamps))
+            binding = bind(method, names, len(once.arguments)).check()
+            work = binding.call(cell.instance, binding.method.take(once.arguments, stamps))
         call = ActorCall(self._host.engine.system, cell.reference, once.method)
         call.id = once.key
         call.attempt = Attempt.KEYED

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 from hashlib import sha256
 
+from orbit_lite._actors.calls.parameters import bind
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.declaring import queue_of
 from orbit_lite._actors.runs.links import Parent, Placement
 from orbit_lite._actors.runs.reading import saved_run, saved_trace
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED
-from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.scheduled.schedule import write_arguments
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.queueing import Queueing
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.executions import Executions
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
 from orbit_lite._actors.workflows.replay.sizes import check_size
-from orbit_lite._values.arguments import parse_arguments, render_arguments
+from orbit_lite._values.arguments import names_of, parse_arguments, render_named
 from orbit_lite._values.changes.stamps import BLANK, INPUT
 from orbit_lite.errors import IdempotencyKeyReused, InvocationFailed, Status, quote
 from orbit_lite.model import ANSWERS_KEPT
@@ -75,20 +76,24 @@ class Starter:
         if not is_workflow(workflow.function) or not isinstance(arguments, str):
             raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
         values = parse_arguments(check_size(arguments, "the arguments of a run"))
-        typed_values = workflow.take(values)
-        if parent is None and any(workflow.stamps(values)):  # save the defaults of the fields that the caller left out
-            arguments = check_size(arguments_for(workflow, typed_values), "the arguments of a run")
-            values = parse_arguments(arguments)
-        if "\n" in arguments:  # a row has its texts on one line each
-            arguments = render_arguments(values)
+        binding = bind(workflow, names_of(values), len(values))
+        if parent is not None:  # its start is repeated. Any other run is saved, and pauses until newer code comes.
+            binding.check()
+        typed_values = binding.method.take(values)
+        stamps = binding.method.stamps(values)
+        if parent is None and stamps and binding.unplaced is None:  # save the defaults of the fields that are left out
+            arguments = check_size(write_arguments(binding, typed_values), "the arguments of a run")
+            stamps = binding.method.stamps(parse_arguments(arguments))
+        elif "\n" in arguments or binding.names != names_of(values):  # a row has its texts on one line each
+            arguments = render_named(values, binding.names)
 
         now = host.now()
         digest = short_digest(actor_to_text(host.reference), run_id, host.turns.activation.new_name(), now)
         run = RunRow(run_id or digest, method, digest[:16], arguments, created=now, began=now, parent=parent)
         run.launcher = launcher
         run.key = key
-        run.stamps = workflow.stamps(values)
-        run.defaults = defaults_of(workflow, len(values))
+        run.stamps = stamps
+        run.defaults = defaults_of(binding)
         run.has_order = True
         if parent is not None:
             run.stamps = [BLANK if stamp == INPUT else stamp for stamp in run.stamps]

@@ -9,6 +9,7 @@ from typing import Final
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls.failures import method_failed
+from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.rows import CANCEL, RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState, StepKind
@@ -120,11 +121,12 @@ class Ending:
             if replay.is_cancelled and replay.main.deferred:  # the code has not seen its cancellation
                 await host.rows.cancel(run, host.now())
             values = parse_arguments(arguments)
+            binding = binding_for(replay.method, values)
             run.arguments = arguments
             run.first = ledger.next_number + 1  # the keys of steps must differ, also after a round without any
             run.began = host.now()
-            run.stamps = replay.method.stamps(values)
-            run.defaults = defaults_of(replay.method, len(values))
+            run.stamps = binding.method.stamps(values)
+            run.defaults = defaults_of(binding)
             run.has_order = True
             host.rows.save(run)
             return await host.rows.purge(run)

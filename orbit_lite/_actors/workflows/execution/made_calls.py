@@ -17,7 +17,7 @@ from orbit_lite._actors.proxy import proxied_type
 from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._store.answers import failure_in
-from orbit_lite._values.arguments import parse_result, render_arguments, render_json
+from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments, render_json, split_stamps
 from orbit_lite.model import ANSWERS_KEPT, Json, Records
 from orbit_lite.model._actor_text import actor_to_text
 
@@ -63,6 +63,9 @@ class MadeCalls:
             return await send()
 
         text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments
+        if call.method.endswith("$start"):  # the names of a run's arguments may change with a deploy
+            run_id, arguments, *options = parse_arguments(text)
+            text = render_arguments([run_id, split_stamps(str(arguments))[0], *options])
         callee = f"{actor_to_text(call.reference)}.{call.method}"
         digest = call_digest(call.method, text)
         for made in self._unrepeated:

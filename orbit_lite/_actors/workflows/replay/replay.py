@@ -27,13 +27,14 @@ from functools import partial
 from itertools import repeat
 from typing import Final
 
+from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.states import StepKind, StepState
 from orbit_lite._actors.scheduled.plans import SLACK_MS
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.replay.additions import Additions, may_lead_on
 from orbit_lite._actors.workflows.replay.comparison import Comparison
-from orbit_lite._actors.workflows.replay.defaults import call_with
+from orbit_lite._actors.workflows.replay.defaults import load_defaults
 from orbit_lite._actors.workflows.replay.history import Findings, History
 from orbit_lite._actors.workflows.replay.making import RequestMaker
 from orbit_lite._actors.workflows.replay.mismatches import OTHER_UUID, Mismatch
@@ -103,7 +104,9 @@ class Replay:
         may_queue: bool = True,
         is_trial: bool = False,
     ) -> None:
-        arguments = method.take(parse_arguments(run.arguments), run.stamps or repeat(run.assumed))
+        values = parse_arguments(run.arguments)
+        binding = binding_for(method, values)
+        arguments = binding.method.take(values, run.stamps or repeat(run.assumed))
         self.method = method
         self._clock = clock
         self._is_trial = is_trial
@@ -162,7 +165,7 @@ class Replay:
         self.results = Results(run, method.function.__module__, program, loop.onsets, timeline)
         self._outcomes = Outcomes(rows, history, timeline)
 
-        code = call_with(method, (instance, *arguments), run.defaults)
+        code = binding.call(instance, arguments, run.defaults and load_defaults(binding, run.defaults))
         #: The task of the workflow's method.
         self.main = loop.begin(code, self.maker.start_timer, self.maker.note_visit)
         self._run_code()

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.spaces import RUNS, STEPS
 from orbit_lite._actors.runs.states import ENDED
+from orbit_lite._values.arguments import split_stamps
 from orbit_lite.model import Change
 from orbit_lite.testing.simulation._kernel.world import World
 
@@ -145,7 +146,7 @@ class Model:
             world.coverage["run cancelled"] += 1
             if not run.parent and run.id not in self.cancelled:
                 world.fail("cancellation", f"nobody has cancelled {run.id}")
-            name = json.loads(run.arguments)[0]
+            name = json.loads(split_stamps(run.arguments)[0])[0]
             if f"{name} finally method" not in self._outcomes:
                 world.fail("cancellation", f"{run.id} has ended without its `finally` block")
 
