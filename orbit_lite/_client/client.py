@@ -38,6 +38,7 @@ from orbit_lite.model import AddressableReference, Attempt, Json, Outcome
 from orbit_lite.model._updates import Topic
 from orbit_lite.rpc import BreakerConfig, ConnectionPool, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.client.credentials import Credentials
+from orbit_lite.rpc.rpc_config import toward_nodes
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
@@ -179,7 +180,13 @@ class OrbitClient(ActorAccess):
 
         def make_pool() -> ConnectionPool:
             pool = ConnectionPool(
-                transport, retry=retry, pool=balancing, breaker=breaker, zone=zone, tracing=tracing, proxy=False
+                toward_nodes(transport),
+                retry=retry,
+                pool=balancing,
+                breaker=breaker,
+                zone=zone,
+                tracing=tracing,
+                proxy=False,
             )
             pool.credentials = shown  # shared, since loading certificates takes longer than many calls
             return pool

@@ -70,6 +70,7 @@ class Budgets:
         "finished",
         "frames_sent",
         "harmless",
+        "in_flight",
         "received",
         "refused",
         "useful",
@@ -78,7 +79,7 @@ class Budgets:
     def __init__(self, config: Http2Config, now: float) -> None:
         self._config = config
         self._began = now
-        self._resets = _Bucket(config.reset_burst, config.reset_rate)
+        self._resets = _Bucket(max(config.reset_burst, config.max_concurrent_streams), config.reset_rate)
         self._faults = _Bucket(config.reset_burst, config.fault_rate)
         self._settings = _Bucket(config.settings_burst, _SETTINGS_RATE)
         self._strikes = 0
@@ -94,6 +95,8 @@ class Budgets:
         self.frames_sent = 0
         #: While `received` is not above this, there is no need to call `waste`.
         self.harmless = _WASTE_RATIO * _WASTE
+        #: Bytes of DATA that the peer was still allowed to send on streams when they were reset.
+        self.in_flight = 0
         self.received = 0
         self.useful = 0
 
@@ -148,6 +151,12 @@ class Budgets:
             if self._strikes > config.ping_strikes:
                 raise _calm("PINGs come too often", b"too_many_pings")
         self._last_ping = now
+
+    def late(self, size: int) -> None:
+        """Count DATA of a stream that was reset. It is no waste if it may have been on its way."""
+        excused = min(size, self.in_flight)
+        self.in_flight -= excused
+        self.useful += excused
 
     def empty(self) -> None:
         """Charge a frame without content that did not end its stream."""

@@ -30,10 +30,10 @@ __all__ = ["LAST_STREAM_ID", "Connection"]
 #: Last stream id of a GOAWAY that only warns: "I will stop soon; nothing is refused yet" (RFC 9113 §6.8).
 LAST_STREAM_ID = (1 << 31) - 1
 
-#: Most streams to remember that we reset and that may still receive frames.
+#: Most streams to remember that were reset and that may still receive frames.
 _REMEMBERED = 4096
 #: Most connections reset no stream, and share this.
-_NO_IDS: dict[int, None] = {}
+_NO_IDS: dict[int, bool] = {}
 
 
 class Connection:
@@ -114,7 +114,7 @@ class Connection:
         self.highest_inbound = 0
         #: The last stream id that our GOAWAY named.
         self.goaway_sent: int | None = None
-        #: Ids of streams that we reset, oldest first. Their frames may still arrive.
+        #: Ids of streams that were reset, oldest first, and whether only the peer did so. Frames may still arrive.
         self.reset_ids = _NO_IDS
         #: Whether a user waits for the connection's window.
         self.is_blocked = False
@@ -189,7 +189,9 @@ class Connection:
     def remove(self, stream_id: int) -> Stream | None:
         """Remove a stream that was reset, and return it. Return None if it is not open."""
         stream = self.find(stream_id)
-        self.streams.pop(stream_id, None)
+        if stream is not None:
+            del self.streams[stream_id]
+            self.budgets.in_flight += stream.receive_window
         return stream
 
     # ---------------------------------------------------------------- sending
@@ -374,10 +376,10 @@ class Connection:
             self.out += wire.reset_frame(stream.id, code)
             self.remember(stream.id)
 
-    def remember(self, stream_id: int) -> None:
-        """Remember a stream that we reset, since its frames may still arrive."""
+    def remember(self, stream_id: int, *, by_peer: bool = False) -> None:
+        """Remember a stream that was reset, since its frames may still arrive."""
         ids = self.reset_ids = self.reset_ids or {}
-        ids[stream_id] = None
+        ids[stream_id] = by_peer
         if len(ids) > _REMEMBERED:
             del ids[next(iter(ids))]
 

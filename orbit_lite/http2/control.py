@@ -44,6 +44,8 @@ def _read_reset(h2: Connection, events: list[Event], stream_id: int, flags: int,
     stream = h2.remove(stream_id)
     if stream is None:
         return
+    if stream.can_receive:  # grpc-java sends the frames that it has queued after its RST_STREAM
+        h2.remember(stream_id, by_peer=True)
     is_unanswered = stream.can_send and not stream.was_answered
     stream.can_send = stream.can_receive = False
     events.append(StreamReset(stream, UINT32.unpack(payload)[0]))

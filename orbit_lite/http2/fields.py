@@ -111,9 +111,9 @@ class HeaderBlock:
         for name, value in self.fields:
             if _CONTROL.search(value):
                 return f"forbidden character in the value of {name!r}"
-            # gRPC's grammar allows a message to begin and end with spaces, and the status must not be lost for that.
-            if value != value.strip(_BLANK) and name != "grpc-message":
-                return f"the value of {name!r} begins or ends with a blank"  # RFC 9113 §8.2.1
+            # RFC 9113 §8.2.1 forbids this for all values, but gRPC's grammar allows it for metadata and messages.
+            if value != value.strip(_BLANK) and (name.startswith(":") or name == "grpc-status"):
+                return f"the value of {name!r} begins or ends with a blank"
             if name.startswith(":"):
                 if regular or name not in allowed or name in seen:
                     return f"pseudo-header {name!r} is unknown, repeated or late"

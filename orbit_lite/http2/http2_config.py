@@ -72,7 +72,8 @@ class Http2Config(Config):
     """Time to complete a frame."""
 
     reset_burst: int = whole(200, 0, 1 << 31)
-    """How many stream resets a connection may have in a burst, beyond what `reset_rate` and `fault_rate` allow."""
+    """How many stream resets a connection may have in a burst, beyond what `reset_rate` and `fault_rate` allow. A
+    burst may always cancel `max_concurrent_streams` calls."""
 
     reset_rate: float = number(1000.0, 0.0, 1e9)
     """How many unanswered streams a peer may reset each second. Each stream that ends normally allows one more reset. A

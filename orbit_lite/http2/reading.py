@@ -388,6 +388,8 @@ class FrameReader:
             if stream is not None:
                 raise StreamFault(ErrorCode.STREAM_CLOSED, "DATA after the end of the stream")
             self._check_not_open(stream_id, "DATA")
+            self._answer_late_frame(stream_id)
+            h2.budgets.late(end - begin)
             return
         if size > stream.receive_window:
             h2.took(size)
@@ -445,7 +447,7 @@ class FrameReader:
                 self._requests.pop(stream.id, None)  # later DATA must come after this event
 
     def _check_not_open(self, stream_id: int, what: str) -> None:
-        """Raise ConnectionFault for a frame on a stream that is not open, unless we reset it shortly before."""
+        """Raise ConnectionFault for a frame on a stream that is not open, unless it was reset shortly before."""
         h2 = self.connection
         if h2.is_idle(stream_id):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"{what} on idle stream {stream_id}")
@@ -453,6 +455,13 @@ class FrameReader:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"{what} on stream {stream_id}, which was passed over")
         if stream_id not in h2.reset_ids:
             raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"{what} on closed stream {stream_id}")
+
+    def _answer_late_frame(self, stream_id: int) -> None:
+        """Reset a stream once on which the peer sends after its own reset (RFC 7540 §5.1)."""
+        h2 = self.connection
+        if h2.reset_ids[stream_id]:
+            h2.out += wire.reset_frame(stream_id, ErrorCode.STREAM_CLOSED)
+            h2.remember(stream_id)
 
     # ---------------------------------------------------------------- header blocks
 
@@ -503,7 +512,10 @@ class FrameReader:
             if stream_id == 0 or (not h2.is_client and not stream_id & 1):
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"HEADERS on stream {stream_id}")
             self._check_not_open(stream_id, "HEADERS")
-            self._decoder.decode(data)  # keeps our table equal to the peer's
+            late = self._decoder.decode(data)  # keeps our table equal to the peer's
+            if any(name == ":method" for name, _ in late.fields):
+                raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"a new request on closed stream {stream_id}")
+            self._answer_late_frame(stream_id)
             return
         block = self._decoder.decode(data)
         if not stream.can_receive:

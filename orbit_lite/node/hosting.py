@@ -26,6 +26,7 @@ from orbit_lite.node._local import IDS_TAG, Peers
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
+from orbit_lite.rpc.rpc_config import toward_nodes
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security._protection import CertificateSource, Protection
 from orbit_lite.security.bearer import Authenticate
@@ -62,7 +63,7 @@ def make_protection(config: NodeConfig, certificates: CertificateSource, check: 
 def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
     """Return the pool through which an event loop of the node makes all its calls."""
     return ConnectionPool(
-        config.transport,
+        toward_nodes(config.transport),
         ssl=protection.credentials,
         retry=config.retry,
         pool=config.pool,

@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from orbit_lite.config import (
@@ -47,6 +47,12 @@ POLICIES = {
 }
 
 
+class DefaultInterval(float):
+    """A `keep_alive_interval` that nobody has set. So nobody has said that the server permits as many PINGs."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransportConfig(Config):
     """Settings of outgoing calls."""
@@ -62,9 +68,10 @@ class TransportConfig(Config):
     """Time limit of a unary call, all attempts included, if the caller sets none. Actor calls use `invocation_timeout`
     instead, and Raft's requests have 10 s."""
 
-    keep_alive_interval: float | None = seconds(30.0, SHORTEST_KEEP_ALIVE, none="off")
-    """Silence after which a PING tests a connection with open calls; None = never. At least 10 s, since servers close
-    connections that ping more often (gRFC A8)."""
+    keep_alive_interval: float | None = seconds(DefaultInterval(30.0), SHORTEST_KEEP_ALIVE, none="off")
+    """Silence after which a PING tests a connection with open calls; None = never. At least 10 s. The server must
+    permit an interval that you set (gRFC A8). If you set none, a channel or pool repeats a PING only after a reply or
+    five minutes; nodes and their clients do not wait for that."""
 
     keep_alive_timeout: float | None = seconds(10.0, 0.1, 3600.0, none="off", also=("ORBIT_KEEPALIVE_TIMEOUT",))
     """Time to answer a PING before the connection is closed; None = 20 s (gRFC A8)."""
@@ -94,6 +101,13 @@ class TransportConfig(Config):
     """Time after which a pool cancels an attempt and retries the call; None = never. It applies only to transaction
     messages and idempotent unary calls, and never to their last attempt. Actor calls, and methods that are hedged or
     have a retryPolicy, ignore it."""
+
+
+def toward_nodes(config: TransportConfig) -> TransportConfig:
+    """Return the settings for calls of nodes, which permit a PING at every default interval."""
+    if isinstance(config.keep_alive_interval, DefaultInterval):
+        return replace(config, keep_alive_interval=float(config.keep_alive_interval))
+    return config
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -55,7 +55,6 @@ CONNECTION_FAULTS: dict[str, tuple[Attack, set[int]]] = {
     ),
     "push_promise": (lambda p: open_stream(p) + p.frame(PUSH_PROMISE, END_HEADERS, 1, bytes(4)), {PROTOCOL}),
     "headers_on_reset_stream": (lambda p: open_stream(p) + p.reset(1) + open_stream(p), {PROTOCOL, STREAM_CLOSED}),
-    "data_on_reset_stream": (lambda p: open_stream(p) + p.reset(1) + p.data(1, b"x"), {PROTOCOL, STREAM_CLOSED}),
     # sizes (§4.2, §6)
     "frame_over_the_limit": (lambda p: p.frame(0x42, 0, 0, bytes((64 << 10) + 1)), {FRAME_SIZE}),
     "frame_of_16_mib_announced": (lambda p: b"\xff\xff\xff\0\0\0\0\0\1", {FRAME_SIZE}),
@@ -108,6 +107,7 @@ async def test_what_breaks_the_connection_is_named_and_ends_it(serve: Serve, nam
 # ---------------------------------------------------------------- what ends one stream
 
 STREAM_FAULTS: dict[str, tuple[Attack, int]] = {
+    "data_on_reset_stream": (lambda p: p.reset(1) + p.data(1, b"x"), STREAM_CLOSED),
     "stream_window_update_by_0": (lambda p: p.window(1, 0), PROTOCOL),
     "stream_window_overflow": (lambda p: p.window(1, (1 << 31) - 1), FLOW_CONTROL),
     "depends_on_itself": (lambda p: p.frame(PRIORITY, 0, 1, b"\0\0\0\1\0"), PROTOCOL),

@@ -58,7 +58,7 @@ ATTACKS: dict[str, tuple[Round, str, range]] = {
     "rapid reset (CVE-2023-44487)": (
         lambda w, n: w.headers(2 * n + 3) + w.reset(2 * n + 3),
         "too_many_resets",
-        range(200, 201),
+        range(256, 257),
     ),
     "made you reset, by WINDOW_UPDATE (CVE-2025-8671)": (
         lambda w, n: w.headers(2 * n + 3) + w.window(2 * n + 3, 0),
@@ -155,6 +155,23 @@ def test_interim_responses_without_end_are_bounded(client: Wire) -> None:
     assert not client.connection.has_failed
     client.give(client.headers(1, ((":status", "103"),)))
     assert client.failure().code is ErrorCode.ENHANCE_YOUR_CALM
+
+
+def test_a_peer_may_cancel_all_streams_that_it_may_open(server: Wire) -> None:
+    ids = range(1, 2 * server.connection.config.max_concurrent_streams, 2)
+    server.give(*[server.headers(stream_id) for stream_id in ids])
+    assert len(server.give(*[server.reset(stream_id) for stream_id in ids])) == len(ids)
+    assert not server.connection.has_failed
+
+
+def test_data_that_crosses_a_reset_is_no_waste_but_a_flood_of_it_is(client: Wire) -> None:
+    for _ in range(20):
+        stream = client.open()
+        client.connection.reset(stream, ErrorCode.CANCEL)
+        client.give(client.data(stream.id, bytes(1 << 16)) * 16)
+    assert not client.connection.has_failed
+    hurry(client, lambda w, n: w.data(1, bytes(1 << 16)) * 16, 200)
+    assert client.sent[-1].payload[8:] == b"too_many_bytes"
 
 
 def test_refused_streams_do_not_count_as_resets(wire: Callable[..., Wire]) -> None:

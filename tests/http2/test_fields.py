@@ -439,11 +439,6 @@ REQUEST_FAULTS: dict[str, Fields] = {
     "value with lines": (*REQUEST, ("x", "a\r\nb: c")),
     "value with NUL": (*REQUEST, ("x", "a\0b")),
     "value with DEL": (*REQUEST, ("x", "\x7f")),
-    "value that begins with a blank": (*REQUEST, ("x", " a")),
-    "value that ends with a blank": (*REQUEST, ("x", "a ")),
-    "value that begins with a tab": (*REQUEST, ("x", "\ta")),
-    "value that ends with a tab": (*REQUEST, ("x", "a\t")),
-    "value of a blank": (*REQUEST, ("x", " ")),
     "value of a pseudo-header with a blank": changed(":path", "/s.S/M "),
     "value of a pseudo-header with lines": changed(":path", "/a\nb"),
     "connection": (*REQUEST, ("connection", "close")),
@@ -457,6 +452,14 @@ REQUEST_FAULTS: dict[str, Fields] = {
     "content-length empty": (*REQUEST, ("content-length", "")),
     "content-length of other digits": (*REQUEST, ("content-length", "²")),
 }
+
+
+@pytest.mark.parametrize("value", [" a", "Bearer ", "\ta", "a\t", " "])
+@pytest.mark.parametrize(("kind", "fields"), [("request", REQUEST), ("response", RESPONSE), ("trailers", ())])
+def test_metadata_may_begin_or_end_with_a_blank(kind: str, fields: Fields, value: str) -> None:
+    block = HeaderBlock((*fields, ("x", value)))
+    block.check(kind)
+    assert block.plain == kind
 
 
 @pytest.mark.parametrize("name", REQUEST_FAULTS)

@@ -61,7 +61,6 @@ CONNECTION_FAULTS: dict[str, tuple[Attack, ErrorCode]] = {
     "5.1 RST_STREAM on an idle stream of ours": (lambda w: w.reset(2), PROTOCOL),
     "5.1 WINDOW_UPDATE on an idle stream": (lambda w: w.window(1, 1), PROTOCOL),
     "5.1 CONTINUATION on an idle stream": (lambda w: w.frame(CONTINUATION, END_HEADERS, 1), PROTOCOL),
-    "5.1 DATA after RST_STREAM": (lambda w: w.headers(1) + w.reset(1) + w.data(1, b"x"), STREAM_CLOSED),
     "5.1 HEADERS after RST_STREAM": (lambda w: w.headers(1) + w.reset(1) + w.headers(1), STREAM_CLOSED),
     # §5.1.1: identifiers
     "5.1.1 even id of a client": (lambda w: w.headers(2), PROTOCOL),
@@ -487,3 +486,13 @@ def test_padding_without_data_is_given_back(server: Wire) -> None:
     assert isinstance(event, DataReceived)
     assert (event.data, event.size, event.ends) == (b"", 0, True)
     assert server.connection.unreturned == 8
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+def test_frames_after_the_peers_own_reset_cost_only_their_stream(wire: Callable[..., Wire], is_client: bool) -> None:
+    end = wire(client=is_client)
+    if is_client:
+        end.open()
+    end.give(end.headers(1, end.RESPONSE if is_client else end.REQUEST), end.reset(1))
+    assert end.give(end.data(1, b"x"), end.data(1, bytes(9000)), end.headers(1, end.TRAILERS, end=True)) == []
+    assert [(got.kind, got.code) for got in end.sent if got.kind != HEADERS] == [(RST_STREAM, STREAM_CLOSED)]

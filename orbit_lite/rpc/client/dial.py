@@ -28,9 +28,10 @@ from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded
+from orbit_lite.rpc.link.keepalive import PERMITTED_INTERVAL
 from orbit_lite.rpc.link.secure import SecureTransport
 from orbit_lite.rpc.link.settings import STALL_TIMEOUT, ConnectionSettings
-from orbit_lite.rpc.rpc_config import TransportConfig
+from orbit_lite.rpc.rpc_config import DefaultInterval, TransportConfig
 
 __all__ = ["Dialer"]
 
@@ -175,7 +176,8 @@ class Dialer:
 
     def _left(self, on_leave: OnLeave | None, connection: Connection) -> None:
         if connection.was_too_chatty and self._keep_alive is not None:  # gRFC A8
-            self._keep_alive = max(self._keep_alive, min(2 * self._keep_alive, LONGEST_KEEP_ALIVE))
+            refused = PERMITTED_INTERVAL if isinstance(self._keep_alive, DefaultInterval) else self._keep_alive
+            self._keep_alive = max(refused, min(2 * refused, LONGEST_KEEP_ALIVE))
             log.warning("%s asks for fewer PINGs: interval is now %g s", self.endpoint, self._keep_alive)
         if on_leave is not None:
             on_leave(connection)
@@ -227,7 +229,7 @@ def _reason(error: Exception) -> str:
     return ", ".join(os.strerror(int(number)) for number in numbers) or text
 
 
-@lru_cache(100)
+@lru_cache(100, typed=True)
 def _settings(
     config: TransportConfig, keep_alive: float | None, http2: Http2Config | None, stall_timeout: float | None
 ) -> ConnectionSettings:
@@ -237,6 +239,7 @@ def _settings(
         http2=http2 or Http2Config(adaptive_window=config.http2_adaptive_window),
         keep_alive_interval=keep_alive,
         keep_alive_timeout=config.keep_alive_timeout or DEFAULT_KEEP_ALIVE_TIMEOUT,
+        rations_pings=isinstance(keep_alive, DefaultInterval),
         tcp_keepalive=config.tcp_keepalive,
         stall_timeout=stall_timeout,
     )

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable
 from typing import cast
 
@@ -72,6 +73,8 @@ class Connection(asyncio.BufferedProtocol):
 
     __slots__ = (
         "_accept",
+        "_answers",
+        "_answers_at_ping",
         "_buffer",
         "_current_at",
         "_expiry",
@@ -95,7 +98,6 @@ class Connection(asyncio.BufferedProtocol):
         "gives_up_at",
         "goaway",
         "h2",
-        "has_answered",
         "has_closed",
         "has_left",
         "idle_since",
@@ -111,8 +113,6 @@ class Connection(asyncio.BufferedProtocol):
         "settings",
         "streams",
         "unfinished",
-        "was_pinged",
-        "was_useful",
     )
 
     def __init__(
@@ -183,14 +183,14 @@ class Connection(asyncio.BufferedProtocol):
                 interval=settings.keep_alive_interval,
                 timeout=settings.keep_alive_timeout,
                 shared=False,
+                rations=settings.rations_pings,
             )
         #: The keep-alive already watches this connection closely, or there is none.
         self.is_hurried = self._keep_alive is None
         self._unpacker: Unpacker | None = None
         self.is_retiring = False
-        #: Whether the peer answered a call or sent a message: since the last PING, and before it.
-        self.has_answered = self.was_useful = False
-        self.was_pinged = False
+        self._answers = 0  # how often the peer has answered a call or sent a message
+        self._answers_at_ping: float = -1  # how many of these may have come before the last PING
         self._retirement: asyncio.TimerHandle | None = None
         self._refusal: asyncio.TimerHandle | None = None
 
@@ -207,7 +207,7 @@ class Connection(asyncio.BufferedProtocol):
         if self.goaway is not None and self.goaway.code != ErrorCode.NO_ERROR:
             return False
         serves = self.ended is None and any(stream.failure is None for stream in self.streams.values())
-        return serves or self.has_answered or self.was_useful
+        return serves or self._answers > 0
 
     @property
     def is_idle(self) -> bool:
@@ -258,8 +258,8 @@ class Connection(asyncio.BufferedProtocol):
 
     @property
     def is_worth_a_ping(self) -> bool:
-        """Whether silence calls for a PING. A client's connection needs one only while calls are open."""
-        return bool(self.streams) or not self.settings.client
+        """Whether silence calls for a PING. A client's connection needs one only while the server has calls open."""
+        return bool(self.h2.streams) or not self.settings.client
 
     def departure(self) -> ConnectionEnded:
         """Return the error for a call that waited for a stream here: why no more streams are opened."""
@@ -539,7 +539,7 @@ class Connection(asyncio.BufferedProtocol):
     def process(self, event: events.Event) -> None:
         """Handle one event from the peer."""
         if isinstance(event, events.DataReceived):
-            self.has_answered = True
+            self._answers += 1
             if isinstance(owner := self.streams.get(event.stream.id), Stream):  # an exchange has no header block yet
                 owner.on_data(event.data, event.size, event.ends)
             else:
@@ -551,7 +551,7 @@ class Connection(asyncio.BufferedProtocol):
                 self.give_back(event.stream, event.size)
                 self.h2.release(event.stream.id)
         elif isinstance(event, events.ResponsesReceived):
-            self.has_answered = True
+            self._answers += 1
             if deliver(event, self):
                 self._released()
         elif isinstance(event, events.RequestsReceived):
@@ -562,7 +562,7 @@ class Connection(asyncio.BufferedProtocol):
                     self.h2.release(stream_id)
         elif isinstance(event, events.HeadersReceived):
             if (owner := self.streams.get(event.stream.id)) is not None:  # without an owner nobody needs the trailers
-                self.has_answered = True
+                self._answers += 1
                 owner.on_headers(event.block, event.ends)
         else:
             self._process_rare(event)
@@ -591,7 +591,9 @@ class Connection(asyncio.BufferedProtocol):
                 self._goaway(event)
             case events.ConnectionFailed(reason=reason):
                 self._end(f"the peer broke the HTTP/2 protocol: {quote(reason)}" if self.h2.is_ready else reason)
-            case _:  # an answered PING: `last_received` has noted the sign of life already
+            case events.PingAcknowledged() if self.settings.rations_pings:
+                self._answers_at_ping = self._answers
+            case _:  # `last_received` has noted the sign of life already
                 pass
 
     def _settings(self) -> None:
@@ -657,12 +659,12 @@ class Connection(asyncio.BufferedProtocol):
     @property
     def may_be_asked_early(self) -> bool:
         """Whether a PING now would be the first one, or the first since the peer answered something."""
-        return self.has_answered or not self.was_pinged
+        return self._answers > self._answers_at_ping
 
     def ping(self) -> None:
         """Send a PING."""
-        self.was_useful = self.was_useful or self.has_answered
-        self.has_answered, self.was_pinged = False, True
+        # An answer may cross the PING. Only the acknowledgement shows which answers the server has sent after it.
+        self._answers_at_ping = math.inf if self.settings.rations_pings else self._answers
         self.h2.ping(b"orbitlit")
         self.outbox.flush()
         if self._on_quiet is not None and self.streams:

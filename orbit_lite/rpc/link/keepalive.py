@@ -6,6 +6,10 @@ the client doubts the connection and sends new calls elsewhere. It gives the con
 early PING: the peer may just be busy. Servers close connections that ping often, but reset their count with each header
 block and DATA frame that they send. So the client sends one early PING each time that the peer has answered something.
 
+By default, the servers of Java, Go and grpcio forgive two PINGs after their last header block or DATA, and otherwise
+permit one in five minutes. One of the two may measure the window. So a client that rations its PINGs sends one here,
+and then waits for an answer to a call, or for PERMITTED_INTERVAL.
+
 One timer serves any number of connections: it scans all of them when the first may be due. So a connection only notes
 when it last received something, and an idle one costs nothing.
 """
@@ -15,10 +19,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextvars import Context
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc.link.connection import Connection
+from typing import Protocol
 
 __all__ = ["KeepAlive"]
 
@@ -27,40 +28,77 @@ _SLACK = 0.05
 #: Seconds of silence before the early PING, and from that PING until the connection is doubted.
 EARLY = 1.0
 DOUBT = 2.0
+#: Seconds between PINGs that any server permits: five minutes, with a margin for its clock.
+PERMITTED_INTERVAL = 305.0
+
+
+class Watched(Protocol):
+    """What the keep-alive needs of a connection. `Connection` describes the members."""
+
+    last_received: float
+    pinged_at: float | None
+    gives_up_at: float
+    is_hurried: bool
+
+    @property
+    def is_worth_a_ping(self) -> bool: ...
+    @property
+    def may_be_asked_early(self) -> bool: ...
+    def ping(self) -> None: ...
+    def doubt(self) -> None: ...
+    def give_up(self, reason: str) -> None: ...
 
 
 class KeepAlive:
     """Watches connections. interval, timeout: seconds of silence before and after a PING.
 
-    shared: whether several connections use it.
+    shared: whether several connections use it. rations: whether to send only the PINGs that any server permits.
     """
 
-    __slots__ = ("_doubt", "_early", "_handle", "_interval", "_loop", "_next", "_slack", "_timeout", "_watched")
+    __slots__ = (
+        "_doubt",
+        "_early",
+        "_handle",
+        "_interval",
+        "_loop",
+        "_next",
+        "_repeat",
+        "_slack",
+        "_timeout",
+        "_watched",
+    )
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, *, interval: float, timeout: float, shared: bool = True
+        self,
+        loop: asyncio.AbstractEventLoop,
+        *,
+        interval: float,
+        timeout: float,
+        shared: bool = True,
+        rations: bool = False,
     ) -> None:
         self._loop = loop
         self._interval = interval
+        self._repeat = PERMITTED_INTERVAL if rations else interval  # silence before a PING that follows a PING
         self._timeout = timeout
         self._slack = _SLACK * min(interval, timeout) if shared else 0.0
         self._early = min(EARLY, interval)
         self._doubt = min(DOUBT, timeout)
-        self._watched: set[Connection] = set()
+        self._watched: set[Watched] = set()
         self._next = math.inf
         self._handle: asyncio.TimerHandle | None = None
 
-    def watch(self, connection: Connection) -> None:
+    def watch(self, connection: Watched) -> None:
         """Begin to watch a connection."""
         self._watched.add(connection)
         self._look_at(self._loop.time() + self._interval)
 
-    def hurry(self, connection: Connection) -> None:
+    def hurry(self, connection: Watched) -> None:
         """Watch a connection closely, because a call waits for the peer."""
         connection.is_hurried = True
         self._look_at(self._loop.time() + self._early)
 
-    def forget(self, connection: Connection) -> None:
+    def forget(self, connection: Watched) -> None:
         """Stop watching a connection."""
         self._watched.discard(connection)
         if not self._watched and self._handle is not None:
@@ -82,7 +120,7 @@ class KeepAlive:
         if self._watched and first < math.inf:
             self._look_at(first)
 
-    def _due(self, connection: Connection, now: float) -> float:
+    def _due(self, connection: Watched, now: float) -> float:
         """Test a connection, doubt it, or give it up, if it is time. Return when to check it again."""
         asked = connection.pinged_at
         if asked is not None and connection.last_received < asked:  # uvloop's clock counts whole milliseconds
@@ -99,11 +137,14 @@ class KeepAlive:
         if not connection.is_worth_a_ping:
             connection.is_hurried = False
             return now + self._interval
-        if not connection.may_be_asked_early:
+        if connection.may_be_asked_early:
+            silence = self._early if connection.is_hurried else self._interval
+        else:
             connection.is_hurried = False  # until the next call begins
-        due = connection.last_received + (self._early if connection.is_hurried else self._interval)
+            silence = self._repeat
+        due = connection.last_received + silence
         if due > now:
-            return due
+            return min(due, now + self._interval)
         connection.pinged_at = now
         connection.gives_up_at = now + self._timeout + (self._interval if connection.is_hurried else 0.0)
         connection.ping()

@@ -22,6 +22,7 @@ class ConnectionSettings:
     http2: Http2Config = field(default_factory=Http2Config)
     keep_alive_interval: float | None = None
     keep_alive_timeout: float = 20.0
+    rations_pings: bool = False  # whether to send only the PINGs that any server permits, see `keepalive`
     tcp_keepalive: float | None = None
     stall_timeout: float | None = STALL_TIMEOUT
     receive_timeout: float | None = None  # how long an incomplete message may take, see `Intake`

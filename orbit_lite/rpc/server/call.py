@@ -527,13 +527,19 @@ class ServerCall(Generic[Q, R]):
         if self.is_over:
             return
         self.status = reply.status
-        headers = trailer_headers(reply, self._note_loss) + self.closing[len(OK_TRAILERS) :]
         stream = self.stream
         try:
             if self._has_initial_metadata and not self._head_sent:  # in one block it would count as trailing metadata
                 stream.send_headers(self.opening)
                 self._head_sent = True
-            stream.send_headers(headers if self._head_sent else self._bare_head + headers, end=True)
+            trailers = trailer_headers(
+                reply,
+                self._note_loss,
+                head=() if self._head_sent else self._bare_head,
+                added=self.closing[len(OK_TRAILERS) :],
+                limit=stream.connection.h2.peer.max_header_list_size,
+            )
+            stream.send_headers(trailers, end=True)
         except _BROKEN:
             return  # the peer is gone
         if not stream.receive_ended:

@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
+import re
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -76,6 +77,8 @@ log = logging.getLogger("orbit_lite.rpc")
 
 #: Seconds that a peer has to read what is still buffered when the server stops, or no longer allows the peer.
 CLOSE_GRACE = 1.0
+#: The user-agent of gRPC's own libraries. They send a refused stream again, but cannot read that a call did not run.
+_GRPC_AGENT = re.compile(r"\bgrpc-(c|go|java|node)\b")
 _DRAINING = StatusReply(
     Status.UNAVAILABLE, "draining", (), ((EXECUTED_METADATA, "no"), (CODE_METADATA, DrainingError.orb_code))
 )
@@ -347,7 +350,10 @@ class Server:
         except StatusRefusal as refusal:
             self._refuse_with(stream, StatusReply(refusal.status, str(refusal)))
         else:
-            if self._draining:
+            if self._draining and _GRPC_AGENT.search(head.user_agent or ""):
+                stream.reset(ErrorCode.REFUSED_STREAM)
+                stream.release()
+            elif self._draining:
                 self._refuse_with(stream, _DRAINING)
             elif head.timeout == 0.0:
                 self._refuse_with(stream, StatusReply(Status.DEADLINE_EXCEEDED, "no time was given"))
@@ -378,7 +384,8 @@ class Server:
     def _refuse_with(self, stream: Stream, reply: StatusReply, method: str = OTHER_METHOD) -> None:
         self.stats.method(method).failed(reply.status.name, 0.0)
         head = RESPONSE_HEAD if self._extensions is None else self._extensions.labelled(RESPONSE_HEAD)
-        self._refuse(stream, head + trailer_headers(reply))
+        limit = stream.connection.h2.peer.max_header_list_size
+        self._refuse(stream, trailer_headers(reply, head=head, limit=limit))
 
     def _refuse(self, stream: Stream, headers: Headers) -> None:
         try:
@@ -488,11 +495,12 @@ class Server:
         """Accept no new calls, let the running ones finish for `grace` seconds, then cancel the rest.
 
         GOAWAY tells clients to go elsewhere. Calls that still arrive get UNAVAILABLE "draining", marked as not
-        executed. Connections stay open until `close`.
+        executed; gRPC's own libraries get REFUSED_STREAM. Connections stay open until `close`.
         """
         grace = seconds_of(grace, "grace")
-        self._draining = True
         self._listeners.stop()
+        await asyncio.sleep(0)  # the listeners close now, so a client that reconnects at the GOAWAY reaches a successor
+        self._draining = True
         for connection in list(self._connections):
             connection.go_away(final=False)
         if self._reporter is not None:

@@ -7,12 +7,13 @@ a repeated block is read once. Source: grpc/doc/PROTOCOL-HTTP2.md.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 
 from orbit_lite.errors import OrbitError, ParseError, SerializationError, Status, quote
 from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.http2.settings import NO_LIMIT
 from orbit_lite.rpc.wire.compression import ACCEPTED, GZIP, IDENTITY, accepts
 from orbit_lite.rpc.wire.errors import StatusReply, rpc_error
 from orbit_lite.rpc.wire.metadata import (
@@ -54,8 +55,10 @@ PACKED_RESPONSE_HEAD: Headers = (*RESPONSE_HEAD, ("grpc-encoding", GZIP))
 #: A module variable, since CPython 3.11 takes longer to look up an enum member than to call a function.
 OK = Status.OK
 OK_TRAILERS: Headers = (("grpc-status", "0"),)
-#: Longest grpc-message, and largest details, in octets. With the other headers they stay below the 16 KiB that Orbit-RS
-#: and others accept.
+#: Bytes of trailers that mainstream clients always accept. grpcio announces 16 KiB, but refuses more at random.
+SAFE_TRAILERS = 8 * 1024
+#: Bytes that grpc-message, and the details, may take even beyond that. With the other headers they stay below the
+#: 16 KiB that Orbit-RS and others accept.
 MESSAGE_LIMIT = 4 * 1024
 DETAILS_LIMIT = 8 * 1024
 DETAILS = "grpc-status-details-bin"
@@ -140,7 +143,7 @@ def _read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHea
     if not _is_grpc(content_type):
         raise HttpRefusal(415, f"content-type {quote(content_type)!r} is not {CONTENT_TYPE}")
     if block.is_oversized:
-        size = sum(len(name) + len(value) + 32 for name, value in headers)  # RFC 9113 §6.5.2
+        size = _size(headers)
         raise StatusRefusal(
             Status.RESOURCE_EXHAUSTED, f"{len(headers)} headers of {size} bytes are too many or too large"
         )
@@ -168,19 +171,48 @@ def _read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHea
     )
 
 
-def trailer_headers(reply: StatusReply, on_loss: Callable[[OrbitError], None] = lambda _: None) -> Headers:
-    """Return the trailers of a response. Never raises: `on_loss` learns why metadata or details are left out."""
+def trailer_headers(
+    reply: StatusReply,
+    on_loss: Callable[[OrbitError], None] = lambda _: None,
+    *,
+    head: Headers = (),
+    added: Headers = (),
+    limit: int = NO_LIMIT,
+) -> Headers:
+    """Return the trailers of a response. Never raises.
+
+    Args:
+        on_loss: learns why metadata or details are left out.
+        head: the response's first headers, if they are sent in the same block.
+        added: further metadata, encoded.
+        limit: the size of a header block that the peer has announced. An error gives up its details first, then its
+            text, then its largest metadata. A success keeps its metadata, which its caller would not miss otherwise.
+    """
     if reply is OK_REPLY or reply == OK_REPLY:
-        return OK_TRAILERS
-    headers = [("grpc-status", str(int(reply.status)))]
-    if message := _cut(encode_message(reply.message)):
-        headers.append(("grpc-message", message))
+        return head + OK_TRAILERS + added
+    status = (*head, ("grpc-status", str(int(reply.status))))
+    message = encode_message(reply.message)
+    if reply.details:  # they repeat the message
+        message = _cut(message, MESSAGE_LIMIT)
+    others = [*_details_and_metadata(reply, message, on_loss), *added]
+    fixed = _size([*status, ("grpc-message", "")])
+    message = _cut(message, max(MESSAGE_LIMIT, SAFE_TRAILERS - 1 - fixed - _size(others)))
+    if reply.status is not OK:
+        for name, value in sorted(others, key=lambda header: (header[0] != DETAILS, -_size([header]))):
+            if fixed + _size(others) + (len(message) if name == DETAILS else 0) > limit:
+                others.remove((name, value))
+                on_loss(SerializationError(f"{name} does not fit into the {limit} bytes that the caller accepts"))
+    message = _cut(message, limit - fixed - _size(others))
+    return (*status, ("grpc-message", message), *others) if message else (*status, *others)
+
+
+def _details_and_metadata(reply: StatusReply, message: str, on_loss: Callable[[OrbitError], None]) -> Headers:
+    headers = []
     if reply.details:
         try:
             from orbit_lite.rpc.wire.details import encode_details  # noqa: PLC0415
 
-            details = encode_details(reply.status, decode_message(message), reply.details)  # they repeat the message
-            headers.append(details_header(details))
+            headers.append(details_header(encode_details(reply.status, decode_message(message), reply.details)))
         except OrbitError as error:
             on_loss(error)
     for pair in reply.metadata:
@@ -191,6 +223,10 @@ def trailer_headers(reply: StatusReply, on_loss: Callable[[OrbitError], None] = 
     return tuple(headers)
 
 
+def _size(headers: Iterable[tuple[str, str]]) -> int:
+    return sum(len(name) + len(value) + 32 for name, value in headers)  # RFC 9113 §6.5.2
+
+
 def details_header(details: bytes) -> tuple[str, str]:
     """Return the trailer for encoded details. Raises SerializationError if they are too large."""
     value = Metadata([("details-bin", details)]).encode()[0][1]
@@ -199,11 +235,17 @@ def details_header(details: bytes) -> tuple[str, str]:
     return DETAILS, value
 
 
-def _cut(message: str) -> str:
-    """Shorten an encoded message without cutting an escape."""
-    if len(message) <= MESSAGE_LIMIT:
+def _cut(message: str, limit: int) -> str:
+    """Shorten an encoded message to `limit` bytes, between two characters."""
+    if len(message) <= limit:
         return message
-    return re.sub("%.?$", "", message[:MESSAGE_LIMIT]) + "..."
+    end = limit - len("...")
+    if end <= 0:
+        return ""
+    end = len(re.sub("%.?$", "", message[:end]))
+    while message.startswith(("%8", "%9", "%A", "%B"), end):  # a byte that continues a character in UTF-8
+        end -= len("%80")
+    return message[:end] + "..."
 
 
 # ---------------------------------------------------------------- the client's side

@@ -48,6 +48,7 @@ from orbit_lite.raft import (
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import ConnectionPool
+from orbit_lite.rpc.rpc_config import toward_nodes
 from orbit_lite.services.raft._streams import Answered, RequestStream, dump_append, dump_proposal
 from orbit_lite.services.raft.links import PeerLink, Purpose
 from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE
@@ -90,7 +91,7 @@ class GrpcRaftTransport:
         self.pool = pool or ConnectionPool()
         self._owns_pool = pool is None
         self._config = replace(
-            self.pool.config,
+            toward_nodes(self.pool.config),
             connect_timeout=connect_timeout,
             request_timeout=request_timeout,
             max_message_size=MAX_RAFT_MESSAGE,

@@ -30,6 +30,7 @@ from orbit_lite.rpc import (
     current_deadline,
     deadline_scope,
 )
+from orbit_lite.rpc.rpc_config import toward_nodes
 from orbit_lite.services.transactions.service import for_each
 from orbit_proto.orbit.transactions import (
     BroadcastMessageRequest,
@@ -115,7 +116,7 @@ class GrpcTransactionMessageSender:
         self.node_id = node_id
         self.config = config or TransportConfig()
         self._resolver = node_resolver
-        self._pool = pool or ConnectionPool(self.config, retry=retry)
+        self._pool = pool or ConnectionPool(toward_nodes(self.config), retry=retry)
         self._owns_pool = pool is None
 
     async def send_message(

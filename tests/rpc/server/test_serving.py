@@ -683,6 +683,27 @@ async def test_a_call_refused_by_a_drain_is_known_not_to_have_run(serve: Serve) 
     assert caught.value.executed is Executed.NO
 
 
+async def test_a_drain_closes_its_listeners_before_it_sends_goaway(serve: Serve, monkeypatch) -> None:
+    served = await serve(echo_one)
+    await served.unary()
+    listening = []
+    monkeypatch.setattr(
+        "orbit_lite.http2.Connection.go_away", lambda *_, **__: listening.append(served.server.addresses)
+    )
+    await served.server.drain(5)
+    assert set(listening) == {()}
+
+
+@pytest.mark.parametrize("agent", ["grpc-go/1.70.0", "shop grpc-java-netty/1.70.0", "grpc-python/1.70.0 grpc-c/45.0.0"])
+async def test_a_drain_refuses_so_that_grpcs_libraries_send_the_call_again(serve: Serve, raw_client, agent) -> None:
+    served = await serve(echo_one)
+    peer = await raw_client(served.server)
+    served.server._draining = True
+    head = [(":method", "POST"), (":scheme", "http"), (":path", "/test.Echo/Call")]
+    peer.headers(1, [*head, ("content-type", "application/grpc"), ("user-agent", agent)])
+    assert (await peer.next(RstStreamFrame)).error_code == 7  # REFUSED_STREAM
+
+
 async def test_a_drain_ends_calls_that_outlast_its_grace(serve: Serve) -> None:
     served = await serve(hang)
     calling = asyncio.create_task(served.unary())

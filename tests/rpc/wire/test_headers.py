@@ -236,3 +236,31 @@ def test_details_too_large_for_trailers_are_left_out() -> None:
 def test_a_long_message_does_not_push_the_details_out(message: str) -> None:
     details = (StatusDetail("t/x", b"x" * 1_000),)
     assert read_outcome(block(trailer_headers(StatusReply(Status.ABORTED, message, details)))).details == details
+
+
+@given(
+    text=st.text("a %é☺😀", max_size=4).map(lambda part: part * 700),
+    details=st.sampled_from([0, 100, 5900]),
+    metadata=st.sampled_from([1, 3000, 9000]),
+    limit=st.integers(300, 20_000),
+)
+def test_an_error_fits_the_peers_limit_and_keeps_its_code_and_whole_characters(text, details, metadata, limit):
+    reply = StatusReply(Status.ABORTED, text, (StatusDetail("t/x", bytes(details)),) if details else ())
+    headers = trailer_headers(reply, head=RESPONSE_HEAD, added=(("x", "m" * metadata),), limit=limit)
+    assert sum(len(name) + len(value) + 32 for name, value in headers) <= limit
+    outcome = read_outcome(block(headers))
+    assert outcome.status is Status.ABORTED
+    assert text.startswith(outcome.message.removesuffix("..."))
+    assert "x" in outcome.metadata or metadata > limit - 400
+
+
+def test_details_give_way_to_the_text_and_their_loss_is_reported():
+    losses = []
+    reply = StatusReply(Status.ABORTED, "why", (StatusDetail("t/x", bytes(5900)),))
+    headers = trailer_headers(reply, losses.append, head=RESPONSE_HEAD, limit=8192)
+    assert headers == (*RESPONSE_HEAD, ("grpc-status", "10"), ("grpc-message", "why"))
+    assert "8192 bytes" in str(*losses)
+
+
+def test_a_text_that_every_client_accepts_stays_whole():
+    assert read_outcome(block(trailer_headers(StatusReply(Status.ABORTED, "é" * 1300)))).message == "é" * 1300
