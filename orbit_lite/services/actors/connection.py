@@ -8,6 +8,9 @@ done. So answers leave in any order; the caller matches them by message_id. Thre
 - The reader itself sends the answers to all other messages, before it reads on.
 - When the peer vanishes, we cancel its invocations and wait for them to finish: nobody is left to get their answers.
 
+Orbit-RS's client sends nothing before it has the response's headers, and never opens a second stream. So the headers
+leave at once, and an answer that is too large for that client becomes an error.
+
 The receiver of a message: Orbit-RS clients call every server `(default:server)`, so we ignore unicast targets. The
 handler decides which node hosts the actor, and forwards the request if necessary. The last node of a routed target is
 its destination. If that is another node, the `relay` takes the request there; without a relay, the request is refused.
@@ -18,13 +21,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 from orbit_lite._compat import old_calls
 from orbit_lite._runtime.futures import settle
 from orbit_lite.background import create_task
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageConverter
+from orbit_lite.converters._stream import ORBIT_RS_LIMIT, Encoded, read_request, with_id, write_content, write_route
 from orbit_lite.converters.presence import fields, int64
 from orbit_lite.errors import (
     ClusterError,
@@ -46,10 +51,11 @@ from orbit_lite.model import (
     JsonText,
     Message,
     NodeId,
+    PassingHandler,
     RoutedUnicast,
     Unicast,
 )
-from orbit_lite.rpc import ResourceExhausted, current_call
+from orbit_lite.rpc import Internal, ResourceExhausted, current_call
 from orbit_lite.rpc.server.call import ServerCall
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.services.actors.invocation_errors import write_error
@@ -96,6 +102,8 @@ class OrbitConnectionService(ConnectionServiceBase):
         self.max_concurrent = max_concurrent
         self.is_draining = False
         self._handler = handler
+        # By its class: a wrapper that passes on unknown attributes must still see every call.
+        self._passing = cast(PassingHandler, handler) if hasattr(type(handler), "run_at_once") else None
         self._relay = relay
         self._streams: set[_ServerStream] = set()
 
@@ -114,7 +122,8 @@ class OrbitConnectionService(ConnectionServiceBase):
         # We do not use betterproto's generator method `open_stream`: there each answer would wait in a queue and cost a
         # task switch, and the generator would notice the end of the call late.
         mapping = super().__mapping__()
-        return mapping | {OPEN_STREAM: mapping[OPEN_STREAM]._replace(func=self.serve_stream)}
+        handler = mapping[OPEN_STREAM]._replace(func=self.serve_stream, request_type=Encoded, reply_type=Encoded)
+        return mapping | {OPEN_STREAM: handler}
 
     async def serve_stream(self, stream: ServerCall[Any, Any]) -> None:
         """Serve one OpenStream until its client ends or vanishes, or the service has drained.
@@ -151,6 +160,10 @@ class OrbitConnectionService(ConnectionServiceBase):
                 raise ClusterError(f"the message is routed to {goal}, and this is {self.node_id}, which does not relay")
             passed_on = replace(request, reason=InvocationReason.REROUTED)
             return await self._relay.invoke(goal, passed_on, attempts=message.attempts + 1)
+        if self._passing is not None:
+            result = self._passing.run_at_once(request.reference, request.method, request.arguments)
+            if result is not None:
+                return result
         return await self._handler.handle(request, source=message.source, attempts=message.attempts)
 
     def refusal(self) -> DrainingError:
@@ -177,6 +190,10 @@ class _ServerStream:
         stream.may_be_left = True
         self._places = asyncio.Semaphore(service.max_concurrent)
         self._sending = asyncio.Lock()
+        self._is_tonic = "tonic/" in (stream.user_agent or "")
+        self._has_protos = False  # a user's own handler may pass a stream of MessageProto to `serve_stream`
+        self._recipient: NodeId | None = None  # of the last answer, whose route the next answer most likely shares
+        self._route = write_route(service.node_id, Unicast(None))
         self._has_read_all = False
         self._is_cut = False
         self._over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -216,18 +233,28 @@ class _ServerStream:
 
     async def _read(self) -> None:
         try:
-            async for proto in self._stream:
-                try:
-                    message = MessageConverter.from_proto(proto)
-                except ConversionError as error:
-                    await self._reject(proto, error)
+            with suppress(Internal):  # an interceptor may have sent them
+                await self._stream.send_initial_metadata()
+            async for received in self._stream:
+                self._has_protos = type(received) is not Encoded
+                usual = None if self._has_protos else read_request(received)
+                if usual is None:
+                    await self._convert(received if self._has_protos else _decode(received))
                 else:
-                    await self._take(message)
+                    await self._take(Message(*usual))
         except Exception as error:  # noqa: BLE001  # whatever it is, it ends the call in `run`
             self._end(error)
         else:
             self._has_read_all = True
             self._conclude()
+
+    async def _convert(self, proto: MessageProto) -> None:
+        try:
+            message = MessageConverter.from_proto(proto)
+        except ConversionError as error:
+            await self._reject(proto, error)
+        else:
+            await self._take(message)
 
     async def _reject(self, proto: MessageProto, error: ConversionError) -> None:
         """Answer a message that was decoded but is invalid; the stream continues."""
@@ -289,15 +316,44 @@ class _ServerStream:
             self._end()
 
     async def _reply(self, message_id: int, recipient: NodeId | None, content: Content) -> None:
-        async with self._sending:
-            try:
-                await self._stream.send_message(self._answer(message_id, recipient, content))
-            except (SerializationError, ResourceExhausted) as error:
-                # Too large, or text without a UTF-8 form: nothing of this answer was sent, and the caller must know.
-                apology = write_error(SerializationError(f"the answer cannot be sent: {error.message}"))
-                await self._stream.send_message(self._answer(message_id, recipient, apology))
+        try:
+            answer = self._answer(message_id, recipient, content)
+            if not self._send_in_batch(answer):
+                await self._send(answer)
+        except (SerializationError, ResourceExhausted) as error:
+            # Too large, or text without a UTF-8 form: nothing of this answer was sent, and the caller must know.
+            apology = write_error(SerializationError(f"the answer cannot be sent: {error.message}"))
+            await self._send(self._answer(message_id, recipient, apology))
 
-    def _answer(self, message_id: int, recipient: NodeId | None, content: Content) -> MessageProto:
-        return MessageConverter.to_proto(
-            Message(message_id, content, source=self._service.node_id, target=Unicast(recipient))
-        )
+    def _answer(self, message_id: int, recipient: NodeId | None, content: Content) -> Encoded | MessageProto:
+        if recipient is not self._recipient:
+            self._route = write_route(self._service.node_id, Unicast(recipient))
+            self._recipient = recipient
+        answer = with_id(message_id, self._route + write_content(content))
+        if self._is_tonic and len(answer) > ORBIT_RS_LIMIT:
+            raise ResourceExhausted(f"it has {len(answer):,} bytes, and Orbit-RS reads at most 4 MiB")
+        return _decode(answer) if self._has_protos else answer
+
+    def _send_in_batch(self, answer: Encoded | MessageProto) -> bool:
+        """Let an answer leave in one write with others. Return False if it has to wait."""
+        call = self._stream
+        if type(call) is not ServerCall:
+            return False
+        # Turns keep a loop from starving other tasks. Only the reader is such a loop, so an answer uses none.
+        turns = call.stream.turns
+        call.stream.turns = 1
+        try:
+            return call._send_if_room(answer)
+        finally:
+            call.stream.turns = turns
+
+    async def _send(self, answer: Encoded | MessageProto) -> None:
+        async with self._sending:
+            await self._stream.send_message(answer)
+
+
+def _decode(data: bytes) -> MessageProto:
+    try:
+        return MessageProto.FromString(bytes(data))
+    except SerializationError as error:
+        raise Internal(f"the request cannot be decoded: {error.message}") from error

@@ -2,12 +2,16 @@
 
 Orbit-RS has no kind of error for a node that is draining or overloaded. Both travel as its "Cluster error: ", followed
 by a word by which our client recognises them, because their callers may try another node.
+
+A method of an Orbit-RS actor can return an error of any kind after its work, and Orbit-RS sends that text unchanged. So
+only in orbit-lite's replies does the kind say whether the call ran, and whether a retry may help.
 """
 
 from __future__ import annotations
 
 from orbit_lite.errors import (
-    ClusterError,
+    PLATFORM,
+    AddressableNotFound,
     DrainingError,
     Executed,
     InternalError,
@@ -16,7 +20,7 @@ from orbit_lite.errors import (
     SerializationError,
     from_description,
 )
-from orbit_lite.model import InvocationError
+from orbit_lite.model import AddressableReference, InvocationError
 from orbit_lite.rpc import status_of
 
 __all__ = ["read_error", "write_error"]
@@ -32,7 +36,7 @@ def write_error(error: BaseException) -> InvocationError:
     """
     if not isinstance(error, OrbitError):
         error = InternalError(status_of(error).message)
-    if isinstance(error, ClusterError) and error.executed is not Executed.NO:
+    if error.executed is not Executed.NO and _from_text(error.prefix).executed is Executed.NO:
         # For example, a call that was cut off while it ran. The prefix "Cluster error: " would say that nothing ran.
         return InvocationError(error.message)
     for kind, mark in _MARKS.items():
@@ -41,12 +45,24 @@ def write_error(error: BaseException) -> InvocationError:
     return InvocationError(error.description)
 
 
-def read_error(reply: InvocationError, *, peer: str, method: str) -> OrbitError:
-    """Return the error that a reply stands for. `executed` states only what the peer's text proves."""
-    error = from_description(reply.description, peer=peer, method=method)
+def read_error(
+    reply: InvocationError, *, peer: str, method: str, actor: AddressableReference | None = None
+) -> OrbitError:
+    """Return the error that a reply stands for. `executed` states only what the reply proves. actor: the called one."""
+    error = _from_text(reply.description).at(peer=peer, method=method)
+    is_actor_missing = actor is not None and reply.description == f"{AddressableNotFound.prefix}{actor}"
+    if reply.platform != PLATFORM and not is_actor_missing:
+        error.retryable = False
+        if error.executed is Executed.NO:
+            error.executed = Executed.MAYBE
+    return error
+
+
+def _from_text(description: str) -> OrbitError:
+    error = from_description(description)
     for kind, mark in _MARKS.items():
         if error.message.startswith(mark) and error.prefix == kind.prefix:
-            return kind(error.message.removeprefix(mark), peer=peer, method=method)
+            return kind(error.message.removeprefix(mark))
     if isinstance(error, SerializationError):
         # The arguments failed before the method ran, or its result did: the text does not say which.
         error.executed = Executed.MAYBE

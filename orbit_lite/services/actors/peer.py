@@ -18,7 +18,7 @@ from orbit_lite._actors.calls.routing import refuse_key, refuse_repeat
 from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.errors import OrbitError
-from orbit_lite.model import Attempt, InvocationReason, NodeId
+from orbit_lite.model import Attempt, InvocationReason, InvocationRequest, NodeId
 from orbit_lite.rpc import Cardinality, Channel, Metadata, PooledChannel, Unimplemented
 from orbit_lite.rpc.wire.metadata import NOTHING, as_metadata
 
@@ -135,7 +135,7 @@ class ActorPeer:
             raise refuse_key(request.reference, request.method)
         if self._wrap_arguments:
             arguments = render_arguments(parse_arguments(request.arguments), wrapped=True)
-            request = replace(request, arguments=arguments)
+            request = InvocationRequest(request.reference, request.method, arguments)
         if attempts:
             request = replace(request, reason=InvocationReason.REROUTED)
         return write_result(await self._stream.invoke(request, attempts=attempts, timeout=timeout))

@@ -13,6 +13,9 @@ A caller that is cancelled or times out may leave at any point; a later answer i
 After a loss, the next call opens the stream again; the channel limits how often it dials. Unsent calls fail with the
 stream, because their callers know better where to retry. Requests wait in a bounded queue while too many are unanswered
 or the transport is full; when the queue is full, they are refused.
+
+Orbit-RS stops reading a stream at a request above 4 MiB. Other peers may accept that request, and we cannot tell them
+apart. So it takes a stream of its own, whose loss affects no other call.
 """
 
 from __future__ import annotations
@@ -25,7 +28,16 @@ from typing import Any, cast
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
 from orbit_lite.background import create_task, spawn
-from orbit_lite.converters import ConnectionInfoResponseConverter, MessageContentConverter, MessageConverter
+from orbit_lite.converters import ConnectionInfoResponseConverter, MessageContentConverter
+from orbit_lite.converters._stream import (
+    ID_SIZE,
+    ORBIT_RS_LIMIT,
+    Encoded,
+    read_response,
+    with_id,
+    write_content,
+    write_route,
+)
 from orbit_lite.converters.presence import fields, int64, required
 from orbit_lite.errors import (
     ConnectError,
@@ -38,6 +50,7 @@ from orbit_lite.errors import (
     OverloadedError,
     ParseError,
     SerializationError,
+    Status,
     TimeoutError,
 )
 from orbit_lite.model import (
@@ -46,11 +59,10 @@ from orbit_lite.model import (
     InvocationRequest,
     InvocationResponse,
     JsonText,
-    Message,
     NodeId,
     Unicast,
 )
-from orbit_lite.rpc import Channel, Method, PooledChannel, ResourceExhausted, current_deadline, rpc_error
+from orbit_lite.rpc import Channel, Internal, Method, PooledChannel, ResourceExhausted, current_deadline, rpc_error
 from orbit_lite.services.actors.invocation_errors import read_error
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub, MessageProto
 
@@ -70,15 +82,19 @@ READ_GRACE = 1.0
 CLOSE_GRACE = 0.5
 
 
+class _Ended(ConnectionLost):
+    """The peer has ended the stream with OK."""
+
+
 class _Call:
     """One open invocation."""
 
-    __slots__ = ("answer", "attempts", "is_sent", "message_id", "request")
+    __slots__ = ("answer", "fields", "is_sent", "message_id", "request")
 
-    def __init__(self, request: InvocationRequest, attempts: int) -> None:
+    def __init__(self, request: InvocationRequest) -> None:
         self.request = request
-        self.attempts = attempts
-        self.answer: asyncio.Future[Content] = asyncio.get_running_loop().create_future()
+        self.fields = b""  # of its message, except for the id
+        self.answer: asyncio.Future[Content | str] = asyncio.get_running_loop().create_future()
         self.message_id = 0  # on its stream; 0 = it has none yet
         self.is_sent = False  # the transport has the whole request
 
@@ -116,8 +132,8 @@ class InvocationStream:
         self._channel = channel
         self._max_in_flight = max_in_flight
         self._max_waiting = max_waiting
-        self._source = source
-        self._target = Unicast(ANY_SERVER if target is None else target)
+        self._route = write_route(source, Unicast(ANY_SERVER if target is None else target))
+        self._large: set[_LargeStream] = set()
         self._queue: OrderedDict[_Call, None] = OrderedDict()
         self._pending: dict[int, _Call] = {}
         self._next_id = 1
@@ -132,7 +148,7 @@ class InvocationStream:
     @property
     def in_flight(self) -> int:
         """Calls that were sent and have no answer yet."""
-        return len(self._pending)
+        return len(self._pending) + len(self._large)
 
     @property
     def waiting(self) -> int:
@@ -150,22 +166,50 @@ class InvocationStream:
         """
         if timeout is None:
             return cast(JsonText, await _compat.load("services").invoke(self, request, attempts))
-        call = _Call(request, attempts)
+        call = _Call(request)
         deadline = current_deadline()
         limit = timeout if deadline is None else min(timeout, deadline.remaining())
         self._admit(call, limit)
-        timer = asyncio.get_running_loop().call_later(limit, self._expire, call, limit)
         try:
-            content = await call.answer
-        finally:
-            timer.cancel()
-            self._forget(call)
+            call.fields = self._route + write_content(request, attempts)
+        except (ParseError, SerializationError) as error:
+            error.at(peer=self.peer, method=call.method)
+            raise
+        if ID_SIZE + len(call.fields) > ORBIT_RS_LIMIT:
+            content = await self._exchange_large(call, limit)
+        else:
+            content = await self._exchange(call, limit)
+        if isinstance(content, str):
+            return content
         if isinstance(content, InvocationResponse):
             return content.value
         if isinstance(content, InvocationError):
-            raise read_error(content, peer=self.peer, method=call.method)
+            raise read_error(content, peer=self.peer, method=call.method, actor=request.reference)
         problem = f"the answer is not a result: {type(content).__name__}"
         raise SerializationError(problem, executed=Executed.MAYBE, peer=self.peer, method=call.method)
+
+    async def _exchange(self, call: _Call, limit: float) -> Content | str:
+        """Queue a call, and return its answer: the JSON text of a result, or any content."""
+        self._queue[call] = None
+        self._work.set()
+        if self._runner is None:
+            # Use a separate context: the stream must not inherit the first caller's deadline.
+            self._runner = spawn(self._run(), f"actor stream to {self.peer}")
+        timer = call.answer.get_loop().call_later(limit, self._expire, call, limit)
+        try:
+            return await call.answer
+        finally:
+            timer.cancel()
+            self._forget(call)
+
+    async def _exchange_large(self, call: _Call, limit: float) -> Content | str:
+        stream = _LargeStream(self._channel, peer=self.peer)
+        self._large.add(stream)
+        try:
+            return await stream._exchange(call, limit)
+        finally:
+            self._large.discard(stream)
+            await stream.close()
 
     async def close(self) -> None:
         """End the stream and its task; waiting calls fail with ConnectionLost.
@@ -187,6 +231,8 @@ class InvocationStream:
 
     def _refuse_calls(self) -> None:
         self._is_closed = True
+        for stream in self._large:
+            stream._refuse_calls()
         self._fail_all(ConnectionLost("the stream was closed on this side"))
 
     def _admit(self, call: _Call, limit: float) -> None:
@@ -194,17 +240,12 @@ class InvocationStream:
             raise self._lost(call, ConnectionLost("the stream was closed on this side"))
         if limit <= 0.0:
             raise TimeoutError("no time was left to call", executed=Executed.NO, peer=self.peer, method=call.method)
-        if len(self._queue) >= self._max_waiting:
+        if len(self._queue) + len(self._large) >= self._max_waiting:
             raise OverloadedError(
                 f"{len(self._queue)} calls wait to be sent, {len(self._pending)} for their answers",
                 peer=self.peer,
                 method=call.method,
             )
-        self._queue[call] = None
-        self._work.set()
-        if self._runner is None:
-            # Use a separate context: the stream must not inherit the first caller's deadline.
-            self._runner = spawn(self._run(), f"actor stream to {self.peer}")
 
     def _expire(self, call: _Call, limit: float) -> None:
         is_queued = call in self._queue
@@ -240,7 +281,7 @@ class InvocationStream:
 
     async def _converse(self) -> OrbitError:
         """Run one stream from its opening to its end. Return why it ended."""
-        request = self._channel.request(OPEN_STREAM.path, OPEN_STREAM, MessageProto, MessageProto)
+        request = self._channel.request(OPEN_STREAM.path, OPEN_STREAM, Encoded, Encoded)
         async with request as stream:
             await stream.send_request()
             self._next_id = 1
@@ -260,6 +301,7 @@ class InvocationStream:
 
     async def _write(self, stream: Any) -> OrbitError:
         """Send the queue, as fast as answers and flow control allow, until sending fails or the stream is closed."""
+        send_in_batch = getattr(stream, "_send_if_room", lambda _: False)  # grpclib's calls lack it
         while True:
             while not self._queue or len(self._pending) >= self._max_in_flight:
                 if self._is_closed:
@@ -273,11 +315,14 @@ class InvocationStream:
             self._next_id += 1
             self._pending[call.message_id] = call
             try:
-                message = Message(call.message_id, call.request, self._source, self._target, call.attempts)
-                await stream.send_message(MessageConverter.to_proto(message))
+                message = with_id(call.message_id, call.fields)
+                if not (self._queue and send_in_batch(message)):
+                    await stream.send_message(message)
                 call.is_sent = True
-            except (ParseError, SerializationError, ResourceExhausted) as error:
-                # The message cannot be encoded, or is too large: nothing of it was sent, and other calls continue.
+            except ResourceExhausted as error:
+                # The message is too large: nothing of it was sent, and other calls continue.
+                if len(call.fields) > ORBIT_RS_LIMIT:
+                    error = _too_large(call, error.message)
                 error.executed = Executed.NO
                 call.fail(error.at(peer=self.peer, method=call.method))
             except OrbitError as error:
@@ -285,15 +330,13 @@ class InvocationStream:
 
     async def _read(self, stream: Any) -> OrbitError:
         try:
-            async for proto in stream:
-                self._take(proto)
+            async for data in stream:
+                self._take(*(read_response(data) or _convert(data)))
         except OrbitError as error:
             return error
-        return ConnectionLost("the peer ended the stream")
+        return _Ended("the peer ended the stream")
 
-    def _take(self, proto: MessageProto) -> None:
-        state = fields(proto)
-        message_id = int64(state, "message_id")
+    def _take(self, message_id: int, content: Content | str | ConversionError) -> None:
         call = self._pending.pop(message_id, None)
         if call is None:
             self._dropped[0 < message_id < self._next_id] += 1
@@ -301,14 +344,11 @@ class InvocationStream:
             return
         if self._queue:
             self._work.set()
-        try:
-            content = required(state, "content", MessageContentConverter.from_proto)
-        except ConversionError as error:
-            problem = f"the answer cannot be read: {error.message}"
+        if isinstance(content, ConversionError):
+            problem = f"the answer cannot be read: {content.message}"
             call.fail(SerializationError(problem, executed=Executed.MAYBE, peer=self.peer, method=call.method))
-        else:
-            if not call.answer.done():
-                call.answer.set_result(content)
+        elif not call.answer.done():
+            call.answer.set_result(content)
 
     # ---------------------------------------------------------------- losses
 
@@ -364,6 +404,40 @@ class InvocationStream:
         stub = ConnectionServiceStub(self._channel)
         answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=timeout)
         return ConnectionInfoResponseConverter.from_proto(answer).node_id
+
+
+class _LargeStream(InvocationStream):
+    """The stream of one request that may be too large for Orbit-RS."""
+
+    def _lost(self, call: _Call, error: OrbitError) -> OrbitError:
+        lost = super()._lost(call, error)
+        if not isinstance(error, _Ended) and error.code not in (Status.OUT_OF_RANGE, Status.RESOURCE_EXHAUSTED):
+            return lost
+        refusal = _too_large(call, error.message)
+        # Before a peer ends a stream with OK, it answers all requests that it has read.
+        refusal.executed = Executed.NO if isinstance(error, _Ended) else lost.executed
+        return refusal.at(peer=self.peer, method=call.method)
+
+
+def _too_large(call: _Call, reason: str) -> ResourceExhausted:
+    size = len(with_id(call.message_id, call.fields))
+    return ResourceExhausted(
+        f"the request has {size:,} bytes, and Orbit-RS reads at most 4 MiB: {reason}", retryable=False
+    )
+
+
+def _convert(data: bytes) -> tuple[int, Content | ConversionError]:
+    """Return the id of any answer, with its content or why that is invalid. Raises Internal if it is no message."""
+    try:
+        state = fields(MessageProto.FromString(bytes(data)))
+    except SerializationError as error:
+        # Not this error itself, which would say that no call on the stream has run.
+        raise Internal(f"an answer cannot be decoded: {error.message}", executed=Executed.MAYBE) from error
+    message_id = int64(state, "message_id")
+    try:
+        return message_id, required(state, "content", MessageContentConverter.from_proto)
+    except ConversionError as error:
+        return message_id, error
 
 
 async def _end(stream: Any) -> OrbitError:

@@ -28,6 +28,7 @@ class Case(NamedTuple):
     in_flight: int = 16
     beside: tuple[str, ...] = ()
     method: str = "add"
+    on_stream: bool = False
 
 
 CASES = (
@@ -37,6 +38,9 @@ CASES = (
     Case("after the first call to another node, 16 in flight", "desk", beside=("desk",)),
     Case("forwarded every time, 16 in flight", "desk", follows=False, beside=("home",)),
 )
+#: The same calls in both protocols.
+OWN_PROTOCOL = Case("orbit.lite.Actors, 64 in flight", in_flight=64)
+ON_STREAM = Case("Orbit-RS's stream, 64 in flight", in_flight=64, on_stream=True)
 
 
 def actors(run: Run) -> Iterator[Step]:
@@ -50,6 +54,9 @@ def actors(run: Run) -> Iterator[Step]:
     yield "actors: start", partial(state.start, run, contenders)
     for case in CASES:
         for repeat, contender in run.interleaved(contenders):
+            yield f"actors: {case.text}, {contender.name}", partial(state.measure, run, contender, case, repeat == 0)
+    for repeat, contender in run.interleaved(run.of_kind(OURS)):
+        for case in (OWN_PROTOCOL, ON_STREAM):
             yield f"actors: {case.text}, {contender.name}", partial(state.measure, run, contender, case, repeat == 0)
     yield "actors: end", state.end
 
@@ -81,7 +88,7 @@ class State:
         return process
 
     def measure(self, run: Run, contender: Contender, case: Case, is_first: bool) -> None:
-        name, (text, asked, follows, in_flight, beside_client, method) = contender.name, case
+        name, (text, asked, follows, in_flight, beside_client, method, on_stream) = contender.name, case
         client = self._processes[name, "client"]
         nodes = [self._processes[name, node] for node in ("home", "desk") if (name, node) in self._processes]
         if nodes:
@@ -89,7 +96,7 @@ class State:
             client.place(of_client)
             for node in ("home", "desk"):
                 self._processes[name, node].place(of_client if node in beside_client else of_nodes)
-            client.ask("connect", port=self._ports[name, asked], follows=follows, method=method)
+            client.ask("connect", port=self._ports[name, asked], follows=follows, method=method, on_stream=on_stream)
         else:
             client.ask("choose", method=method)
         if is_first:

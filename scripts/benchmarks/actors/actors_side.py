@@ -19,6 +19,8 @@ from benchmarks.contender import HOST
 from benchmarks.side import Command, serve, usage
 from orbit_lite import NodeId, OrbitClient, OrbitNode, actor
 from orbit_lite.rpc import Channel
+from orbit_lite.services.actors import peer
+from orbit_lite.services.actors.peer import INVOKE
 from orbit_proto.orbit import lite
 
 HOME = NodeId("home")
@@ -60,8 +62,14 @@ class Client:
     def commands(self) -> dict[str, Command]:
         return {"connect": self.connect, "run": self.run, "close": self.close, "usage": usage}
 
-    async def connect(self, port: int, follows: bool, method: str = "add") -> None:
-        """Connect to a node. follows: the client calls the actors' home directly once it knows it."""
+    async def connect(self, port: int, follows: bool, method: str = "add", on_stream: bool = False) -> None:
+        """Connect to a node.
+
+        Args:
+            follows: the client calls the actors' home directly once it knows it.
+            on_stream: the client finds no `orbit.lite.Actors`, as at Orbit-RS, and so falls back to the stream.
+        """
+        peer.INVOKE = "/orbit.lite.Absent/Invoke" if on_stream else INVOKE
         self.owner: OrbitClient | Channel
         if follows:
             client = self.owner = OrbitClient(f"http://{HOST}:{port}")

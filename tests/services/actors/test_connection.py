@@ -101,6 +101,10 @@ class Wire:
         self.window = asyncio.Event()
         self.window.set()
         self.may_be_left = False
+        self.user_agent = None
+
+    async def send_initial_metadata(self) -> None:
+        pass
 
     def put(
         self, message_id: int, content: Content, *, source: NodeId | None = None, target: Target | None = None

@@ -101,21 +101,21 @@ class Line:
             raise self._channel.refusals.pop(0)
         self._channel.opened.put_nowait(self)
 
-    async def send_message(self, message: MessageProto) -> None:
+    async def send_message(self, message: bytes) -> None:
         await self.window.wait()
         if self.send_failure is not None:
             raise self.send_failure
-        self.received.put_nowait(MessageConverter.from_proto(message))
+        self.received.put_nowait(MessageConverter.from_proto(MessageProto.FromString(bytes(message))))
 
     async def end(self) -> None:
         self.is_ended = True
         if self._channel.ends:
             self._incoming.put_nowait(None)
 
-    def __aiter__(self) -> AsyncIterator[MessageProto]:
+    def __aiter__(self) -> AsyncIterator[bytes]:
         return self
 
-    async def __anext__(self) -> MessageProto:
+    async def __anext__(self) -> bytes:
         self._is_read = True
         try:
             await self.readable.wait()
@@ -128,7 +128,7 @@ class Line:
             case Exception() as error:
                 raise error
             case proto:
-                return proto
+                return bytes(proto)
 
 
 class Lines:
@@ -257,7 +257,7 @@ async def test_an_error_answer_becomes_an_error_of_its_kind(
 ) -> None:
     stream, _, line = await open_stream()
     call = start(stream, "fails")
-    await line.answer((await line.take()).message_id, InvocationError(description, "orbit-server"))
+    await line.answer((await line.take()).message_id, InvocationError(description, "orbit-lite"))
     error = await failure(call)
     assert type(error) is kind
     assert (error.executed, error.peer, error.method) == (executed, "http://peer:1", "T.fails")

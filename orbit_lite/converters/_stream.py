@@ -1,0 +1,183 @@
+"""Write and read the messages of an actor stream as bytes, as `actors` does for `orbit.lite.Actors`.
+
+Most bytes of a MessageProto repeat from call to call: its *route* (source and target) and its *names* (actor and
+method). The converters handle each route and each pair of names once, and the results are cached. Only the id and the
+JSON text are handled here. A message of any other shape goes through the converters as a whole.
+
+tests/converters/test_stream.py compares both paths.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final, Self
+
+from orbit_lite import codec
+from orbit_lite.codec.wire import Fault, read_int64, read_length, varint
+from orbit_lite.converters.messages import InvocationRequestConverter, MessageConverter
+from orbit_lite.errors import SerializationError
+from orbit_lite.fast import FAST
+from orbit_lite.model import (
+    AddressableReference,
+    Content,
+    InfoRequest,
+    InvocationReason,
+    InvocationRequest,
+    InvocationResponse,
+    Message,
+    NodeId,
+    Target,
+)
+from orbit_lite.model.identifiers import REMEMBERED_ACTORS, actor_caches
+from orbit_proto.orbit.shared import InvocationRequestProto, MessageProto
+
+#: The most bytes of a message that Orbit-RS reads on a stream: tonic's default.
+ORBIT_RS_LIMIT: Final = 4 << 20
+#: The most bytes that `with_id` adds.
+ID_SIZE: Final = 11
+
+# Tags: field number and wire type.
+_ID, _SOURCE, _TARGET, _CONTENT = 0x08, 0x12, 0x1A, 0x22  # of MessageProto
+_REQUEST, _RESPONSE = 0x22, 0x2A  # of MessageContentProto
+_REFERENCE, _METHOD, _ARGUMENTS = 0x0A, 0x12, 0x1A  # of InvocationRequestProto
+_VALUE = 0x0A  # of InvocationResponseProto
+#: The field `content` with an InfoRequest, which completes a route to a message.
+_INFO_REQUEST = b"\x22\x02\x12\x00"
+_REMEMBERED_ROUTES = 256
+_INVOCATION = InvocationReason.INVOCATION
+_UNUSUAL = (IndexError, ValueError, Fault, SerializationError)
+
+
+class Encoded(bytes):
+    """The bytes of a MessageProto, as a message class that grpclib accepts, too."""
+
+    __slots__ = ()
+
+    @classmethod
+    def FromString(cls, data: bytes) -> Self:  # noqa: N802  # protobuf's name
+        return cls(data)
+
+    def SerializeToString(self) -> bytes:  # noqa: N802  # protobuf's name
+        return bytes(self)
+
+
+# ---------------------------------------------------------------- writing
+
+
+def write_route(source: NodeId | None, target: Target | None) -> bytes:
+    """Return the fields `source` and `target`."""
+    return _convert(Message(0, InfoRequest(), source, target)).removesuffix(_INFO_REQUEST)
+
+
+def write_content(content: Content, attempts: int = 0) -> bytes:
+    """Return the fields `content` and `attempts`. Raises SerializationError and ParseError, as the converters do."""
+    if FAST and not attempts:
+        try:
+            if type(content) is InvocationResponse and content.value:
+                return _field(_CONTENT, _field(_RESPONSE, _field(_VALUE, _utf8(content.value))))
+            if type(content) is InvocationRequest and content.arguments and content.reason is _INVOCATION:
+                names = _write_names(content.reference, content.method)
+                return _field(_CONTENT, _field(_REQUEST, names + _field(_ARGUMENTS, _utf8(content.arguments))))
+        except (UnicodeError, SerializationError):
+            pass  # the converters name the field
+    return _convert(Message(0, content, attempts=attempts))
+
+
+def with_id(message_id: int, fields: bytes) -> Encoded:
+    """Return a whole message. fields: from `write_route` and `write_content`, in this order."""
+    return Encoded(b"\x08" + varint(message_id % (1 << 64)) + fields if message_id else fields)
+
+
+def _convert(message: Message) -> bytes:
+    return codec.encode(MessageConverter.to_proto(message))
+
+
+@lru_cache(REMEMBERED_ACTORS)
+def _write_names(reference: AddressableReference, method: str) -> bytes:
+    return codec.encode(InvocationRequestConverter.to_proto(InvocationRequest(reference, method, "")))
+
+
+def _utf8(text: str | bytes) -> bytes:
+    return (text if isinstance(text, str) else text.decode()).encode()
+
+
+def _field(tag: int, value: bytes) -> bytes:
+    size = len(value)
+    return b"%c%c%b" % (tag, size, value) if size < 128 else b"%c%b%b" % (tag, varint(size), value)
+
+
+# ---------------------------------------------------------------- reading
+
+
+def read_request(data: bytes) -> tuple[int, InvocationRequest, NodeId | None, Target | None] | None:
+    """Return id, request, source and target of a usual invocation, which nobody has forwarded.
+
+    Return None for any other bytes: they need the converters.
+    """
+    if not FAST:
+        return None
+    try:
+        message_id, route, start = _open(data, _REQUEST)
+        end = _skip_short(data, start, _REFERENCE, _METHOD)
+        reference, method = _read_names(data[start:end])
+        arguments = data[_enter_last(data, end, _ARGUMENTS) :].decode()
+    except _UNUSUAL:
+        return None
+    return message_id, InvocationRequest(reference, method, arguments), route.source, route.target
+
+
+def read_response(data: bytes) -> tuple[int, str] | None:
+    """Return id and JSON text of a usual result. Return None for any other bytes: they need the converters."""
+    if not FAST:
+        return None
+    try:
+        message_id, _, start = _open(data, _RESPONSE)
+        return message_id, data[_enter_last(data, start, _VALUE) :].decode()
+    except _UNUSUAL:
+        return None
+
+
+def _open(data: bytes, kind: int) -> tuple[int, Message, int]:
+    """Return a message's id, its route, and where the fields of its content begin. kind: the content's tag."""
+    if data[0] != _ID:
+        raise ValueError("the id is not the first field")
+    message_id = data[1]
+    start = 2
+    if message_id > 127:
+        message_id, start = read_int64(data, start, message_id)
+    end = _skip_short(data, start, _SOURCE, _TARGET)
+    content = _enter_last(data, end, _CONTENT)
+    return message_id, _read_route(data[start:end]), _enter_last(data, content, kind)
+
+
+def _skip_short(data: bytes, position: int, *tags: int) -> int:
+    """Return the position after these optional fields. Only short fields count, which bounds the caches."""
+    for tag in tags:
+        if data[position] == tag and data[position + 1] < 128:
+            position += 2 + data[position + 1]
+    return position
+
+
+def _enter_last(data: bytes, position: int, tag: int) -> int:
+    """Return where the value of a field begins. Raises ValueError unless it has this tag and ends the data."""
+    size = data[position + 1]
+    start = position + 2
+    if size > 127:
+        size, start = read_length(data, start, size)
+    if data[position] != tag or start + size != len(data):
+        raise ValueError("not the expected last field")
+    return start
+
+
+@lru_cache(_REMEMBERED_ROUTES)
+def _read_route(route: bytes) -> Message:
+    return MessageConverter.from_proto(MessageProto.FromString(route + _INFO_REQUEST))
+
+
+@lru_cache(REMEMBERED_ACTORS)
+def _read_names(names: bytes) -> tuple[AddressableReference, str]:
+    request = InvocationRequestConverter.from_proto(InvocationRequestProto.FromString(names))
+    return request.reference, request.method
+
+
+actor_caches.clears += _read_names.cache_clear, _write_names.cache_clear
