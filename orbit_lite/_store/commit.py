@@ -9,7 +9,7 @@ from typing import Final
 
 from orbit_lite._runtime.futures import Batched
 from orbit_lite._store.answers import Failure, failure_in
-from orbit_lite._store.entry import write_commit
+from orbit_lite._store.entry import WITH_RELEASES, write_commit
 from orbit_lite.converters.records import (
     PACKED,
     UNWRITABLE,
@@ -20,7 +20,7 @@ from orbit_lite.errors import OrbitError, SerializationError
 from orbit_lite.model import Change, ChangeSet
 from orbit_lite.model._limits import change_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
-from orbit_lite.model.records import delivery_of
+from orbit_lite.model.records import UNCLAIMED, delivery_of
 from orbit_lite.telemetry.tracing import Moment
 
 #: Most bytes that any version adds to an item, and to the only change of a commit.
@@ -37,7 +37,8 @@ class Commit:
     """Changes that take effect together. actors: their text forms. waiting: done when the changes are.
 
     moments: where the calls that made them are in their traces. data: what `encode` returned. parts: how many parts of
-    it have left, if it is larger than an entry. version: the oldest one of entries that can express it.
+    it have left, if it is larger than an entry. version: the oldest one of entries that can express it. index:
+    that of the entry that has decided on it.
     """
 
     #: Once changes have joined it: their most bytes without the state, their rows and their answers.
@@ -48,7 +49,7 @@ class Commit:
 
     def __init__(self, set: ChangeSet, done: Batched) -> None:
         # Only `take` may add attributes later. If commits add them in different orders, PyPy's JIT fails for ever.
-        self.set, self.data, self.parts = set, b"", 0
+        self.set, self.data, self.parts, self.index = set, b"", 0, 0
         self.changes = changes = [*set.changes]
         self.actors = [*map(actor_to_text, map(_ACTOR, changes))]
         self.waiting = [done]
@@ -57,13 +58,15 @@ class Commit:
         for change in changes:
             if change.carried.extent.has_rows if change.carried else change.spaces or change.index_keys:
                 self.version = 3
+        if changes and changes[0].epoch == UNCLAIMED:
+            self.version = WITH_RELEASES
         #: Whether later changes of the same actor may join.
         self.is_single = len(changes) == 1 and not (set.transaction or set.nested)
 
     @property
     def novelty(self) -> str:
         """What the commit has that version 1 of entries cannot express."""
-        if self.version == 3:
+        if self.version >= 3:
             return "an event, a run, or a change of a collection or an index"
         if self.set.nested:
             return "a nested transaction with an id"
@@ -145,7 +148,7 @@ class Commit:
         single state that is larger, and for rows past their limits.
         """
         if not self.data or (not self.parts and self.data.startswith(PACKED) != is_packed):
-            if self.version == 3 and not self._size:  # merged changes are checked already
+            if self.version >= 3 and not self._size:  # merged changes are checked already
                 for change in self.changes:
                     _check(change)
             data = write_commit(self.set, self.changes, self.actors, is_packed=is_packed)

@@ -1,7 +1,7 @@
 """An entry of the machine "actors" as the rules take it, and its bytes.
 
-In version 4, an entry and its commits are packed as their changes are; see `converters.records`. Versions 1 to 3 are a
-`lite.RecordsEntry`, which no rule ever sees.
+From version 4 on, an entry and its commits are packed as their changes are; see `converters.records`. Versions 1 to 3
+are a `lite.RecordsEntry`, which no rule ever sees.
 """
 
 from __future__ import annotations
@@ -32,12 +32,18 @@ from orbit_lite.model import Change, ChangeSet
 from orbit_lite.model.records import NestedTransaction
 from orbit_proto.orbit import lite
 
-#: PACKED, number, now_ms, version; the size of the journal's name, and how many commits follow it; whether _REST
+#: The first version that is packed, and the first that has releases and changes whose epoch is UNCLAIMED.
+FIRST_PACKED: Final = 4
+WITH_RELEASES: Final = 5
+#: The first byte of an entry of each of these two versions.
+_FIRST_BYTES: Final = (PACKED, b"\x05")
+#: That byte, number, now_ms, version; the size of the journal's name, and how many commits follow it; whether _REST
 #: follows them. Then comes END.
 _ENTRY: Final = struct.Struct("<cQQB2I?")
 #: How many updates, each after its size; the sizes of claims, aborts, homes and part; the part's position.
+#: In version 5, the releases follow the part, after their size.
 _REST: Final = struct.Struct("<6I")
-_NO_REST: Final = (), (), (), (), None, None
+_NO_REST: Final = (), (), (), (), None, None, ()
 #: PACKED, how many changes, and whether _ABOUT follows them.
 _COMMIT: Final = struct.Struct("<cI?")
 #: The sizes of the transaction's id and result, begun; how many nested transactions, each in the same form, and parts.
@@ -60,7 +66,8 @@ class Entry(NamedTuple):
     """See `lite.RecordsEntry`.
 
     version: the oldest one that can express its commits. homes: actors, each followed by the node on which the
-    directory is to place it. part: its position and its bytes.
+    directory is to place it. part: its position and its bytes. releases: actors, each followed by the node and the
+    epoch of a home that the directory is to forget.
     """
 
     journal: str
@@ -74,6 +81,7 @@ class Entry(NamedTuple):
     homes: Sequence[str]
     part: tuple[int, bytes] | None
     move: lite.RecordsMove | None = None
+    releases: Sequence[str] = ()
 
 
 class Draft:
@@ -86,16 +94,18 @@ class Draft:
         self.aborts: list[bytes] = []
         self.updates: list[bytes] = []
         self.homes: list[bytes] = []
+        self.releases: list[bytes] = []
         self.part: tuple[int, bytes] = 0, b""
 
     def write(self, journal: str, number: int, now_ms: int, *, is_packed: bool) -> bytes:
-        """Return the entry. is_packed: as its commits are. Only a packed entry can have homes."""
+        """Return the entry. is_packed: as its commits are. Only a packed entry can have homes and releases."""
         position, part = self.part
         if is_packed:
-            has_rest = self.claims or self.homes or self.updates or self.aborts or part
-            numbers = _ENTRY.pack(
-                PACKED, number, now_ms, self.version, len(name := journal.encode()), len(self.commits), has_rest
-            )
+            if self.releases:
+                self.version = WITH_RELEASES
+            has_rest = self.claims or self.homes or self.releases or self.updates or self.aborts or part
+            first, name = _FIRST_BYTES[self.version >= WITH_RELEASES], journal.encode()
+            numbers = _ENTRY.pack(first, number, now_ms, self.version, len(name), len(self.commits), has_rest)
             return b"".join([numbers, name, *self.commits, self._rest() if has_rest else b"", END])
         old = lite.RecordsEntry(journal, number, now_ms, version=self.version if self.version > 1 else 0)
         old.claims, old.aborts = list(map(bytes.decode, self.claims)), list(map(bytes.decode, self.aborts))
@@ -108,18 +118,22 @@ class Draft:
         position, part = self.part
         rest = END.join([*self.claims, b""]), END.join([*self.aborts, b""]), END.join([*self.homes, b""]), part
         updates = [len(update).to_bytes(4) + update for update in self.updates]
-        return b"".join([_REST.pack(len(updates), *map(len, rest), position), *updates, *rest])
+        pieces = [_REST.pack(len(updates), *map(len, rest), position), *updates, *rest]
+        if self.version >= WITH_RELEASES:
+            releases = END.join([*self.releases, b""])
+            pieces += len(releases).to_bytes(4), releases
+        return b"".join(pieces)
 
 
 def read_entry(data: bytes) -> Entry:
     """Read an entry of any version. Raises ParseError or SerializationError, also for one of a later release."""
-    if not data.startswith(PACKED):
+    if not data.startswith(_FIRST_BYTES):
         return _read_old(data)
     read = BytesIO(data).read
     try:
         _, number, now_ms, version, journal, commits, has_rest = _ENTRY.unpack(read(_ENTRY.size))
         main = read(journal).decode(), number, now_ms, version, _unpack_commits(read, commits) if commits else []
-        entry = main + (_unpack_rest(read) if has_rest else _NO_REST)
+        entry = main + (_unpack_rest(read, version) if has_rest else _NO_REST)
     except UNREADABLE as error:
         raise ParseError(f"an entry cannot be read: {error!r}") from error
     if read() != END:
@@ -127,7 +141,7 @@ def read_entry(data: bytes) -> Entry:
     return named(Entry, entry)
 
 
-def _unpack_rest(read: Read) -> tuple[object, ...]:
+def _unpack_rest(read: Read, version: int) -> tuple[object, ...]:
     updates, claims, aborts, homes, part, position = _REST.unpack(read(_REST.size))
     return (
         list(map(_unpack_update, repeat(read, updates))) if updates else (),
@@ -136,6 +150,7 @@ def _unpack_rest(read: Read) -> tuple[object, ...]:
         unpack_texts(read(homes)) if homes else (),
         (position, read(part)) if part else None,
         None,
+        unpack_texts(read(int.from_bytes(read(4)))) if version >= WITH_RELEASES else (),
     )
 
 
@@ -163,9 +178,9 @@ def _unpack_update(read: Read) -> lite.RecordedCallUpdate:
     return lite.RecordedCallUpdate.FromString(read(size))
 
 
-def homes_in(data: bytes) -> Sequence[str]:
-    """Return `Entry.homes`. This is quick for an entry that has only commits."""
-    return read_entry(data).homes if data.startswith(PACKED) and _ENTRY.unpack_from(data)[-1] else ()
+def may_have_homes(data: bytes) -> bool:
+    """Return whether an entry may have homes or releases, without reading it."""
+    return data.startswith(_FIRST_BYTES) and bool(_ENTRY.unpack_from(data)[-1])
 
 
 def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[str], *, is_packed: bool) -> bytes:

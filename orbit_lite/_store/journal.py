@@ -8,7 +8,8 @@ An entry that may have been lost is resent with the same number, so the machine 
 either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
 
 Entries are packed (version 4) once the log has confirmed that all members read that. Until then an entry has the oldest
-version that can express it, and the first commit that needs a newer one waits for such a confirmation.
+version that can express it, and the first commit that needs a newer one waits for such a confirmation. Nothing
+waits for version 5: until it is confirmed, homes are released by the directory's own entries, and all actors claimed.
 
 A commit that is larger than an entry travels in parts, one such commit at a time. The parts have no effect until a last
 entry names them. Commits of other actors pass one that waits for either reason. No heartbeat and no other commit then
@@ -16,7 +17,8 @@ waits behind one large message.
 
 An actor's first call takes two entries: one for its claim, and then one for its change. If the log has the directory
 too, the actor's new home can travel with the claim. With a single entry, the method would run before its node owns the
-actor: perhaps on two nodes at once, or on a stale state, and with effects that nothing undoes.
+actor: perhaps on two nodes at once, or on a stale state, and with effects that nothing undoes. The
+release of a home waits a moment for an entry that leaves anyway.
 """
 
 from __future__ import annotations
@@ -31,14 +33,15 @@ from contextvars import Context
 from dataclasses import dataclass, replace
 from itertools import chain, islice
 from operator import attrgetter
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 from orbit_lite._runtime.futures import Batched, settle, tell
 from orbit_lite._store.answers import ACTORS_OF, NOTE, RESTORED, UNDONE, Failure
 from orbit_lite._store.commit import PER_ITEM, Commit
-from orbit_lite._store.entry import Draft, name_parts
+from orbit_lite._store.entry import FIRST_PACKED, WITH_RELEASES, Draft, name_parts
 from orbit_lite._store.machine import ACTORS, MOVED, RecordsMachine
 from orbit_lite._store.ports import Store
+from orbit_lite._store.prepared import prepared_state
 from orbit_lite._store.rules import RecordsState, Result
 from orbit_lite.background import create_task, report_failure, spawn
 from orbit_lite.codec import decoder_of
@@ -73,7 +76,7 @@ from orbit_lite.model import (
 from orbit_lite.model._formats import allowed_version
 from orbit_lite.model._limits import LONGEST_ID
 from orbit_lite.model._rows import Page, Question
-from orbit_lite.model.records import delivery_of
+from orbit_lite.model.records import UNCLAIMED, delivery_of
 from orbit_lite.raft.core.errors import MachineMissing
 from orbit_lite.raft.driver import unix_ms
 from orbit_lite.telemetry import Sample
@@ -90,8 +93,10 @@ _LONGEST_QUESTION: Final = LONGEST_ID + 1024
 #: Seconds to wait for the members' versions, and for this node to catch up before a transaction with an id.
 _VERSION_PATIENCE: Final = 10.0
 _READ_PATIENCE: Final = 1.0
-#: Seconds between two questions whether all members read packed entries.
+#: Seconds between two questions whether all members read a version of packed entries.
 _VERSION_PAUSE: Final = 10.0
+#: Seconds for which the release of a home waits for an entry. A move of an actor waits as long.
+_RELEASE_DELAY: Final = 0.1
 #: Turns of the loop without a new change after which a busy journal sends: a call needs some from its socket to here.
 _QUIET_TURNS: Final = 4
 #: From so many callers on, it waits for those that it has answered, and allows them so many seconds more.
@@ -139,6 +144,8 @@ class _Entry:
         """Tell all callers what the cluster has decided."""
         for refusal in reply.refused:
             settle(self.commits[refusal.position].waiting, _error_of(refusal))
+        for commit in self.commits:
+            commit.index = reply.epoch
         if self.commits:
             _end(self.commits, None)
         outcomes = iter(reply.outcomes if self.draft.aborts else ())
@@ -183,11 +190,14 @@ class Journal:
         self._read = read
         self._read_reply: Callable[[bytes], lite.RecordsReply] = decoder_of(lite.RecordsReply)
         self._version = 1  # all members read entries up to this version
-        self._is_packed: bool = getattr(log, "_is_private", False)
+        self._is_packed: bool = getattr(log, "_is_private", False) or getattr(store, "_is_private", False)
         self._may_pack = may_pack
         self._packing: asyncio.Task[None] | None = None
         self._has_asked_to_pack = asyncio.Event()  # set after the first answer, whichever that is
         self.compatible_with = compatible_with
+        self._newest = allowed_version("entries", ENTRY_VERSION, compatible_with)
+        #: Whether entries may have releases and creations.
+        self._has_version_5 = self._is_packed and self._newest >= WITH_RELEASES
         self._upgrading: asyncio.Task[None] | None = None
         self._partial: Commit | None = None  # the commit whose parts are being sent
         self._number = 0
@@ -195,6 +205,8 @@ class Journal:
         self._last: dict[str, Commit] = {}  # by actor: the commit that later changes may join
         self._questions: list[_Question] = []
         self._homes: dict[bytes, _Question] = {}  # by actor, until they are answered
+        self._releases: dict[bytes, _Question] = {}  # until they join the questions
+        self._release_timer: asyncio.TimerHandle | None = None
         self._early: dict[str, asyncio.Future[int]] = {}  # by actor: see `_claim_early`
         self._sending: asyncio.Task[None] | None = None
         self._arrived = 0  # how many changes and questions have come since the last entry was taken
@@ -273,6 +285,20 @@ class Journal:
             for call in await self._store.read(lambda state: state.calls_of(actor_to_text(actor), name))
         ]
 
+    async def _peek(self, actor: AddressableReference) -> Life | None:
+        name = actor_to_text(actor)
+
+        def look(state: RecordsState) -> Life | None:
+            record = state.version_of(name)
+            return None if record is None else state.life(name, record[0])
+
+        life = await self._store.read(look)
+        if name in self._held:
+            return None
+        if life is None:
+            return Life(UNCLAIMED) if self._has_version_5 else None
+        return life if prepared_state(life.state) is None else None
+
     async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:
         return [call_from_proto(call) for _, call in await self._store.read(lambda state: state.calls_at(at, limit))]
 
@@ -350,6 +376,31 @@ class Journal:
         self._wake()
         return answer
 
+    def _release(self, actor: AddressableReference, node_id: NodeId, epoch: int) -> asyncio.Future[Any] | None:
+        """Have an entry give a home back to the directory. Return its end; None: entries cannot do that now.
+
+        A second request for an actor is that of a call, which must not wait for other entries.
+        """
+        if not self._has_version_5 or self._is_closed:
+            return None
+        loop = asyncio.get_running_loop()
+        answer, items = loop.create_future(), _encoded(actor_to_text(actor), str(node_id), str(epoch))
+        question = self._releases.setdefault(b" ".join(items), _Question("releases", items, []))
+        question.waiting.append(answer)
+        if len(question.waiting) > 1:
+            self._send_releases()
+        elif self._release_timer is None:
+            self._release_timer = loop.call_later(_RELEASE_DELAY, self._send_releases, context=Context())
+        return answer
+
+    def _send_releases(self) -> None:
+        if self._release_timer is not None:
+            self._release_timer.cancel()
+            self._release_timer = None
+        self._questions += self._releases.values()
+        self._releases = {}
+        self._wake()
+
     async def _claim_all(self, actors: Sequence[str]) -> list[int]:
         """Claim actors for an operator, even held or prepared ones. Return their epochs. Raises OrbitError."""
         size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + PER_ITEM))
@@ -373,7 +424,7 @@ class Journal:
         if self._may_pack and not self._is_packed:
             self._ask_to_pack()
             await self._has_asked_to_pack.wait()
-        return self._is_packed or getattr(self._store, "_is_private", False)
+        return self._is_packed
 
     def _ask(self, kind: str, items: list[bytes]) -> asyncio.Future[Any]:
         _check_size(items)
@@ -402,6 +453,12 @@ class Journal:
         self._commits.append(commit)
         self._wake()
         return done
+
+    async def _create(self, change: Change) -> int:
+        done = self.commit(ChangeSet((change,)))
+        commit = self._last.pop(actor_to_text(change.actor), None)  # a closed journal has refused it
+        await done
+        return cast(Commit, commit).index
 
     # ------------------------------------------------------------ sending
 
@@ -497,6 +554,8 @@ class Journal:
         # No change joins a commit that has its bytes.
         self._last = {actor: last for actor, last in self._last.items() if not last.data} if self._commits else {}
         entry.draft.version = max([entry.draft.version, *map(_VERSION, entry.commits)])
+        if self._releases:
+            self._send_releases()
         if self._questions:
             self._take_questions(entry)
         return None if entry.is_empty else entry
@@ -586,14 +645,19 @@ class Journal:
             self._packing.add_done_callback(lambda _: self._has_asked_to_pack.set())
 
     async def _begin_to_pack(self) -> None:
-        """Ask until the log confirms that all members read packed entries. No commit waits for this."""
-        while not self._is_packed:
+        """Ask until the log has confirmed each version of packed entries for all members. No commit waits for this."""
+        version = FIRST_PACKED
+        while version <= self._newest:
             try:
-                await self._log.propose(ACTORS, b"", version=ENTRY_VERSION, timeout=_VERSION_PAUSE / 5)
-                self._is_packed, self._version = True, ENTRY_VERSION
+                await self._log.propose(ACTORS, b"", version=version, timeout=_VERSION_PAUSE / 5)
             except OrbitError:
                 self._has_asked_to_pack.set()
                 await asyncio.sleep(_VERSION_PAUSE)
+            else:
+                self._is_packed, self._version = True, version
+                self._has_version_5 = version >= WITH_RELEASES
+                self._has_asked_to_pack.set()
+                version += 1
 
     async def _upgrade(self, version: int) -> None:
         """Have the log confirm that all members read a version of entries, or refuse the commits that need it."""
@@ -641,6 +705,8 @@ class Journal:
 
     async def drain(self, limit: float) -> None:
         """Wait until all pending requests are decided, for at most `limit` seconds."""
+        if self._releases:
+            self._send_releases()
         with suppress(TimeoutError):
             async with asyncio.timeout(limit):
                 while task := self._upgrading or self._sending:
@@ -654,7 +720,7 @@ class Journal:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._sending = self._upgrading = None
-        self._give_up()
+        self._send_releases()  # which gives up all that waits
 
     def _give_up(self) -> None:
         for commit in self._commits:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
 from orbit_lite._store.dump import Snapshot
-from orbit_lite._store.entry import Entry, homes_in, read_entry
+from orbit_lite._store.entry import Entry, may_have_homes, read_entry
 from orbit_lite._store.ports import Counts
 from orbit_lite._store.reading import answer
 from orbit_lite._store.rules import Recent, RecordsState, Result, StoredCall
@@ -72,7 +72,7 @@ class RecordsMachine:
     command_version = ENTRY_VERSION
     reports_commits = _needs_parts = _is_batched = True
     #: A member that is down may come back with an earlier release, so its last answer does not count for these.
-    _optional = (f"{ACTORS}.v4",)
+    _optional = (f"{ACTORS}.v4", f"{ACTORS}.v5")
 
     def __init__(self, folder: Path | None = None, *, owner: str = "", withheld: frozenset[str] = frozenset()) -> None:
         """Raises StoreFailed; ConfigurationError for a file of a newer format."""
@@ -98,8 +98,8 @@ class RecordsMachine:
         self.is_soon: Callable[[float], bool] = lambda _: True
         #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
         self.on_transacted: Callable[[Sequence[str]], None] | None = None
-        #: Takes the index and the homes of each entry that has any, whatever the entry does to the records.
-        self.on_homes: Callable[[int, Sequence[str]], None] = lambda index, homes: None
+        #: Takes the index, the releases and the homes of an entry, whatever the entry does to the records.
+        self.on_homes: Callable[[int, Sequence[str], Sequence[str]], None] = lambda index, releases, homes: None
 
     def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
         """See `Records.on_transaction`. The listener must not raise."""
@@ -143,8 +143,8 @@ class RecordsMachine:
                     self._write_soon()
         except (Damaged, sqlite3.Error, OSError) as error:
             self._fail(error)
-        if entry.homes:
-            self.on_homes(index, entry.homes)
+        if entry.homes or entry.releases:
+            self.on_homes(index, entry.releases, entry.homes)
         if (transactions := [*filter(_TRANSACTION, entry.commits)]) or entry.aborts:
             self._tell_ends(index, entry, reply)
             if self.on_transacted is not None and (locked := [*map(_ACTOR, chain(*map(_CHANGES, transactions)))]):
@@ -155,8 +155,10 @@ class RecordsMachine:
 
     def _pass_over(self, index: int, data: bytes) -> None:
         """Take an entry that the file has already. The directory is only as far as the log, and needs its homes."""
-        if homes := homes_in(data):
-            self.on_homes(index, homes)
+        if may_have_homes(data):
+            entry = read_entry(data)
+            if entry.homes or entry.releases:
+                self.on_homes(index, entry.releases, entry.homes)
 
     def _tell_ends(self, index: int, entry: Entry, data: bytes) -> None:
         """Tell the listeners which of their transactions an entry has ended. data: its reply."""

@@ -38,9 +38,9 @@ def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
     }
 
 
-def new_space_id(change: Change, name: str) -> bytes:
+def new_space_id(change: Change, epoch: int, name: str) -> bytes:
     """Return the id of a space that a change creates or clears. An actor's epoch and version never repeat together."""
-    seed = f"{change.epoch} {change.version} {len(name)} {name}{change.stored_actor}"
+    seed = f"{epoch} {change.version} {len(name)} {name}{change.stored_actor}"
     return blake2b(seed.encode(), digest_size=16).digest()
 
 
@@ -89,8 +89,8 @@ class Rows:
 
     # ------------------------------------------------------------ changes
 
-    def apply(self, change: Change) -> None:
-        """Change the spaces of an actor."""
+    def apply(self, change: Change, epoch: int) -> None:
+        """Change the spaces of an actor. epoch: the real one, if that of the change is UNCLAIMED."""
         recent = self._layers.recent
         earlier = recent.spaces.get(change.stored_actor) or (self.spaces(change.stored_actor) if change.read else {})
         spaces = recent.spaces[change.stored_actor] = {**earlier}
@@ -99,7 +99,7 @@ class Rows:
             if changed.is_cleared and space is not NO_SPACE:
                 recent.dropped[space.id] = None
                 space = NO_SPACE
-            space = self._change(space.id or new_space_id(change, name), space, changed)
+            space = self._change(space.id or new_space_id(change, epoch, name), space, changed)
             if space.header or space.size != 0:
                 spaces[name] = space
         recent.size += OVERHEAD * len(spaces)

@@ -2,6 +2,8 @@
 
 - **A life** of an actor begins with a claim, and its epoch is the index of the claim's entry. A change is valid only if
   its epoch is that of the actor's latest life, and if it builds on the record's current version.
+- **A creation** is a claim and the first change in one. It is valid only if the actor has neither a record nor a claim,
+  so it ends no life. And it replaces no answer that a deleted actor has left, so its call takes effect once.
 - **An entry applies once.** Its author numbers its entries and sends one at a time, so the last reply to each author is
   enough to detect a duplicate.
 - **Results** of calls and transactions are kept for two to three spans of `SPAN_MS` by the cluster's clock, which the
@@ -33,7 +35,7 @@ from orbit_lite.codec.wire import varint
 from orbit_lite.errors import quote
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, Change, Life
 from orbit_lite.model._rows import Space, unpack_index_keys
-from orbit_lite.model.records import COMPUTED, delivery_of
+from orbit_lite.model.records import COMPUTED, UNCLAIMED, delivery_of
 from orbit_proto.orbit import lite
 
 __all__ = [
@@ -302,6 +304,10 @@ class RecordsState(Layers):
         has_keys = False
         for change in changes:
             record = self.recent.records.get(change.stored_actor) or self.version_of(change.stored_actor)
+            if change.epoch == UNCLAIMED:
+                if record is not None or self._has_answered(change):
+                    return _refused(f"{quote(change.stored_actor)} is not new")
+                record = UNCLAIMED, 0, None
             if record is None or record[0] != change.epoch:
                 return _refused(f"{quote(change.stored_actor)} has begun another life since")
             if record[1] != change.read:
@@ -324,6 +330,11 @@ class RecordsState(Layers):
                 self._remember(ACTORS_OF + transaction, json.dumps([*map(_ACTOR, changes)]), NOTE)
         return None
 
+    def _has_answered(self, change: Change) -> bool:
+        """Return whether the actor has an answer under one of the change's ids."""
+        results = [self.result(call, change.stored_actor) for call in (*change.answers, *change.repeated)]
+        return any(results)
+
     def _problem_with(self, transaction: str, begun: int) -> str:
         """Return why an attempt cannot commit, or an empty text. begun: its coordinator knew the results up to then."""
         result = self.result(transaction, after=begun)
@@ -344,13 +355,14 @@ class RecordsState(Layers):
             self.indexes.replace(actor, None)
             self.rows.delete(actor)
         else:
-            recent.records[actor] = change.epoch, change.version, change.state
+            epoch = self.head.index if change.epoch == UNCLAIMED else change.epoch
+            recent.records[actor] = epoch, change.version, change.state
             if not change.read:
                 self.head.records += 1
             if recent.index_keys.get(actor) != change.stored_keys:
                 self.indexes.replace(actor, change.stored_keys)
             if change.spaces:
-                self.rows.apply(change)
+                self.rows.apply(change, epoch)
         answers = change.answers
         if change.repeated:
             answers = {**answers, **change.repeated}

@@ -32,8 +32,9 @@ __all__ = [
 ]
 
 #: The newest version of entries. 2: nested transactions, and commits in parts. 3: rows and index keys. 4: packed.
-ENTRY_VERSION: Final = 4
-#: Begins a packed entry or commit.
+#: 5: releases of homes, and changes that create their actors.
+ENTRY_VERSION: Final = 5
+#: Begins a packed commit, and a packed entry that needs no later version.
 PACKED: Final = b"\x04"
 #: What packing raises for a value of the wrong type or range, and unpacking for other bytes.
 UNWRITABLE: Final = (struct.error, ValueError, TypeError, AttributeError, OverflowError)

@@ -43,6 +43,8 @@ RECOVERY = '["recover",'
 #: Ends the arguments of a new scheduled call whose time the library has computed from the clock, so that it may be
 #: brought forward if the clock is set back. The store takes it off. To releases up to 0.3.0, it is space after JSON.
 COMPUTED = "\t"
+#: In place of the epoch of a change that creates its actor without a claim; see `Records._create`.
+UNCLAIMED = 2**63 - 1
 #: The id of a delivery. No number in it is too large for SQLite, since callers can choose their calls' ids.
 _DELIVERY = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")
 
@@ -261,6 +263,21 @@ class Records(Protocol):
 
     async def claim(self, actor: AddressableReference) -> Life:
         """Begin a new life of the actor. From now on, changes of earlier lives are refused. Raises OrbitError."""
+        ...
+
+    async def _peek(self, actor: AddressableReference) -> Life | None:
+        """Return the actor's latest life as far as this node knows, and begin no other.
+
+        If it has neither a record nor a claim, the epoch is UNCLAIMED. None: the actor must be claimed, because an
+        operator or a two-phase commit holds it, or because it is new and not all members know `_create`.
+        """
+        ...
+
+    async def _create(self, change: Change) -> int:
+        """Commit the first change of a life whose epoch is UNCLAIMED, and return its real epoch.
+
+        Raises as `commit`. It is refused if the actor has a record or a claim, or an answer under one of its ids.
+        """
         ...
 
     def is_alive(self, actor: AddressableReference, epoch: int) -> bool:

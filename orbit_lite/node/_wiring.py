@@ -74,6 +74,7 @@ class Wiring(Generic[_Hosting]):
             ownership.next_home = directory._next_home
             if isinstance(storage, RaftStorage):
                 directory.carry = records._place
+                directory._carry_release = records._release
                 if self.hosting.count == 1:  # only shard 0 applies the log
                     ownership.claim_early, ownership.drop_claim = records._claim_early, records._drop_claim
                     ownership.take_claim = records._take_claim

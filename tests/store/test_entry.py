@@ -99,8 +99,8 @@ def test_an_entry_that_is_cut_off_or_newer_is_refused():
     for wrong in [data + b"x", *(data[:end] for end in range(1, len(data)))]:
         with pytest.raises(ParseError, match="cannot be read"):
             read_entry(wrong)
-    with pytest.raises(ParseError, match="its version is 5"):
-        read_entry(b"\x05" + data[1:])
+    with pytest.raises(ParseError, match="its version is 6"):
+        read_entry(b"\x06" + data[1:])
     with pytest.raises(SerializationError):  # so an earlier release cannot misread it
         lite.RecordsEntry.FromString(data)
 
@@ -115,7 +115,7 @@ class UpgradedLog(LoneLog):
         self.are_packed = []
 
     async def propose(self, machine, data, *, version=1, timeout=None):
-        if version == 4 and len(self.are_packed) < 5:
+        if version >= 4 and len(self.are_packed) < 5:
             raise MachineMissing("n2 is old")
         if data:
             assert len(data) <= 1_000

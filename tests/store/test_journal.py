@@ -269,8 +269,8 @@ def test_a_node_stops_at_a_field_that_it_does_not_know(place: str) -> None:
 
 
 def test_a_node_stops_at_an_entry_of_a_newer_version() -> None:
-    with pytest.raises(ParseError, match="its version is 5"):
-        RecordsMachine().apply(1, bytes(lite.RecordsEntry("j", 1, version=5)))
+    with pytest.raises(ParseError, match="its version is 6"):
+        RecordsMachine().apply(1, bytes(lite.RecordsEntry("j", 1, version=6)))
 
 
 async def test_a_final_abort_that_a_lagging_node_has_not_applied_does_not_end_a_later_transaction() -> None:

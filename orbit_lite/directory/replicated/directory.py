@@ -169,6 +169,8 @@ class ReplicatedDirectory:
         self._stand_in: Callable[..., Coroutine[Any, Any, bytes]] | None = None
         #: Puts a `Place` into an entry that it shares with others and with claims, if it can; see `Journal._place`.
         self.carry: Callable[[AddressableReference, NodeId], asyncio.Future[Any] | None] | None = None
+        #: The same for a `Release`.
+        self._carry_release: Callable[[AddressableReference, NodeId, int], asyncio.Future[Any] | None] = lambda *_: None
         self._deadlines = Deadlines()
         self._registration = Registration(
             self._ask,
@@ -361,7 +363,11 @@ class ReplicatedDirectory:
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
         """Report that the actor no longer lives here. Raises what `RaftConsensus.propose` raises."""
-        if (info := self._registration.info) is not None:
+        info = self._registration.info
+        if info is None:
+            return
+        entry = self._carry_release(reference, info.id, epoch)
+        if entry is None or not await self._is_applied(entry, reference):
             await self._ask(Release(reference, info.id, epoch))
 
     # ------------------------------------------------------------ the leases of others
@@ -536,17 +542,23 @@ class ReplicatedDirectory:
         if self.carry is None or (home := self._next_home(reference)) is None:
             return None
         try:
-            if (entry := self.carry(reference, home)) is not None:
-                self._deadlines.add(entry, entry.get_loop().time() + self._request_timeout)
-                try:
-                    await entry
-                finally:
-                    self._deadlines.remove(entry)
+            entry = self.carry(reference, home)
         except OrbitError:
             return None
+        return self.known_home(reference) if entry is None or await self._is_applied(entry, reference) else None
+
+    async def _is_applied(self, entry: asyncio.Future[Any], reference: AddressableReference) -> bool:
+        """Wait for a shared entry about an actor. Return False if it has failed; raise OrbitError if it is late."""
+        self._deadlines.add(entry, entry.get_loop().time() + self._request_timeout)
+        try:
+            await entry
+        except OrbitError:
+            return False
         except Overdue:
             raise _unavailable(reference, f"no majority has answered within {self._request_timeout:g} s") from None
-        return self.known_home(reference)
+        finally:
+            self._deadlines.remove(entry)
+        return True
 
     async def _await_hosts(self, addressable_type: str) -> list[NodeId]:
         """Return the hosts of a type. Return none only when that is certain."""

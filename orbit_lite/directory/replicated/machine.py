@@ -186,9 +186,12 @@ class DirectoryMachine:
                 reply = self._release(command)
         return encode_reply(reply)
 
-    def _place_all(self, index: int, homes: Sequence[str]) -> None:
-        """Apply a `Place` for each actor and the node after it, from an entry of the machine "actors"."""
+    def _apply_carried(self, index: int, releases: Sequence[str], homes: Sequence[str]) -> None:
+        """Apply each `Release` and `Place` in an entry of the machine "actors". The releases make room first."""
         self.index = index
+        texts = iter(releases)
+        for actor in texts:
+            self._release(Release(actor_from_text(actor), NodeId.parse(next(texts)), int(next(texts))))
         texts = iter(homes)
         for actor in texts:
             self._place(actor_from_text(actor), NodeId.parse(next(texts)))

@@ -87,7 +87,7 @@ class ReplicatedState:
 
     def __init__(self, records: RecordsMachine) -> None:
         self.directory, self.records, self.decisions = DirectoryMachine(), records, DecisionMachine()
-        records.on_homes = self.directory._place_all
+        records.on_homes = self.directory._apply_carried
         self.restores = RestoresMachine(self._note_restore)
         self._restored_calls: int | None = None
         self.machines: StateMachines = {

@@ -11,6 +11,7 @@ from functools import partial
 from typing import cast
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
+from orbit_lite._store.entry import FIRST_PACKED
 from orbit_lite._store.journal import MOVED, Journal
 from orbit_lite._store.machine import LoneLog, RecordsMachine
 from orbit_lite._two_phase.holds import HoldingJournal
@@ -117,7 +118,7 @@ class RaftStorage(Storage):
             read=lambda seconds: raft.consensus.read(timeout=seconds),
             is_in_doubt=raft.decisions.is_in_doubt,
             compatible_with=node.config.compatible_with,
-            may_pack=allowed_version("entries", ENTRY_VERSION, node.config.compatible_with) >= ENTRY_VERSION,
+            may_pack=allowed_version("entries", ENTRY_VERSION, node.config.compatible_with) >= FIRST_PACKED,
         )
         self.part = Part("records", drain=self.records.drain, close=self.records.close)
 

@@ -13,6 +13,7 @@ from orbit_lite._store.rules import Head, RecordsState
 from orbit_lite._store.sqlite.salvage.losses import Losses
 from orbit_lite._store.sqlite.tables import SqliteTables, dump_head
 from orbit_lite.model import Change
+from orbit_lite.model.records import UNCLAIMED
 from orbit_proto.orbit import lite
 
 #: Bytes in memory after which the changes are written.
@@ -54,8 +55,9 @@ class Replay(RecordsState):
         losses = self._losses
         unknown = [change for change in commit.changes if self._builds_on_lost(change)]
         for change in unknown:
-            _, _, state = self.record(change.stored_actor) or (0, 0, None)
-            self.recent.records[change.stored_actor] = change.epoch, change.read, state
+            if change.epoch != UNCLAIMED:
+                _, _, state = self.record(change.stored_actor) or (0, 0, None)
+                self.recent.records[change.stored_actor] = change.epoch, change.read, state
         is_doubtful = (
             bool(unknown)
             or (losses.lacks_outcomes and bool(commit.transaction) and commit.begun < self._first_index)
