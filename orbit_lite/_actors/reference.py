@@ -256,7 +256,7 @@ class ActorAccess:
         """
         return await self._way().outcome(transaction_id(id))
 
-    # No annotation can check a function's keywords beside further ones. So the next three leave its arguments open.
+    # No annotation can check a function's keywords beside further ones. So the next four leave its arguments open.
 
     @overload
     async def launch(
@@ -281,6 +281,16 @@ class ActorAccess:
     @overload
     async def launch(
         self, workflow: Callable[..., Awaitable[_Result]], /, *args: object, priority: int | None, **keywords: object
+    ) -> WorkflowRun[_Result]: ...
+
+    @overload
+    async def launch(
+        self,
+        workflow: Callable[..., Awaitable[_Result]],
+        /,
+        *args: object,
+        after: Duration | datetime | None,
+        **keywords: object,
     ) -> WorkflowRun[_Result]: ...
 
     @overload
@@ -313,6 +323,10 @@ class ActorAccess:
             priority: in a queue, a run with a higher priority starts first.
             keywords: further keyword arguments for the workflow. If the workflow has a parameter with the name of an
                 option above, pass that argument through `functools.partial`.
+
+        Two more keywords are options, unless the workflow takes them as arguments. `after` is a duration or a datetime
+        before which the run does not begin, and holds no slot. `rerun=True` starts another run if that of the `id` has
+        ended.
         """
         start = workflows.launching.launch_of(
             workflow, args, keywords, run_id=id, queue_key=queue_key, priority=priority

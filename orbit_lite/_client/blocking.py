@@ -311,7 +311,6 @@ class BlockingClient:
         indexes = _waits(OrbitClient.indexes)
         stream = _wraps(OrbitClient.stream)
         events = _wraps(OrbitClient.events)
-        launch = _wraps(OrbitClient.launch)
         runs = _wraps(OrbitClient.runs)
         get_run = _wraps(OrbitClient.get_run)
 
@@ -324,6 +323,18 @@ class BlockingClient:
             idempotency_key: str | UUID | int | None = None,
         ) -> Any:
             """See `OrbitClient.actor`."""
+
+        def launch(
+            self,
+            workflow: Callable[..., object],
+            /,
+            *args: object,
+            id: str | UUID | int | None = None,
+            queue_key: str | UUID | int | None = None,
+            priority: int | None = None,
+            **keywords: object,
+        ) -> Any:
+            """See `OrbitClient.launch`."""
 
         def find(self, actor: type | str, /, **conditions: object) -> Any:
             """See `OrbitClient.find`."""

@@ -27,7 +27,7 @@ class Failure(Row):
     """A failed attempt of a step, or the exception that has ended a run. Times are Unix milliseconds."""
 
     TEXTS = ()
-    ADDED = frozenset()
+    ADDED = frozenset({"node", "exception"})
 
     traceback: str
     ended: int
@@ -40,11 +40,19 @@ class Failure(Row):
     #: When the next attempt was to begin; 0: none follows.
     due: int = 0
     problem: str = ""
+    #: The node that has made the attempt, and the `class_path` of its exception. Release 0.4.0 has saved neither.
+    node: str = ""
+    exception: str = ""
 
     @property
     def serial(self) -> int:
         """Orders all attempts of a step, from 1."""
         return self.spent + self.attempt
+
+
+def class_path(error: BaseException) -> str:
+    """Return the module and the name of an exception's class."""
+    return f"{type(error).__module__}.{type(error).__qualname__}"
 
 
 def run_failure_key(run: RunRow) -> bytes:

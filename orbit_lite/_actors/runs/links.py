@@ -30,15 +30,21 @@ class Parent(NamedTuple):
 
 
 class Placement(TypedDict, total=False):
-    """What the launcher of a run says about the run's place in its queue.
+    """What the launcher of a run says about the run's start, and about its place in its queue.
 
     Attributes:
+        after: seconds from the run's creation until it may begin.
+        at: the same as a time, in Unix milliseconds.
+        rerun: an ended run of the same id makes way.
         within: see `RunRow.within`.
     """
 
     queue_key: str
     priority: int
     within: str
+    after: float
+    at: int
+    rerun: bool
 
 
 class ChildRun(NamedTuple):

@@ -17,7 +17,7 @@ from operator import attrgetter
 from typing import Any, ClassVar, Final, NotRequired, TypedDict
 
 from orbit_lite._actors.runs.encoding import VERSION, Row
-from orbit_lite._actors.runs.links import CLAIM, ChildRun, MadeCall, Parent, Ticket
+from orbit_lite._actors.runs.links import CLAIM, ChildRun, MadeCall, Parent, Placement, Ticket
 from orbit_lite._actors.runs.states import (
     ENDED,
     OUTCOMES,
@@ -75,7 +75,7 @@ class RunRow(Row):
     TEXTS = ("arguments", "result")
     ADDED = frozenset(
         {
-            *("ticket", "has_claims", "within"),
+            *("ticket", "has_claims", "within", "placement"),
             *("followers", "children", "look", "failed_at", "has_timed_out", "retried", "deploy"),
             *("was_warned", "assumed", "warned_steps", "disputed", "accepted", "blocked_by"),
             *("key", "stamps", "stamp", "launcher", "defaults", "has_order"),
@@ -104,7 +104,7 @@ class RunRow(Row):
     first: int = 0
     #: The next position of the actor's inbox when the run was created. Earlier signals do not reach it.
     since: int = 0
-    #: When a waiting run goes on by itself, or an ended run expires; 0: never.
+    #: When a delayed or waiting run goes on by itself, or an ended run expires; 0: never.
     due: int = 0
     #: The names of the signals that a waiting run would take.
     waits: list[str] = field(default_factory=list)
@@ -144,6 +144,8 @@ class RunRow(Row):
     was_warned: bool = False
     #: Its last ticket for a queue.
     ticket: Ticket | None = None
+    #: The `queue_key` and the `priority` of a delayed run, which has no ticket yet.
+    placement: Placement | None = None
     has_claims: bool = False
     #: The id of its parent's claim, if the run was started inside that call.
     within: str = ""
@@ -183,6 +185,11 @@ class RunRow(Row):
             return False
         # Release 0.2.0 has not saved `children`, but a run must wait for something.
         return bool(self.children) or not (self.due or self.waits)
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether the run waits for the time of its start. No queue knows it yet."""
+        return self.status is RunState.QUEUED and self.ticket is None and self.due > 0
 
     @property
     def is_claim(self) -> bool:

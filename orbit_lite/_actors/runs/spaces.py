@@ -187,6 +187,17 @@ class RunRows(Spaces):
         if has_ended:
             self.write(OPEN, {run.id.encode(): None})
 
+    async def rename(self, run: RunRow, new_id: str) -> None:
+        """Give an ended run another id. Its other rows go by its uid."""
+        old_key = run.id.encode()
+        if run.key and await self.run_of_key(run.key) == run:
+            self.write(KEYS, {key_row(run.key): new_id.encode()})
+        run.id = new_id
+        self.write(RUNS, {old_key: None, new_id.encode(): run.to_bytes()})
+        if run.trace:
+            self.write(TRACES, {old_key: None})
+            self.save_trace(run)
+
     async def claim_ids(self, run: RunRow) -> AsyncIterator[str]:
         """Yield the ids of a run's claims."""
         prefix = (run.uid + CLAIM).encode()

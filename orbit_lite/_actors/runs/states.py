@@ -15,7 +15,7 @@ from typing import Final
 class RunState(StrEnum):
     """Where a run stands."""
 
-    #: It waits for a slot of its queue.
+    #: It waits for a slot of its queue, or before that for the time of a delayed start.
     QUEUED = "queued"
     #: An execution is at work on it, or was lost with its node.
     RUNNING = "running"
@@ -31,7 +31,7 @@ class RunState(StrEnum):
 class RunEvent(StrEnum):
     """What happens to a run."""
 
-    #: It gets a new ticket for its queue.
+    #: It gets a new ticket for its queue, or its start is delayed.
     ENQUEUE = auto()
     #: It gets its slot, or needs none any more.
     DEQUEUE = auto()
@@ -54,7 +54,7 @@ UNDER_WAY: Final = (RunState.RUNNING, RunState.WAITING)
 #: A replay can pause or end a run before anything has woken it, because changed code may do so at once.
 RUN_TRANSITIONS: Final[dict[RunState, dict[RunEvent, RunState]]] = {
     RunState.QUEUED: {
-        RunEvent.ENQUEUE: RunState.QUEUED,  # a deploy has given it another queue
+        RunEvent.ENQUEUE: RunState.QUEUED,  # its delay is over, or a deploy has given it another queue
         RunEvent.DEQUEUE: RunState.RUNNING,
         RunEvent.CANCEL: RunState.CANCELLED,
     },

@@ -133,7 +133,7 @@ def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method
     yield Method(owner, WORKFLOW, _serve, "operation, *arguments", 1, math.inf)
     for name, method in methods.items():
         if is_workflow(method.function):
-            yield Method(owner, f"{name}$start", partial(_serve_start, name), "id, arguments, waits", 2, 3)
+            yield Method(owner, f"{name}$start", partial(_serve_start, name), "id, arguments, waits, options", 2, 4)
             for operation in ("status", "wait", "cancel", "resume", "retry", "terminate"):
                 serve = partial(_serve_caller, operation, name)
                 is_read_only = operation in ("status", "wait")

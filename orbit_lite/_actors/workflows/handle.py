@@ -100,6 +100,7 @@ class Target:
         errors: the exceptions that the actor's class registers.
         timeout: that of the proxy.
         key: the idempotency key of the proxy, if any.
+        is_job: each run has an actor of its own, whose key is the run's id; see `for_run`.
     """
 
     caller: ActorCaller
@@ -109,6 +110,13 @@ class Target:
     timeout: float | None = None
     key: str = ""
     placement: Placement | None = None
+    is_job: bool = False
+
+    def for_run(self, run_id: str) -> Target:
+        """Return the target with the actor that has the run of this id."""
+        if not self.is_job:
+            return self
+        return replace(self, reference=AddressableReference.of(self.reference.addressable_type, run_id))
 
     def placed(self, queue_key: object, priority: object, argument_count: int, keywords: Collection[str]) -> Target:
         """Return the target for a run with a place in its queue. Raises OrbitError.

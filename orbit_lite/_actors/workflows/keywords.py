@@ -1,7 +1,8 @@
 """Checks the keyword arguments that `step` and `launch` pass on, before anything is saved or runs.
 
-The name of an option always means the option. A function gets an argument of such a name by position, or from a
-`functools.partial`. Each other keyword goes to the function, which must have a parameter for it.
+The name of an option means the option. A function gets an argument of such a name by position, or from a
+`functools.partial`. Each other keyword goes to the function, which must have a parameter for it. `launching` has the
+exception for `after` and `rerun`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _log = logging.getLogger("orbit_lite.actors")
 #: The keywords that `step` keeps for itself.
 STEP_OPTIONS: Final = ("retries", "retry_if", "backoff", "timeout", "queue_key", "priority")
 #: The keywords that `launch` keeps for itself.
-LAUNCH_OPTIONS: Final = ("id", "queue_key", "priority")
+LAUNCH_OPTIONS: Final = ("id", "queue_key", "priority", "after", "rerun")
 
 #: How alike two names must be for a message to suggest one for the other, from 0 to 1.
 _MIN_LIKENESS: Final = 0.75
@@ -44,6 +45,16 @@ def without_partial(function: Any, args: Sequence[Any]) -> tuple[Any, Sequence[A
         keywords = function.keywords | keywords
         function = function.func
     return function, args, keywords
+
+
+def check_step_options(name: str, retries: object, timeout: float | None, retry_if: object) -> None:
+    """Raise Misuse for a wrong option of the step with this name."""
+    if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
+        raise Misuse(f"step {name!r}: `retries` is a whole number from 0, and `timeout` more than 0")
+    if retry_if is None:
+        return
+    if isinstance(retry_if, type) or inspect.iscoroutinefunction(retry_if) or not callable(retry_if):
+        raise Misuse(f"step {name!r}: `retry_if` is a plain function, such as lambda error: isinstance(error, OSError)")
 
 
 def check_keywords(

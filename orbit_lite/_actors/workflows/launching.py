@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from datetime import datetime
 from typing import Any
 
+from orbit_lite._actors.calls.parameters import signature_of
+from orbit_lite._actors.runs.links import Placement
 from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.scheduled.schedule import arguments_for, check_time
+from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._actors.workflows.keywords import LAUNCH_OPTIONS, check_keywords, check_option, without_partial
 from orbit_lite._actors.workflows.messages import parse_run_id
 from orbit_lite._actors.workflows.targets import target_of
+from orbit_lite._values.methods import Method
+from orbit_lite.config import Duration, seconds_of
+from orbit_lite.errors import ParseError
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,12 +53,45 @@ def launch_of(
 ) -> Launch:
     """Return the run that the arguments of `launch` ask for. Raises OrbitError."""
     workflow, args, keywords = without_partial(workflow, args)
-    keywords.update(named)
-    target = target_of(workflow).placed(queue_key, priority, len(args), keywords)
+    target = target_of(workflow)
+    options = {}
+    for name, value in named.items():
+        if name in ("after", "rerun") and not _takes_keyword(target.method, name, len(args)):
+            options[name] = value
+        else:
+            keywords[name] = value
+    target = target.placed(queue_key, priority, len(args), keywords)
+    if options:
+        target = replace(target, placement=(target.placement or Placement()) | start_options(run_id, **options))
     if run_id is not None:
         check_option("launch", "id", workflow, len(args), keywords)
     if keywords:
         check_keywords("launch", target.method.function, keywords, LAUNCH_OPTIONS)
     arguments = arguments_for(target.method, args, keywords)
-    name = None if run_id is None else parse_run_id(run_id)
-    return Launch(target, name, arguments)
+    return Launch(target, None if run_id is None else parse_run_id(run_id), arguments)
+
+
+def _takes_keyword(workflow: Method, name: str, argument_count: int) -> bool:
+    """Return whether a keyword is an argument. It then wins over an option that release 0.4.0 did not have."""
+    parameter = signature_of(workflow.function).parameters.get(name)
+    if parameter is None or parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+        return False
+    return name not in dict(workflow.takes[:argument_count])
+
+
+def start_options(run_id: object, *, after: Duration | datetime | None = None, rerun: object = False) -> Placement:
+    """Return the options of a launch that say when its run begins, as they travel. Raises OrbitError."""
+    placement = Placement()
+    if isinstance(after, datetime):
+        if after.utcoffset() is None:
+            raise ParseError(f"after={after}: must have a time zone, so that all nodes read it alike")
+        placement["at"] = check_time(math.ceil(after.timestamp() * 1000))
+    elif after is not None:
+        placement["after"] = max(0.0, seconds_of(after, "after"))
+        if placement["after"] == math.inf:
+            raise ParseError(f"after={after!r}: must be finite")
+    if not isinstance(rerun, bool) or (rerun and run_id is None):
+        raise Misuse("`rerun` is True or False, and needs an `id`")
+    if rerun:
+        placement["rerun"] = True
+    return placement

@@ -6,6 +6,7 @@ one meaning, because release 0.2.0 refuses a further argument. No other module n
 Callers use the methods that a workflow adds to its actor:
 
     fulfil$start                id, arguments[, True to wait for a moment, or a placement]
+                                id, arguments, False, a placement with a delay or `rerun`
     fulfil$status, $wait, …     id[, True to repeat a stop or to force a retry]
 
 A node that lets a caller see only its own runs replaces the id by [id, the caller's name].
@@ -98,16 +99,19 @@ def parse_run_id(run_id: object) -> str:
 
 def start_arguments(run_id: str | None, arguments: str, placement: Placement | None, *, waits: bool) -> tuple[Any, ...]:
     """Return the arguments of `fulfil$start`. Release 0.2.0 reads a placement as `waits`, which does no harm."""
+    if placement and placement.keys() & {"after", "at", "rerun"}:
+        return run_id, arguments, False, placement  # release 0.4.0 must refuse these options, and not ignore them
     if placement:
         return run_id, arguments, placement
     return (run_id, arguments, True) if waits else (run_id, arguments)
 
 
-def parse_start(name: object, arguments: Any, option: object = False) -> Start:
+def parse_start(name: object, arguments: Any, option: object = False, placement: object = None) -> Start:
     """Parse the arguments of `fulfil$start`. Raises OrbitError."""
     run_id, launcher = _split_launcher(name)
     if run_id is not None:
         run_id = parse_run_id(run_id)
+    option = placement or option
     if isinstance(option, dict):
         return Start(run_id, launcher, arguments, cast(Placement, option), waits=False)
     return Start(run_id, launcher, arguments, None, waits=bool(option))

@@ -30,12 +30,13 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.guards import current_run_id, current_workflow
-from orbit_lite._actors.workflows.handle import WorkflowRun
+from orbit_lite._actors.workflows.handle import Target, WorkflowRun
 from orbit_lite._actors.workflows.inferred_types import annotation_of
 from orbit_lite._actors.workflows.keywords import (
     STEP_OPTIONS,
     check_keywords,
     check_option,
+    check_step_options,
     how_to_pass,
     without_partial,
 )
@@ -71,6 +72,8 @@ from orbit_lite.model.messages import WORKFLOW
 _TRANSACTIONS: Final = (Place.CALL, Place.TRANSACTION)
 #: Those of a function that is no `partial`.
 _NO_KEYWORDS: Final[Mapping[str, Any]] = {}
+#: The `Request.function` for a job. It adds nothing to the step's data, so the job's function may be renamed.
+_ANY_JOB: Final = object()
 
 
 class _Requested(Pending[Any]):
@@ -206,10 +209,7 @@ def step(
         keywords = {**preset, **named}
     is_async = type(function) is FunctionType and bool(function.__code__.co_flags & inspect.CO_COROUTINE)  # for speed
     is_async = is_async or _check_function(name, function)
-    if type(retries) is not int or retries < 0 or (timeout is not None and timeout <= 0):
-        raise Misuse(f"step {name!r}: `retries` is a whole number from 0, and `timeout` more than 0")
-    if retry_if is not None:
-        _check_retry_if(name, retry_if)
+    check_step_options(name, retries, timeout, retry_if)
     instance = context.recorder.host.instance
 
     work: Step | Child
@@ -291,12 +291,10 @@ def _check_function(name: str, function: Any) -> bool:
         return False
     if asyncio.iscoroutine(function):
         function.close()
-    raise Misuse(f"a step takes a function without `yield` and its arguments, as in step({name!r}, charge, 500)")
-
-
-def _check_retry_if(name: str, retry_if: object) -> None:
-    if isinstance(retry_if, type) or inspect.iscoroutinefunction(retry_if) or not callable(retry_if):
-        raise Misuse(f"step {name!r}: `retry_if` is a plain function, such as lambda error: isinstance(error, OSError)")
+    raise Misuse(
+        f"a step takes a function without `yield` and its arguments, as in step({name!r}, charge, 500); "
+        "for a job, write `await job.run(500)`"
+    )
 
 
 def _place_of(function: Any, context: Any, instance: object) -> Place:
@@ -411,6 +409,33 @@ def _step_for(start: Launch, context: Any) -> Step:
 
 async def _handle_of(start: Launch, run_id: Awaitable[str]) -> WorkflowRun[Any]:
     return WorkflowRun(start.target, await run_id)
+
+
+# ---------------------------------------------------------------- jobs, whose runs have no actor until they have an id
+
+
+async def launch_job(context: Any, start: Launch, args: Sequence[Any], keywords: dict[str, Any]) -> WorkflowRun[Any]:
+    """Launch a job as a step. args, keywords: tell the step from others. A replay gets the id that was saved."""
+    replay = running_replay("launch")
+    target = start.target
+    request = replay.maker.make(StepKind.STEP, f"launch {target.reference.addressable_type}"[:LONGEST_NAME])
+    request.work = _step_for(start, context)
+    request.function = _ANY_JOB
+    _describe(request, args, keywords, context.recorder.host.instance, replay.history)
+    saved_id = await replay.maker.submit(request)
+    return WorkflowRun(target.for_run(saved_id), saved_id)
+
+
+def child_job(context: Any, target: Target, args: Sequence[Any], keywords: dict[str, Any]) -> Coroutine[Any, Any, Any]:
+    """Run a job as a child, in a step that has the job's name."""
+    replay = running_replay("step")
+    arguments = check_size(arguments_for(target.method, args, keywords, is_saved=True), "the arguments of a run")
+    request = replay.maker.make(StepKind.CHILD, target.reference.addressable_type)
+    request.form = target.method.result
+    request.work = Child(target, arguments)
+    request.function = _ANY_JOB
+    _describe(request, args, keywords, context.recorder.host.instance, replay.history)
+    return _Requested(replay.maker, request, "step")
 
 
 # ---------------------------------------------------------------- a step that calls an actor

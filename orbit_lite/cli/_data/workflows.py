@@ -123,7 +123,7 @@ def list_(
 
 def _why(one: dict[str, Any]) -> str:
     """Return what a run waits for, or what is wrong with it."""
-    if one["status"] != "waiting" or one["problem"]:
+    if one["status"] not in ("queued", "waiting") or one["problem"]:
         return one["problem"] or ""
     signals = f"for {', '.join(one['signals'])}" if one["signals"] else ""
     return f"{signals} until {moment(one['due_ms'])}".lstrip() if one["due_ms"] else signals
@@ -191,7 +191,11 @@ def _pairs(one: dict[str, Any], found: lite.GetRunResponse) -> Iterator[tuple[st
     yield from ((name, one[name]) for name in ("actor", "id"))
     yield "workflow", one["method"]
     yield "arguments", quote(found.arguments, _LONGEST)
-    yield "status", f"waiting {_why(one)}".rstrip() if one["status"] == "waiting" else one["status"]
+    is_delayed = one["status"] == "queued" and one["due_ms"]
+    yield (
+        "status",
+        f"{one['status']} {_why(one)}".rstrip() if one["status"] == "waiting" or is_delayed else one["status"],
+    )
     yield "problem", one["problem"]
     yield "result", quote(found.result, _LONGEST)
     yield "trace", found.trace_id

@@ -23,7 +23,7 @@ LateAnswer = asyncio.Future[RunView | None]
 
 
 class Engine:
-    """The shared state of an actor system's runs. A node replaces the first four attributes before it starts."""
+    """The shared state of an actor system's runs. A node replaces the first group of attributes before it starts."""
 
     def __init__(
         self,
@@ -39,6 +39,10 @@ class Engine:
         self.has_receipts: Callable[[], bool] = lambda: False
         #: Whether all members replay the rows of `STEPS_VERSION`.
         self.is_upgraded: Callable[[], bool] = lambda: True
+        #: Whether all members know delayed runs, which release 0.4.0 does not.
+        self.has_delays: Callable[[], bool] = lambda: True
+        #: How the worker process of a job reaches this node, if it has a port. Only `_jobs` looks into the result.
+        self.address: Callable[[], object] = lambda: None
 
         self.system = system
         self.declared = declared

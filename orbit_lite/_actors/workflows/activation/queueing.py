@@ -15,10 +15,13 @@ from orbit_lite._actors.queues.messages import TicketEvent
 from orbit_lite._actors.runs.links import Parent, Placement, Ticket
 from orbit_lite._actors.runs.rows import CANCEL, RunRow, Signal
 from orbit_lite._actors.runs.states import UNDER_WAY, RunEvent, RunState
+from orbit_lite._actors.scheduled.schedule import check_time, first_time
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.inbox import Inbox
 from orbit_lite._actors.workflows.activation.lending import lender_in, nearest_ticket, next_ancestor
 from orbit_lite._actors.workflows.activation.reports import REPORT_TIMEOUT, Reports, workflow_of
+from orbit_lite.config import seconds_of
+from orbit_lite.errors import InvocationFailed, ParseError, quote
 from orbit_lite.model._actor_text import actor_to_text
 
 #: Milliseconds that `REPORT_TIMEOUT` grows by for each report that is ahead.
@@ -27,6 +30,16 @@ _TIMEOUT_PER_REPORT: Final = 10
 _MAX_DROPS_PER_TURN: Final = 1_000
 #: Milliseconds after which a wait in nested queues may be a deadlock.
 _SUSPECT_WAIT: Final = 60_000
+
+
+def _start_time(placement: Placement, now: int) -> int:
+    """Return when a new run may begin. Raises OrbitError."""
+    at: object = placement.get("at")
+    if at is None:
+        return first_time(now, seconds_of(placement.get("after", 0.0), "after"), None, "")
+    if type(at) is not int:
+        raise ParseError(f"the time of a start is in whole milliseconds: got {quote(repr(at))}")
+    return check_time(at)
 
 
 class Queueing:
@@ -80,6 +93,20 @@ class Queueing:
         run.ticket = ticket
         self.schedule_check(ticket)
         self.reports.add(ticket)
+        return True
+
+    def delay(self, run: RunRow, placement: Placement) -> bool:
+        """Let a new run wait for the time of its start, and return False if that has come. The caller saves the row."""
+        host = self._host
+        due = _start_time(placement, run.created)
+        if due <= run.created:
+            return False
+        if not host.engine.has_delays():
+            raise InvocationFailed.because("a start can be delayed only once the cluster's upgrade is finished")
+        host.schedule_wake(run.id, due)
+        run.advance(RunEvent.ENQUEUE)
+        run.due = due
+        run.placement = cast(Placement, place_of(placement.get("queue_key"), placement.get("priority")))
         return True
 
     def schedule_check(self, ticket: Ticket) -> None:

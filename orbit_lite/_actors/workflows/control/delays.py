@@ -50,6 +50,8 @@ async def is_delayed(
         return True
 
     run = await saved_run(records, actor, run_id)
+    if run is not None and run.is_delayed and run.due > records.now():  # its launcher has chosen that
+        return False
     if run is None or run.status is RunState.QUEUED or run.status in ENDED:
         return True
     if run.status is RunState.PAUSED:

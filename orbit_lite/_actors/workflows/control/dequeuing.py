@@ -1,9 +1,9 @@
-"""Begins a queued run: when its queue grants it a slot, or when a deploy has removed its queue."""
+"""Begins a queued run: when its queue grants it a slot, when its delay is over, or when it has no queue any more."""
 
 from __future__ import annotations
 
 from orbit_lite._actors.queues.messages import TicketEvent
-from orbit_lite._actors.runs.links import Ticket
+from orbit_lite._actors.runs.links import Placement, Ticket
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import UNDER_WAY, RunEvent, RunState
 from orbit_lite._actors.workflows.activation.host import RunHost
@@ -39,6 +39,9 @@ class Dequeuing:
 
     async def check(self, run: RunRow) -> None:
         """See that a queued run is known to the queue which its workflow has now."""
+        if run.is_delayed:
+            await self._end_delay_if_due(run)
+            return
         reports = self._queueing.reports
         ticket = run.ticket
         if ticket is not None and self._is_current(run, ticket):
@@ -49,8 +52,19 @@ class Dequeuing:
             return
         if ticket is not None:
             reports.add(ticket)
-        is_new = ticket is not None and ticket.is_new
-        if await self._queueing.enter(run, is_new=is_new):
+        await self._enter_or_begin(run, None, is_new=ticket is not None and ticket.is_new)
+
+    async def _end_delay_if_due(self, run: RunRow) -> None:
+        if run.due > self._host.now():
+            self._host.schedule_wake(run.id, run.due)
+            return
+        placement = run.placement
+        run.placement = None
+        run.due = 0
+        await self._enter_or_begin(run, placement, is_new=True)
+
+    async def _enter_or_begin(self, run: RunRow, placement: Placement | None, *, is_new: bool) -> None:
+        if await self._queueing.enter(run, placement, is_new=is_new):
             self._host.rows.save(run)
         else:
             self._begin(run, is_new=is_new)

@@ -8,6 +8,7 @@ from orbit_lite._actors.calls.parameters import bind
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.queues.declaring import queue_of
 from orbit_lite._actors.runs.links import Parent, Placement
+from orbit_lite._actors.runs.marks import MARK_TIMES, mark_of
 from orbit_lite._actors.runs.reading import saved_run, saved_trace
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED
@@ -23,6 +24,10 @@ from orbit_lite._values.changes.stamps import BLANK, INPUT
 from orbit_lite.errors import IdempotencyKeyReused, InvocationFailed, Status, quote
 from orbit_lite.model import ANSWERS_KEPT
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model.records import FAILED_RUN
+
+#: Characters of its id that a run keeps when another run takes the id. With the uid they fit into `LONGEST_RUN_ID`.
+_KEPT_OF_ID = 120
 
 
 def short_digest(*parts: object) -> str:
@@ -64,9 +69,14 @@ class Starter:
         launcher = await host.engine.launchers.of_new_run(parent)
         if not key_mark(key):
             key = ""
+        superseded = None
         run = await self._run_of_key(key) if key else None
         if run is None and run_id is not None:
             run = await host.rows.run(run_id)
+            if run is not None and run.status in ENDED and placement and placement.get("rerun"):
+                check_method(run, method)
+                superseded = run
+                run = None
         if run is not None:
             check_method(run, method)
             host.engine.telemetry.note_repeated_start(host.reference, run)
@@ -102,7 +112,12 @@ class Starter:
         if host.engine.telemetry.is_tracing:
             host.engine.telemetry.note_start(host.reference, run, await self._trace_of(parent))
 
-        if queue_of(workflow):
+        is_delayed = placement is not None and self._queueing.delay(run, placement)
+        if superseded is not None:
+            await self._set_aside(superseded)
+        if is_delayed:
+            host.rows.add(run)
+        elif queue_of(workflow):
             await self._queueing.enter(run, placement, is_new=True)
             host.rows.add(run)
         else:
@@ -112,6 +127,18 @@ class Starter:
         if run.trace and host.engine.is_upgraded():  # an earlier release would never delete it
             host.rows.save_trace(run)
         return run
+
+    async def _set_aside(self, run: RunRow) -> None:
+        """Free the id of an ended run. Operators still see the run until it expires, under an id with its uid."""
+        host = self._host
+        host.unschedule(FAILED_RUN + run.id)  # first, because it refuses code that may not change the actor
+        self._executions.discard(run.id)  # that of a terminated run may not have noticed yet
+        await host.rows.rename(run, f"{run.id[:_KEPT_OF_ID]}~{run.uid}")
+        host.schedule_expiry(run.id, run.due)
+        if run.status in MARK_TIMES:
+            host.record(mark_of(host.reference, run))
+        if run.has_claims:
+            self._queueing.drop_claims_soon(run)
 
     async def _trace_of(self, parent: Parent | None) -> str:
         """Return the trace of a run's parent. The call that starts a child has no place for it."""

@@ -75,7 +75,7 @@ class Steering:
     async def _cancel(self, run: RunRow, *, came: int, is_repeat: bool) -> None:
         rows = self._host.rows
         ticket = run.ticket
-        if run.status is RunState.QUEUED and ticket is not None and ticket.is_new:
+        if run.is_delayed or (run.status is RunState.QUEUED and ticket is not None and ticket.is_new):
             self._end_without_code(run, "cancelled before it began")
             return
         if is_repeat and run.status is RunState.PAUSED and await rows.first_signal(run, CANCEL):

@@ -23,7 +23,7 @@ from typing import Final
 
 from orbit_lite._actors.backlog.waits import current_waits
 from orbit_lite._actors.call import ActorCall, current_call
-from orbit_lite._actors.runs.failures import Failure
+from orbit_lite._actors.runs.failures import Failure, class_path
 from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.runs.states import StepEvent, StepState
@@ -43,6 +43,7 @@ from orbit_lite.backoff import Backoff
 from orbit_lite.errors import SerializationError, TimeoutError, has_met_outage, quote
 from orbit_lite.model import Attempt
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
+from orbit_lite.model.shards import node_of
 from orbit_lite.telemetry._tracebacks import traceback_text
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -332,6 +333,8 @@ class StepAttempt(ABC):
             began=min(max(request.began, request.due, run.retried), self._failed_at),
             due=row.due,
             problem=row.problem,
+            node=str(node_of(host.cell.shared.node_id)),
+            exception=class_path(self._exception),
         )
         host.rows.save_step_failure(run, row, failure)
 

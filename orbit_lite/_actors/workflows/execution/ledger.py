@@ -97,7 +97,8 @@ class Ledger:
 
     def child_of(self, request: Request) -> ChildRun:
         """Return the run that a request starts."""
-        target = request.child.target
+        run_id = child_id(self.run, request.name, request.count)
+        target = request.child.target.for_run(run_id)
         placement = target.placement
         call = call_around(request)
         if call is not None:
@@ -106,7 +107,7 @@ class Ledger:
         return ChildRun(
             actor=actor_to_text(target.reference),
             method=target.method.name,
-            id=child_id(self.run, request.name, request.count),
+            id=run_id,
             signal=request.signal or self.signal_of(request),
             key=target.keyed_id(None, request.child.arguments),
             placement=placement,

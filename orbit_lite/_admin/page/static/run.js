@@ -91,7 +91,7 @@ function runFacts(run) {
     ["Retried", run.retried_ms && dated(run.retried_ms)],
     [run.ended_ms ? "Took" : "Open for", duration((run.ended_ms ?? run.now_ms) - run.created_ms)],
     ["Waits for", isWaiting && run.signals.join(", ")],
-    ["Waits until", isWaiting && run.due_ms && dated(run.due_ms)],
+    ["Waits until", !run.ended_ms && run.due_ms && dated(run.due_ms)],
     ["Kept until", run.ended_ms && run.due_ms && dated(run.due_ms)],
   ];
 }

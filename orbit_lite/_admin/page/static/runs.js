@@ -22,7 +22,7 @@ function runLink({ address, id }, text) {
 }
 
 function updateRun(row, run) {
-  const waits = run.status === "waiting" ? [run.signals.length && `for ${run.signals.join(", ")}`, run.due_ms && `until ${dated(run.due_ms)}`] : [];
+  const waits = ["queued", "waiting"].includes(run.status) ? [run.signals.length && `for ${run.signals.join(", ")}`, run.due_ms && `until ${dated(run.due_ms)}`] : [];
   const notes = [`started ${dated(run.created_ms)}`, ...waits, run.problem].filter(Boolean);
   const name = element("span");
   name.append(element("bdi", "", run.actor), element("span", "soft", ` ${run.method} `), element("bdi", "", run.id));
