@@ -22,6 +22,7 @@ from orbit_lite.config import Duration
 from orbit_lite.errors import ParseError, Status, quote
 from orbit_lite.model import AddressableReference, Int32Key, Int64Key, KeyKind
 from orbit_lite.model._limits import LONGEST_KEY, LONGEST_NAME
+from orbit_lite.model.messages import PREPARE
 
 #: The attribute in which `@actor` leaves the definition of a class.
 DEFINITION: Final = "__orbit_actor_type__"
@@ -84,7 +85,8 @@ class ActorDefinition:
             return reference
         integer = _INTEGERS.get(self.key)
         value = reference.key.value
-        if integer is not None and isinstance(value, int):
+        # A two-phase commit ends at the actor that it has named, so it must not prepare another.
+        if integer is not None and isinstance(value, int) and method != PREPARE:
             try:
                 return AddressableReference(reference.addressable_type, integer(value))
             except ParseError as error:

@@ -260,8 +260,11 @@ class ActorRegistry:
 
     def key_kind(self, addressable_type: str) -> KeyKind:
         """Return the kind of key that a bare text stands for: STRING unless the type says otherwise."""
+        return self._declared_kind(addressable_type) or KeyKind.STRING
+
+    def _declared_kind(self, addressable_type: str) -> KeyKind | None:
         actor_type = self._catalog.types.get(addressable_type)
-        return (actor_type and actor_type.key) or KeyKind.STRING
+        return None if actor_type is None else actor_type.key
 
     @property
     def types(self) -> tuple[str, ...]:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 
 from orbit_lite._two_phase.conductor import CommitOwn, Conductor
@@ -17,7 +17,7 @@ from orbit_lite._two_phase.participants import Participants
 from orbit_lite._two_phase.ports import Resource, TransactionLog
 from orbit_lite.background import Tasks
 from orbit_lite.config import Duration, seconds_of
-from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
+from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, TransactionAborted, quote
 from orbit_lite.model import (
     Abort,
     Acknowledge,
@@ -117,6 +117,7 @@ class TwoPhaseCommit:
             shares[operation.target_actor] = (*shares.get(operation.target_actor, ()), operation)
         if not shares:
             raise ConfigurationError("a transaction needs at least one operation")
+        _refuse_namesakes(shares)
         transaction = TransactionId.new(self.node_id, id=uuid.uuid4(), created_at=datetime.now(UTC))
         marker = None if own is None else AddressableReference("TransactionMarker", StringKey(transaction.id))
         begin = Begin(transaction, tuple(shares), marker)
@@ -236,3 +237,15 @@ class TwoPhaseCommit:
         yield Sample("orbit_tx_open", len(self.machine.begun))
         yield Sample("orbit_tx_in_doubt", len(held))
         yield Sample("orbit_tx_in_doubt_oldest_seconds", max(0.0, oldest))
+
+
+def _refuse_namesakes(participants: Iterable[AddressableReference]) -> None:
+    """Raise TransactionAborted for two actors such as 7 and "7": their votes and branches would have one name."""
+    names = set()
+    for participant in participants:
+        name = participant.addressable_type, str(participant.key)
+        if name in names:
+            raise TransactionAborted(
+                f"{quote(str(participant))} is enlisted with two kinds of key: use one kind in a transaction"
+            )
+        names.add(name)

@@ -23,7 +23,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from orbit_lite._two_phase.entries import Begin, Close, Decide, End, Entry, Hold, Refused, decode, encode
 from orbit_lite._two_phase.participant import BranchState, branch_name
 from orbit_lite.errors import ParseError
-from orbit_lite.model import AddressableReference, NodeId, Resolution, StateType, TransactionId
+from orbit_lite.model import AddressableReference, Key, KeyKind, NodeId, Resolution, StateType, TransactionId
 from orbit_lite.model._entries import from_json, to_json
 from orbit_lite.model._formats import check_format
 from orbit_lite.model.json import parse_strictly
@@ -100,6 +100,24 @@ class DecisionMachine:
         """Return the participants of this cluster that wait for the outcome of one transaction."""
         members = self._members.get(transaction, ())
         return [hold for member in members if (hold := self._held.get((transaction, member))) is not None]
+
+    def namesake(self, transaction: str, participant: AddressableReference) -> AddressableReference | None:
+        """Return the transaction's participant whose type and key have the same text. A waiting one comes first.
+
+        participant: its key `is_ambiguous`.
+        """
+        text = str(participant.key)
+        found = None
+        for kind in KeyKind:
+            try:
+                actor = AddressableReference(participant.addressable_type, Key.parse(text, kind))
+            except ParseError:
+                continue
+            if (transaction, actor) in self._held:
+                return actor
+            if (transaction, actor) in self._closed:
+                found = actor
+        return found
 
     def decision(self, transaction: str) -> Decide | None:
         """Return the outcome of a transaction that this cluster coordinates, if it is decided and still known."""
@@ -222,7 +240,7 @@ class DecisionMachine:
         branch = entry.transaction.id, entry.participant
         if (held := self._held.pop(branch, None)) is not None:
             self._bytes -= len(encode(held))
-            self._in_doubt.remove(branch_name(*branch))
+            self._in_doubt.discard(branch_name(*branch))
         elif self.branch(entry.transaction, entry.participant) is BranchState.FORGOTTEN:
             return entry
         closed = self._closed.setdefault(branch, entry)

@@ -47,6 +47,7 @@ from orbit_lite.model import (
     Vote,
     VoteType,
 )
+from orbit_lite.model.identifiers import is_ambiguous
 
 __all__ = ["Participants", "attempt", "coordinator_of"]
 
@@ -111,7 +112,7 @@ class Participants:
     find: Callable[[AddressableReference], Resource | None]
     tasks: Tasks
     check: Callable[[TransactionId], Awaitable[None]] | None = None
-    _working: dict[Branch, asyncio.Task[None]] = field(default_factory=dict)
+    _working: dict[str, asyncio.Task[None]] = field(default_factory=dict)  # by `branch_name`
     _is_closed: bool = False
     _ready: set[Branch] = field(default_factory=set)  # those for which this node has voted YES
     #: By transaction: when to ask next, and how often it was asked.
@@ -156,7 +157,7 @@ class Participants:
 
     async def _carry_out(self, order: Order, task: _Task) -> None:
         """Carry out each participant's orders one at a time, even if the caller leaves."""
-        branch = task.transaction.id, task.participant
+        branch = task.name
         while (running := self._working.get(branch)) is not None:
             await asyncio.wait([running])
         if self._is_closed:
@@ -167,18 +168,37 @@ class Participants:
         work.add_done_callback(lambda done: self._finished(branch, done))
         await asyncio.shield(work)
 
-    def _finished(self, branch: Branch, work: asyncio.Task[None]) -> None:
+    def _finished(self, branch: str, work: asyncio.Task[None]) -> None:
         del self._working[branch]
         if not work.cancelled():
             work.exception()  # the caller has it, if it still waits
 
     async def _begin(self, order: Order, task: _Task) -> None:
         machine = self.ledger.machine
+        if is_ambiguous(task.participant.key):
+            await self._keep_participant(task)
         state = machine.branch(task.transaction, task.participant)
         if state is BranchState.UNKNOWN and order is not Order.PREPARE:
             await self.ledger.refresh()  # another node may have prepared it
             state = machine.branch(task.transaction, task.participant)
         await self._follow(state, order, task)
+
+    async def _keep_participant(self, task: _Task) -> None:
+        """Direct an order to the actor that the transaction's first order with this text of a key has reached.
+
+        An upgrade of either cluster, or a newly declared kind, changes how a key is read while a transaction is open.
+        """
+        machine = self.ledger.machine
+        transaction = task.transaction.id
+        if (transaction, task.participant) in machine.held:
+            return
+        await self.ledger.refresh()  # another node may have prepared it
+        task.participant = machine.namesake(transaction, task.participant) or task.participant
+        hold = machine.held.get((transaction, task.participant))
+        if hold is not None:
+            prepared = {operation.operation_id for operation in hold.operations}
+            if any(operation.operation_id not in prepared for operation in task.operations):
+                raise ClusterError(f"{task.participant} takes part with another kind of key already")
 
     async def _follow(self, state: BranchState, order: Order, task: _Task) -> None:
         for duty in DUTIES[state, order]:

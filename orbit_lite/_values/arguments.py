@@ -92,6 +92,11 @@ def parse_arguments(text: JsonText) -> list[Json]:
         raise SerializationError(f"arguments {_shown(text)!r} are not a JSON array; write [] for none")
     if dict not in map(type, values):
         return values
+    return unwrap_arguments(values)
+
+
+def unwrap_arguments(values: list[Json]) -> list[Json]:
+    """Return the arguments without their wrappers. It changes the parsed array. Raises SerializationError."""
     names = None
     for position, value in enumerate(values):
         if type(value) is dict and _is_wrapper(value):
@@ -144,7 +149,10 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
 
     Raises SerializationError when an argument is not a JSON value; the message says which.
     """
-    if not wrapped and (texts := _simple_texts(args)) is not None:
+    texts = _simple_texts(args)
+    if texts is not None:
+        if wrapped:
+            texts = [f'{{"value":{text},"type_name":"{_TYPE_NAME}"}}' for text in texts]
         return f"[{','.join(texts)}]"
     return _render(args, (), wrapped)
 

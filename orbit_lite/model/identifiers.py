@@ -224,6 +224,15 @@ class StringKey(Key):
         return self.key
 
 
+def is_ambiguous(key: Key) -> bool:
+    """Return whether a key of another kind has the same text, as 7 and "7" have."""
+    text = str(key)
+    try:
+        return str(Key.parse(text, KeyKind.INT64)) == text
+    except ParseError:
+        return text == NO_KEY_TEXT
+
+
 def _check_range(key: object, bits: int) -> None:
     if not isinstance(key, int) or isinstance(key, bool):
         raise ParseError(f"int{bits} key: expected int, got {type(key).__name__}")

@@ -28,6 +28,7 @@ from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
 from orbit_lite.rpc.rpc_config import toward_nodes
 from orbit_lite.rpc.tracing import CallTracing
+from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.security._protection import CertificateSource, Protection
 from orbit_lite.security.bearer import Authenticate
 from orbit_lite.security.guard import Guard
@@ -50,6 +51,8 @@ __all__ = ["GrpcHosting", "Hosting", "make_pool", "make_protection"]
 
 #: Methods that nodes of other clusters may call.
 _FOR_ALL = "/orbit.transactions.TransactionService/"
+#: Methods that call actors.
+_OF_ACTORS = ("/orbit.lite.Actors/", "/orbit.lite.TransactionPeer/TakePart")
 #: Seconds in which another node must give its verdict on an attempt.
 _PATIENCE = 2.0
 
@@ -153,7 +156,11 @@ class GrpcHosting(Hosting):
         routes = self.routes = Routes(shard, count, directory, pool)
         peers = PeerStreams(shard, routes, pool, config.actor_system, name_home=routes.home_for_callers)
         routes.on_shard_gone = peers.forget_shard
-        options.update(peers=peers, coordinators=TransactionPeers(peers, pool), ask_verdict=self._ask_verdict)
+        options.update(
+            peers=peers,
+            coordinators=TransactionPeers(peers, pool, is_outside=self._is_partner),
+            ask_verdict=self._ask_verdict,
+        )
         super().__init__(shard, config, directory=routes, members=directory.members, pool=pool, count=count, **options)
         self._config = config
         self.actors._ownership.is_cut_off = is_cut_off
@@ -205,6 +212,10 @@ class GrpcHosting(Hosting):
         """Invocations and unary calls in progress."""
         return self.actors.in_flight + self._connections.in_flight
 
+    def _is_partner(self, node_id: NodeId) -> bool:
+        """Clusters that share one list of `partners` have their own members in it, too."""
+        return node_id in self._config.partners and all(view.node.id != node_id for view in self._members())
+
     def _caller(self, guard: Guard) -> tuple[str, str]:
         """Return the current client's name and rights. Those count only once no member would miss its outcomes."""
         name, rights = guard._client()
@@ -236,7 +247,10 @@ class GrpcHosting(Hosting):
             guard(call)
         theirs = call.metadata.get(CLUSTER_METADATA)
         if theirs is not None and theirs != self._config.cluster_id and not call.method.path.startswith(_FOR_ALL):
-            raise ClusterError(f"this is cluster {self._config.cluster_id!r}, not {quote(str(theirs))!r}")
+            refusal = f"this is cluster {self._config.cluster_id!r}, not {quote(str(theirs))!r}"
+            if call.method.path.startswith(_OF_ACTORS):
+                refusal += ": reach another cluster's actors with an OrbitClient, or with `enlist`"
+            raise ClusterError(refusal, metadata={EXECUTED_METADATA: "no"})
 
     async def drain_calls(self, limit: float) -> DrainResult:
         """Refuse new calls and transactions, and let those on Orbit-RS's streams finish within `limit` seconds."""

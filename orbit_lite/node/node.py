@@ -183,7 +183,7 @@ class OrbitNode(LocalNode, ActorAccess):
         self._shard_ports = self._hosting.ports
         self.sender = GrpcTransactionMessageSender(self.node_id, self.directory, config.transport, pool=self.pool)
         self.transactions = OrbitTransactionService(
-            self.node_id, key_kinds=self.registry.key_kind, admit=protection.admit
+            self.node_id, key_kinds=self.registry._declared_kind, admit=protection.admit
         )
         if raft is not None:
             self.transactions.set_default_handler(self.two_phase, remembers=True)

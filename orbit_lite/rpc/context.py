@@ -77,6 +77,7 @@ class Answering(Protocol):
 
     def add_initial_metadata(self, metadata: MetadataLike | Metadata) -> None: ...
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None: ...
+    async def send_initial_metadata(self) -> None: ...
 
 
 @dataclass(slots=True, unsafe_hash=True)  # a frozen one would take three times as long to create
@@ -102,6 +103,10 @@ class CallContext:
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None:
         """Send this metadata with the status, also on success. Raises MetadataError, and Cancelled after the status."""
         self._answering().add_trailing_metadata(metadata)
+
+    async def send_initial_metadata(self) -> None:
+        """Send the response's headers now, instead of with the first reply. Raises Internal if they were sent."""
+        await self._answering().send_initial_metadata()
 
     def _answering(self) -> Answering:
         served = None if self.served is None else self.served()

@@ -18,8 +18,8 @@ from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.failures import failure_kind, lease_over, method_failed
 from orbit_lite._actors.mailbox import IDLE
 from orbit_lite._runtime.nesting import may_nest
-from orbit_lite._values.arguments import render_json
-from orbit_lite.errors import Executed, InternalError
+from orbit_lite._values.arguments import render_json, unwrap_arguments
+from orbit_lite.errors import Executed, InternalError, SerializationError
 from orbit_lite.fast import FAST
 from orbit_lite.model import AddressableReference, JsonText
 from orbit_lite.model.json import parse_strictly
@@ -70,6 +70,14 @@ class AtOnce:
         kinds: tuple[type, ...] = ()
         for argument in arguments:  # faster than `map` for the few arguments that most methods take
             kinds += (type(argument),)
+        if dict in kinds:  # Orbit-RS wraps each argument
+            try:
+                arguments = unwrap_arguments(arguments)
+            except SerializationError:
+                return None
+            if type(arguments) is not list:  # they have names, which decide their order
+                return None
+            kinds = tuple(map(type, arguments))
         if kinds not in method.fitting or dict in kinds:
             return None
         call, stats = self._call, self._stats.method(method.label)

@@ -47,7 +47,7 @@ class AnnouncedMembership(Membership):
             node.node_id,
             lease_duration=config.lease_duration,
             placement=Placement(config.placement),
-            seeds=config.seed_nodes,
+            seeds={**config.partners, **config.seed_nodes},
         )
         self._node = node
         self._announcer = Announcer(
@@ -70,7 +70,7 @@ class AnnouncedMembership(Membership):
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
         """Replace the nodes that the configuration names, and announce this node to them."""
-        self.directory.table.set_seeds(seeds)
+        self.directory.table.set_seeds({**self._node.config.partners, **seeds})
         for endpoint in seeds.values():
             self._announcer.add(endpoint, is_seed=True)
 

@@ -18,7 +18,7 @@ from orbit_lite.errors import OUTAGE_METADATA, ConversionError, DrainingError, O
 from orbit_lite.model import InvocationRequest, JsonText, NodeId, PassingHandler
 from orbit_lite.model._limits import LONGEST_CALL_ID
 from orbit_lite.rpc import Metadata, ServerCall, current_call, current_deadline, current_metadata
-from orbit_lite.rpc.wire.errors import EXECUTED_METADATA, RETRYABLE_METADATA, DeadlineExceeded
+from orbit_lite.rpc.wire.errors import EXECUTED_METADATA, RETRYABLE_METADATA, DeadlineExceeded, ResourceExhausted
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
 from orbit_lite.services.actors.peer import INVOKE, STREAM
 from orbit_lite.services.actors.peers import PeerStreams
@@ -156,7 +156,7 @@ def for_caller(error: OrbitError) -> OrbitError:
     """Tell the caller whether its call ran, even if the error comes from another node."""
     error.peer = None
     error.metadata = ((EXECUTED_METADATA, error.executed.value),)
-    if isinstance(error, DeadlineExceeded) and not error.retryable:
+    if isinstance(error, DeadlineExceeded | ResourceExhausted) and not error.retryable:
         error.metadata += ((RETRYABLE_METADATA, "false"),)
     if has_met_outage(error):
         error.metadata += ((OUTAGE_METADATA, "1"),)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -19,7 +19,7 @@ from orbit_lite.converters.participation import (
 )
 from orbit_lite.converters.presence import build, each, fields, flag, optional, required, text
 from orbit_lite.converters.records import actor_to_text, change_from_proto, change_to_proto
-from orbit_lite.errors import InternalError, OrbitError, Status, TransactionAborted, quote
+from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, Status, TransactionAborted, quote
 from orbit_lite.model import (
     Change,
     Held,
@@ -32,7 +32,7 @@ from orbit_lite.model import (
     Trail,
     TransactionContext,
 )
-from orbit_lite.rpc import Channel, ConnectionPool, PooledChannel, ServerCall, current_deadline
+from orbit_lite.rpc import Channel, ConnectionPool, PooledChannel, ServerCall, Unimplemented, current_deadline
 from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import for_caller
@@ -128,10 +128,24 @@ def _from_detail(detail: object) -> object:
     return detail
 
 
-class TransactionPeers:
-    """Calls the coordinators and participants on other nodes. Implements OtherCoordinators."""
+def _outside(request: InvocationRequest, node_id: NodeId) -> ConfigurationError:
+    return ConfigurationError(
+        f"{quote(str(request.reference))} lives on {node_id}, outside this cluster, so its method can be neither a "
+        "step nor a call in a transaction. Give the step a function that makes the call (to another orbit-lite "
+        "cluster with an OrbitClient), or use `enlist` in a transaction"
+    )
 
-    def __init__(self, peers: PeerStreams, pool: ConnectionPool) -> None:
+
+class TransactionPeers:
+    """Calls the coordinators and participants on other nodes. Implements OtherCoordinators.
+
+    is_outside: returns whether a node is known not to belong to this cluster.
+    """
+
+    def __init__(
+        self, peers: PeerStreams, pool: ConnectionPool, *, is_outside: Callable[[NodeId], bool] = lambda _: False
+    ) -> None:
+        self._is_outside = is_outside
         self._peers = peers
         self._pool = pool
 
@@ -150,11 +164,15 @@ class TransactionPeers:
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
     ) -> JsonText:
         """See OtherCoordinators."""
+        if self._is_outside(node_id):
+            raise _outside(request, node_id)
         stub = lite.TransactionPeerStub(await self._channel(node_id))
         try:
             call = TransactedCallConverter.to_proto(request, attempts)
             reply = await stub.take_part(call, timeout=timeout, metadata=caller_metadata())
         except OrbitError as error:
+            if error.orb_code == Unimplemented.orb_code:  # an actor that lacks the method has another code
+                raise _outside(request, node_id) from error
             error.details = tuple(_from_detail(detail) for detail in error.details)
             take_traceback(error)
             raise

@@ -27,10 +27,12 @@ from orbit_lite.rpc import (
     PoolStats,
     RetryConfig,
     TransportConfig,
+    Unimplemented,
     current_deadline,
     deadline_scope,
 )
 from orbit_lite.rpc.rpc_config import toward_nodes
+from orbit_lite.services.transactions._key_kinds import kinds_metadata
 from orbit_lite.services.transactions.service import for_each
 from orbit_proto.orbit.transactions import (
     BroadcastMessageRequest,
@@ -153,7 +155,9 @@ class GrpcTransactionMessageSender:
                     NodeIdConverter.to_text(self.node_id), actor_type, actor_key, proto, _remaining_ms()
                 )
                 stub = TransactionServiceStub(channel)
-                answer = await stub.send_transaction_message(request)
+                answer = await _served(
+                    stub.send_transaction_message(request, metadata=kinds_metadata([target], message))
+                )
                 if not answer.success:
                     raise _refusal(answer.error_message, endpoint, SEND)
                 log.debug("> %s to %s (%d ms)", message.kind, target, answer.processing_time_ms)
@@ -202,7 +206,9 @@ class GrpcTransactionMessageSender:
                     _remaining_ms(),
                 )
                 stub = TransactionServiceStub(channel)
-                answer = await stub.broadcast_transaction_message(request)
+                answer = await _served(
+                    stub.broadcast_transaction_message(request, metadata=kinds_metadata(targets, message))
+                )
                 deliveries = _attribute(node, targets, answer, endpoint)
                 if current_deadline() != final_deadline:  # `attempt_timeout` limits this attempt
                     _raise_timeout(deliveries)
@@ -248,6 +254,19 @@ async def _in_time(answer: Awaitable[T], asked: object) -> T:
         raise
     except builtins.TimeoutError as error:
         raise TimeoutError(f"{asked} was not resolved in time", executed=Executed.NO) from error
+
+
+async def _served(answer: Awaitable[T]) -> T:
+    """Return a node's answer. If the node lacks the service, say so: tonic's UNIMPLEMENTED has no text."""
+    try:
+        return await answer
+    except Unimplemented as error:
+        error.message = (
+            "its node does not serve orbit.transactions.TransactionService. Add that service there, or call the actor "
+            "outside the transaction"
+        )
+        error.args = (error.message,)
+        raise
 
 
 def _remaining_ms() -> int:

@@ -28,13 +28,14 @@ from orbit_lite.converters import (
     TransactionStateConverter,
     TransactionTargetConverter,
 )
-from orbit_lite.converters.keys import KeyKinds, always_string
+from orbit_lite.converters.keys import always_string
 from orbit_lite.converters.presence import each, fields, required
 from orbit_lite.converters.transactions import reference_in
 from orbit_lite.errors import AddressableNotFound, InternalError, OrbitError, TimeoutError
 from orbit_lite.model import (
     Acknowledge,
     AddressableReference,
+    KeyKind,
     NodeId,
     QueryStatus,
     StatusResponse,
@@ -43,6 +44,7 @@ from orbit_lite.model import (
     Vote,
 )
 from orbit_lite.rpc import Deadline, InvalidArgument, current_deadline, deadline_scope, status_of
+from orbit_lite.services.transactions._key_kinds import KindReader
 from orbit_lite.services.transactions.deduplication import DeduplicationWindow
 from orbit_proto.orbit.transactions import (
     BroadcastMessageRequest,
@@ -75,15 +77,19 @@ MAX_TARGETS = 10_000
 class OrbitTransactionService(TransactionServiceBase):
     """Serves all four methods for the handlers registered with it.
 
-    node_id: our id. key_kinds: actor type → kind of its keys, which the messages lack. Times are seconds. admit: raises
-    AuthenticationError if the caller may not send a message as that sender.
+    Args:
+        node_id: our id.
+        key_kinds: returns the kind of an actor type's keys, which the messages lack. By default, or if it returns None,
+            a key has the kind that an orbit-lite sender names. From other senders it is a string.
+        admit: raises AuthenticationError if the caller may not send a message as that sender.
+        window_age: seconds.
     """
 
     def __init__(
         self,
         node_id: NodeId,
         *,
-        key_kinds: KeyKinds = always_string,
+        key_kinds: Callable[[str], KeyKind | None] = always_string,
         admit: Callable[[NodeId, TransactionMessage], None] = lambda *_: None,
         window_size: int = WINDOW_SIZE,
         window_age: float = WINDOW_AGE,
@@ -91,7 +97,7 @@ class OrbitTransactionService(TransactionServiceBase):
     ) -> None:
         self.node_id = node_id
         self.is_serving = True
-        self._key_kinds = key_kinds
+        self._kinds = KindReader((lambda _: None) if key_kinds is always_string else key_kinds)
         self._admit = admit
         self._clock = clock
         self._started = clock()
@@ -126,9 +132,10 @@ class OrbitTransactionService(TransactionServiceBase):
         request = transaction_message_request
         state = fields(request)
         sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
-        target = reference_in(state, "target_actor", self._key_kinds)
+        target = reference_in(state, "target_actor", self._kinds.assumed)
         message = required(state, "message", self._message)
         self._admit(sender, message)
+        [target], message = self._kinds.restore([target], message)
         started = self._clock()
         with deadline_scope(_limit(request.timeout_ms)):
             failure = await self._handle(target, message, sender)
@@ -142,11 +149,12 @@ class OrbitTransactionService(TransactionServiceBase):
         request = broadcast_message_request
         state = fields(request)
         sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
-        targets = each(state, "targets", lambda proto: TransactionTargetConverter.from_proto(proto, self._key_kinds))
-        if len(targets) > MAX_TARGETS:
-            raise InvalidArgument(f"targets: {len(targets)} of them, at most {MAX_TARGETS} are taken at once")
+        named = each(state, "targets", lambda proto: TransactionTargetConverter.from_proto(proto, self._kinds.assumed))
+        if len(named) > MAX_TARGETS:
+            raise InvalidArgument(f"targets: {len(named)} of them, at most {MAX_TARGETS} are taken at once")
         message = required(state, "message", self._message)
         self._admit(sender, message)
+        targets, message = self._kinds.restore(named, message)
         with deadline_scope(_limit(request.timeout_ms)):
             failures = await for_each(targets, lambda target: self._handle(target, message, sender), BROADCAST_AT_ONCE)
         errors = [
@@ -180,7 +188,7 @@ class OrbitTransactionService(TransactionServiceBase):
     # ------------------------------------------------------------ dispatch
 
     def _message(self, proto: object) -> TransactionMessage:
-        return TransactionMessageConverter.from_proto(proto, self._key_kinds)  # type: ignore[arg-type]  # checked there
+        return TransactionMessageConverter.from_proto(proto, self._kinds.assumed)  # type: ignore[arg-type]  # checked there
 
     async def _handle(
         self, target: AddressableReference, message: TransactionMessage, sender: NodeId

@@ -478,6 +478,34 @@ async def test_an_answer_over_the_size_limit_becomes_an_error_and_the_stream_goe
     assert answers[2] == InvocationResponse('"x"')
 
 
+@pytest.mark.parametrize(
+    ("agent", "excess", "is_sent"),
+    [("tonic/0.14.2", 0, True), ("shop/1 tonic/0.14.2", 1, False), ("grpc-go/1.70", 1, True)],
+)
+async def test_only_tonic_gets_an_error_for_an_answer_above_4_mib(agent, excess, is_sent):
+    sample = Message(1, InvocationResponse(json.dumps("x" * 4_000_000)), NODE, Unicast(None))
+    length = 4_000_000 + (4 << 20) - len(bytes(MessageConverter.to_proto(sample))) + excess
+    service = OrbitConnectionService(NODE, handler(lambda request: "x" * int(request.method)))
+
+    def fill(wire):
+        wire.user_agent = agent
+        wire.call(1, str(length))
+        wire.call(2, "1")
+
+    large, small = await exchange(service, fill)
+    assert len(large.content.value) == length + 2 if is_sent else "4 MiB" in large.content.description
+    assert small.content == InvocationResponse('"x"')
+
+
+async def test_the_headers_come_before_the_first_request(connect):
+    channel = await connect(OrbitConnectionService(NODE, handler(lambda _: 1)))
+    async with channel.request(METHOD.path, METHOD, MessageProto, MessageProto, timeout=30) as call:
+        await call.send_request()
+        await call.recv_initial_metadata()
+        await call.send_message(MessageConverter.to_proto(Message(1, invocation())), end=True)
+        assert [proto.message_id async for proto in call] == [1]
+
+
 # ---------------------------------------------------------------- draining
 
 

@@ -1,0 +1,141 @@
+"""An operation reaches the partner's actor that it names, whatever the kind of its key."""
+
+import asyncio
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import ActorContext, AddressableReference, OrbitError, OrbitNode, TransactionAborted, actor, workflow
+from orbit_lite.model import Int32Key, KeyKind, Prepare
+from orbit_lite.services.transactions import sender
+from orbit_lite.services.transactions._key_kinds import kinds_metadata
+
+KEYS = [7, Int32Key(7), "7", None, "no-key", "07", -7]
+
+
+@dataclass
+class Balance:
+    cents: int = 0
+
+
+@actor("Account")
+class Account:
+    state: Balance
+
+    async def credit(self, cents: int) -> int:
+        self.state.cents += cents
+        return self.state.cents
+
+
+@actor("Numbered", key=KeyKind.INT32)
+class Numbered(Account):
+    pass
+
+
+@actor("Order")
+class Order:
+    context: ActorContext
+
+    @workflow
+    async def pay(self) -> int:
+        return await self.context.step("pay", self.context.actor(Account, 7).credit, 5)
+
+
+@pytest.fixture
+async def clusters(request, tmp_path, reserve_port):
+    ports = {"bank": reserve_port(), "shop": reserve_port()}
+
+    def cluster(name, actors):
+        return OrbitNode(
+            data_dir=tmp_path / name,
+            node_id=name,
+            cluster_id=getattr(request, "param", None) or name,
+            port=ports[name],
+            partners=[f"{other}@http://127.0.0.1:{port}" for other, port in ports.items()],
+            placement={"Account": "bank", "Numbered": "bank"},
+            actors=actors,
+        )
+
+    async with cluster("bank", [Account, Numbered]) as bank, cluster("shop", [Order]) as shop:
+        yield bank, shop
+
+
+async def pay(shop, *keys, cents=1, to="Account"):
+    """Credit the actors in one transaction, and wait until they have acknowledged."""
+
+    async def enlist():
+        for key in keys:
+            shop.enlist(AddressableReference.of(to, key), "credit", [cents])
+
+    await shop.transact(enlist)
+    while shop.two_phase.machine.begun:  # noqa: ASYNC110  # the participants finish in the background
+        await asyncio.sleep(0.01)
+
+
+async def balances(bank, *keys, of=Account):
+    return [await bank.actor(of, key).credit(0) for key in keys]
+
+
+async def test_each_kind_of_key_reaches_its_own_actor(clusters, caplog):
+    bank, shop = clusters
+    for cents, key in enumerate(KEYS, 1):
+        await pay(shop, key, cents=cents)
+    await pay(shop, 7, "07", None, 7, cents=10)
+    assert await balances(bank, *KEYS) == [21, 2, 3, 14, 5, 16, 7]
+    assert "kind of key" not in caplog.text
+
+
+async def test_a_declared_kind_decides(clusters):
+    bank, shop = clusters
+    for key in (7, "7"):
+        await pay(shop, key, to="Numbered")
+    assert await balances(bank, 7, of=Numbered) == [2]
+
+
+async def test_a_node_that_does_not_know_the_declared_kind_loses_no_commit(clusters, monkeypatch):
+    bank, shop = clusters
+    monkeypatch.setattr(bank.transactions._kinds, "_declared", lambda _: None)  # as if another node hosted the type
+    with pytest.raises(TransactionAborted, match="keys of Numbered are int32"):
+        await pay(shop, 7, to="Numbered")
+    await pay(shop, Int32Key(7), to="Numbered")
+    assert await balances(bank, 7, of=Numbered) == [1]
+
+
+async def test_without_its_kind_a_key_is_a_string_and_the_node_warns_once(clusters, monkeypatch, caplog):
+    bank, shop = clusters
+    monkeypatch.setattr(sender, "kinds_metadata", lambda *_: {})
+    await pay(shop, "alice", "07")
+    await pay(shop, 7, to="Numbered")
+    assert "kind of key" not in caplog.text
+    await pay(shop, 7, 8)
+    assert await balances(bank, 7, "7") == [0, 1]
+    assert caplog.text.count("which kind of key Account has") == 1
+
+
+@pytest.mark.parametrize("is_prepared_with_kind", [False, True], ids=["upgrade", "rollback"])
+async def test_a_transaction_ends_at_the_actor_that_it_has_prepared(
+    clusters, monkeypatch, caplog, is_prepared_with_kind
+):
+    def for_one_phase(targets, message):
+        return kinds_metadata(targets, message) if isinstance(message, Prepare) == is_prepared_with_kind else {}
+
+    bank, shop = clusters
+    monkeypatch.setattr(sender, "kinds_metadata", for_one_phase)
+    await pay(shop, 7)
+    assert await balances(bank, 7, "7") == ([1, 0] if is_prepared_with_kind else [0, 1])
+    assert "against its state" not in caplog.text
+
+
+async def test_two_keys_with_one_text_are_refused_in_one_transaction(clusters):
+    bank, shop = clusters
+    with pytest.raises(TransactionAborted, match="two kinds of key"):
+        await pay(shop, 7, "7")
+    assert await balances(bank, 7, "7") == [0, 0]
+
+
+@pytest.mark.parametrize("clusters", [None, "default"], indirect=True, ids=["two names", "one name"])
+async def test_a_step_on_a_partners_actor_fails_and_says_what_to_do(clusters):
+    bank, shop = clusters
+    with pytest.raises(OrbitError, match=r"outside this cluster.*use `enlist`"):
+        await shop.actor(Order, "1").pay()
+    assert await balances(bank, 7) == [0]
