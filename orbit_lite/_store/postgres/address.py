@@ -64,8 +64,9 @@ _VARIABLES: Final = {
     "scram_server_key": "",
 }
 #: A node has its own limit for silence, speaks UTF-8 and protocol 3.0, and uses neither Kerberos nor OAuth.
+#: Hosts put `supa` and `pgbouncer` into their URLs, for their own statistics and for Prisma.
 _WITHOUT_EFFECT: Final = re.compile(
-    r"keepalives(_idle|_interval|_count)?|tcp_user_timeout|client_encoding|max_protocol_version"
+    r"keepalives(_idle|_interval|_count)?|tcp_user_timeout|client_encoding|max_protocol_version|supa|pgbouncer"
     r"|ssl(compression|sni|keylogfile)|krbsrvname|gss(lib|delegation)|oauth_(issuer|client_id|client_secret|scope)"
 )
 _TLS_VERSIONS: Final = ("TLSv1", "TLSv1.1", "TLSv1.2", "TLSv1.3")

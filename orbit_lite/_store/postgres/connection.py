@@ -1,6 +1,10 @@
 """One connection to the database, with the thread that waits for it.
 
 Each statement is a transaction of its own. So a node that freezes or is cut off holds no lock for which others wait.
+
+**It stays one connection for the server, too.** A closed socket does not end a session that waits for a synchronous
+standby, nor one whose network has failed. So a running statement is cancelled before its socket is closed. And a new
+session first ends the one before it, and runs nothing while that still exists.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ import random
 import re
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -21,7 +26,7 @@ from typing import Any, Final, TypeAlias
 
 from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.credentials import read_password, tls_context
-from orbit_lite._store.postgres.driver import Driver, Server, server_error, start_tls
+from orbit_lite._store.postgres.driver import Backend, Driver, Server, server_error, start_tls
 from orbit_lite._store.postgres.login import Refused
 from orbit_lite._system import need_posix, unix_family
 from orbit_lite.backoff import Backoff
@@ -35,6 +40,12 @@ Run: TypeAlias = Callable[[str], list[Any]]
 _CONNECT: Final = 5.0  # seconds
 #: Seconds without an answer from which the database counts as out.
 _STALL: Final = 0.5
+#: Seconds for each step of cancelling a statement, and for a session to end. A lease may be running out meanwhile.
+_PARTING: Final = 0.5
+#: Looks whether the session before has ended, within that time.
+_LOOKS: Final = 10
+#: SQLSTATE of an unknown column: another node has upgraded the schema.
+_OUTDATED: Final = "42703"
 _REDIAL: Final = Backoff(0.05, longest=1.0, growth=2.0)
 #: SQLSTATEs of a lost race: serialization failure, deadlock, and a key or object that exists.
 _CONFLICTS: Final = ("40001", "40P01", "23505", "42P06", "42P07", "42710")
@@ -82,11 +93,15 @@ class Connection:
     def __post_init__(self) -> None:
         #: Why the last statement failed; None: it did not.
         self.failure: OrbitError | None = None
+        #: The `Server.start` of the last answer.
+        self.server = ""
         self._schema = f'"{self.schema}"'
         self._thread = ThreadPoolExecutor(1, "database")
         self._driver: Driver | None = None
         self._socket: socket.socket | None = None
         self._start = ""  # of the server that has passed the check
+        self._cancel: Callable[[], bool] = lambda: False  # the statement of `_driver`; returns whether it was heard
+        self._backends: dict[str, Backend] = {}  # the last one on each server
         self._hosts = list(range(len(self.address.hosts)))  # their positions, the next one to try first
         if self.address.load_balance_hosts == "random":
             random.shuffle(self._hosts)
@@ -110,9 +125,18 @@ class Connection:
         Raises Conflict; StateUnavailable, whose `executed` says whether it may have taken effect; ConfigurationError
         if the database refuses this node.
         """
+        return await self._submit(statement, values, is_optional=False)
+
+    async def attempt(self, statement: str, /, **values: object) -> list[Any]:
+        """Like `run`, for work without which the node can serve: the server's refusal does not count as `failure`."""
+        return await self._submit(statement, values, is_optional=True)
+
+    async def _submit(self, statement: str, values: Mapping[str, object], *, is_optional: bool) -> list[Any]:
         if self._is_closed:
             raise StateUnavailable("the node is shutting down")
-        server, rows = await asyncio.get_running_loop().run_in_executor(self._thread, self._watch, statement, values)
+        loop = asyncio.get_running_loop()
+        server, rows = await loop.run_in_executor(self._thread, self._watch, statement, values, is_optional)
+        self.server = server.start
         self.on_server(server)
         return rows
 
@@ -126,36 +150,51 @@ class Connection:
         return partial(self._run_text, driver)
 
     def close(self) -> None:
-        """Interrupt the running statement, without waiting for the server."""
+        """Cancel the running statement and disconnect, without waiting for the server."""
         if self._is_closed:
             return
         self._is_closed = True
-        if (sock := self._socket) is not None:
-            with suppress(OSError):  # it is already broken
-                sock.shutdown(socket.SHUT_RDWR)
+        if (driver := self._driver) is not None and driver.is_busy:
+            threading.Thread(target=self._cancel_and_interrupt, name="database cancel").start()
+        else:
+            self._interrupt()
         self._thread.submit(self._disconnect)
         self._thread.shutdown(wait=False)
 
+    def _cancel_and_interrupt(self) -> None:
+        self._cancel()  # first, since a pooler forgets the statement of a client that has left
+        self._interrupt()
+
+    def _interrupt(self) -> None:
+        if (sock := self._socket) is not None:
+            with suppress(OSError):  # it is already broken
+                sock.shutdown(socket.SHUT_RDWR)
+
     # ------------------------------------------------------------ in the thread
 
-    def _watch(self, statement: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
+    def _watch(self, statement: str, values: Mapping[str, object], is_optional: bool) -> tuple[Server, list[Any]]:
         if self.failure is not None:
             self._busy_since = -math.inf  # the outage lasts until this statement is answered
         elif self._driver is not None:  # a first login may be slow
             self._busy_since = time.monotonic()
         try:
-            return self._run(statement, values)
+            return self._run(statement, values, is_optional)
         finally:
             self._last_outage = self.last_outage
             self._busy_since = math.inf
 
-    def _run(self, statement: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
+    def _run(self, statement: str, values: Mapping[str, object], is_optional: bool) -> tuple[Server, list[Any]]:
+        if self._is_closed:
+            raise StateUnavailable("the node is shutting down")
         driver = self._driver or self._connect()
         try:
             server, rows = driver.transact(statement.replace("$schema", self._schema), values)
         except Exception as error:  # on a broken stream, the driver may raise anything
             problem = self._translate(error)
-            if not isinstance(problem, Conflict):
+            code, _ = server_error(error) or ("", "")
+            if code == _OUTDATED and not is_optional:
+                self._check_again(driver)
+            elif not isinstance(problem, Conflict) and (driver.is_busy or not is_optional):
                 self._fail(problem)
             raise problem from error
         if self._start not in ("", server.start):  # a pooler leads to another server now: check that one, too
@@ -164,6 +203,24 @@ class Connection:
             self._start = server.start
         self.failure, self._failures = None, 0
         return server, rows
+
+    def _check_again(self, driver: Driver) -> None:
+        try:
+            self.check(partial(self._run_text, driver))
+        except OrbitError as error:
+            self._fail(error)
+
+    def _end_predecessor(self, driver: Driver) -> None:
+        """End the last session that this connection had with the server. Raises StateUnavailable if it stays."""
+        if (backend := driver.backend()) is None:
+            return
+        earlier = self._backends.get(backend.server)
+        for _ in range(_LOOKS):
+            if earlier is None or not driver.terminate(earlier):
+                self._backends[backend.server] = backend
+                return
+            time.sleep(_PARTING / _LOOKS)
+        raise StateUnavailable(f"the database at {self.address} has not ended this node's last session yet")
 
     def _connect(self) -> Driver:
         """Connect to the first host of the wanted kind: for a node, one that accepts writes."""
@@ -176,6 +233,7 @@ class Connection:
                 if driver.survey(self.timeout * 0.8) != is_writable:  # the server gives up first
                     kind = "read-only" if is_writable else "no standby"
                     raise StateUnavailable(f"the database at {self.address} is {kind}")
+                self._end_predecessor(driver)
                 self.check(partial(self._run_text, driver))
                 return driver
             except Exception as error:  # noqa: BLE001  # as in `_run`; one of them is raised
@@ -231,9 +289,12 @@ class Connection:
         if self._is_closed:
             raise StateUnavailable("the node is shutting down")
         sock.settimeout(patience or self.timeout)
+        peer = sock.getpeername()  # the host's name may have other addresses
+        is_direct = address.sslnegotiation == "direct"
+        with_tls = context and partial(start_tls, context=context, host=host, is_direct=is_direct)
         theirs = sock.dup()  # TLS takes a socket over, and `close` needs one
         try:
-            secure = context and start_tls(theirs, context, host, is_direct=address.sslnegotiation == "direct")
+            secure = with_tls(theirs) if with_tls else None
             if needs_tls and secure is None:
                 raise Refused("the server refuses SSL, and the URL or PGSSLMODE demands it")
             theirs = secure or theirs
@@ -242,6 +303,7 @@ class Connection:
             theirs.close()
             raise
         theirs.settimeout(self.timeout)
+        self._cancel = partial(_send_cancel, driver.cancel_request, sock.family, peer, with_tls if secure else None)
         return driver
 
     def _run_text(self, driver: Driver, text: str, /, **values: object) -> list[Any]:
@@ -263,8 +325,8 @@ class Connection:
         return StateUnavailable(message, executed=Executed.NO if code.startswith(_ROLLED_BACK) else Executed.MAYBE)
 
     def _fail(self, problem: OrbitError) -> None:
-        self._disconnect()
         self.failure = problem
+        self._disconnect()
         self._hosts.append(self._hosts.pop(0))
         if self._failures:
             self._next_dial = time.monotonic() + self.redial.after(self._failures, random.random())
@@ -274,10 +336,37 @@ class Connection:
         driver, sock, self._driver, self._socket = self._driver, self._socket, None, None
         self._start = ""
         if sock is not None:
+            if driver is not None and (not driver.is_busy or self._cancel()):
+                _await_end(sock)
             with sock, suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)  # else the driver's goodbye message could wait for a frozen server
         if driver is not None:
             driver.close()
+
+
+def _send_cancel(
+    request: bytes, family: int, peer: Any, with_tls: Callable[[socket.socket], socket.socket | None] | None
+) -> bool:
+    """Send a request to cancel a statement. Return whether the server has taken it."""
+    with suppress(OSError, Refused), socket.socket(family) as plain:
+        plain.settimeout(_PARTING)
+        plain.connect(peer)
+        if (sock := plain if with_tls is None else with_tls(plain)) is not None:
+            with sock:
+                sock.sendall(request)
+                sock.recv(1)  # the server answers by hanging up
+            return True
+    return False
+
+
+def _await_end(sock: socket.socket) -> None:
+    """Hang up, and give the server a moment to do the same. Until then the session counts towards its limits."""
+    deadline = time.monotonic() + _PARTING
+    with suppress(OSError):
+        sock.settimeout(_PARTING)
+        sock.shutdown(socket.SHUT_WR)
+        while sock.recv(1 << 16) and time.monotonic() < deadline:
+            pass
 
 
 def _is_lasting(cause: BaseException, code: str, text: str) -> bool:

@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
+import threading
 import time
 import uuid
-from collections.abc import Collection, Sequence
-from contextlib import closing, suppress
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
+from orbit_lite._store.dump import Snapshot
 from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.authors import WRITES_PER_ROW
 from orbit_lite._store.postgres.connection import Conflict, Connection, Run
 from orbit_lite._store.postgres.driver import Server
 from orbit_lite._store.postgres.excerpt import SCANS, Lookup
@@ -24,10 +27,13 @@ from orbit_lite._store.postgres.schema import (
     VERSION,
     Row,
     Write,
+    advance_call_numbers,
     create,
     identify,
     schema_of,
 )
+from orbit_lite._store.postgres.snapshot import reading
+from orbit_lite._store.rules import SPAN_MS
 from orbit_lite.background import create_task
 from orbit_lite.errors import ConfigurationError, OrbitError, StateUnavailable
 
@@ -47,6 +53,13 @@ _MOST_SCANS: Final = 64
 _UPGRADE: Final = ";\n".join(("SELECT 1 WHERE set_config('lock_timeout', '1500', true) IS NULL", *UPGRADE))
 #: Seconds for which a failed upgrade is not tried again.
 _UPGRADE_PAUSE: Final = 5.0
+#: Seconds that a snapshot waits for the one before it, and for each answer.
+_SNAPSHOT_PATIENCE: Final = 60.0
+#: Writes a row that means nothing, and expires.
+_CONFIRM: Final = f"""
+INSERT INTO $schema.journals SELECT :id::BYTEA, 0, {NOW_MS} / {SPAN_MS}, NULL
+ON CONFLICT (id) DO UPDATE SET span = excluded.span
+"""
 
 
 class Database:
@@ -69,10 +82,40 @@ class Database:
         self._loading: set[asyncio.Task[_Found]] = set()
         self._turn = asyncio.Lock()
         self._refused_upgrade: tuple[float, OrbitError] | None = None
+        self._confirmations = 0
+        self._confirming_row = b""
+        self._snapshot_turn = threading.Lock()
 
     def connect(self, timeout: float) -> Connection:
         """Return another connection, which the caller closes."""
         return Connection(self._address, self._schema, self._check, timeout, self._note)
+
+    @contextmanager
+    def snapshot(self) -> Iterator[Snapshot]:
+        """Yield the tables as they are now. It needs another connection, so snapshots take turns. Blocks."""
+        if not self._snapshot_turn.acquire(timeout=_SNAPSHOT_PATIENCE):
+            raise StateUnavailable("this node is still busy with another export or check: ask another node, or wait")
+        try:
+            with reading(lambda: self.connect(_SNAPSHOT_PATIENCE), self._schema) as snapshot:
+                yield snapshot
+        finally:
+            self._snapshot_turn.release()
+
+    async def confirm(self) -> None:
+        """Return once the node can write, and the standbys have all that it has read so far. Raises OrbitError.
+
+        A commit whose wait for the standby was cancelled is visible, and a failover would lose it. A write waits again.
+        """
+        if self._confirmations % WRITES_PER_ROW == 0:
+            self._confirming_row = uuid.uuid4().hex.encode()
+        self._confirmations += 1
+        server = self.reader.server
+        try:
+            await self.writer.run(_CONFIRM, id=self._confirming_row)
+        except OrbitError as error:
+            raise type(error)(error.message) from error  # it has changed nothing that matters
+        if self.writer.server != server:
+            raise StateUnavailable(f"{self} has a new server")
 
     def _note(self, server: Server) -> None:
         if self._starts and server.start not in self._starts:
@@ -105,6 +148,7 @@ class Database:
                 f"{self} does not hold this cluster's records ({self.identity}): set `state` to the database that "
                 "does, or restore a dump of it there"
             )
+        advance_call_numbers(run, self._schema)
         self.version = version
 
     async def upgrade(self) -> None:
@@ -112,8 +156,7 @@ class Database:
         if self._refused_upgrade is not None and time.monotonic() < self._refused_upgrade[0]:
             raise type(self._refused_upgrade[1])(self._refused_upgrade[1].message)
         try:
-            with closing(self.connect(10.0)) as connection:  # so that a failure does not cost the node its readiness
-                await connection.run(_UPGRADE)
+            await self.writer.attempt(_UPGRADE)
             _log.warning("added the tables for collections and indexes to %s: older releases cannot use it", self)
         except OrbitError as error:
             await self.read_clock()

@@ -26,6 +26,7 @@ _log = logging.getLogger("orbit_lite.records")
 
 _MOST_PREPARED: Final = 64
 _TLS_REQUEST: Final = (8).to_bytes(4) + (80877103).to_bytes(4)
+_CANCEL_CODE: Final = (80877102).to_bytes(4)
 #: Each server gets the settings that it knows.
 _SETTINGS: Final = {
     # A commit waits for the disk and for synchronous standbys. If that wait is cancelled, only a warning tells.
@@ -35,6 +36,7 @@ _SETTINGS: Final = {
     # How values are written.
     "bytea_output": "'hex'",
     "array_nulls": "'on'",
+    "standard_conforming_strings": "'on'",
     # A plan is made once, perhaps for empty tables, and must suit full ones.
     "plan_cache_mode": "'force_generic_plan'",
     **dict.fromkeys(("jit", "enable_seqscan", "enable_hashjoin", "enable_mergejoin", "enable_bitmapscan"), "'off'"),
@@ -50,6 +52,13 @@ SELECT set_config(name, '0', true) FROM pg_settings
 WHERE name IN ('idle_in_transaction_session_timeout', 'transaction_timeout', 'lock_timeout', 'row_security')
 """
 _START: Final = "concat(extract(epoch FROM pg_postmaster_start_time()), pg_is_in_recovery())"
+_BACKEND: Final = "SELECT pg_backend_pid(), extract(epoch FROM clock_timestamp())::TEXT"
+#: Returns a row while the backend exists. Its pid alone could be that of a later session.
+_TERMINATE: Final = """
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+WHERE pid = :pid AND pid <> pg_backend_pid() AND extract(epoch FROM backend_start) <= :seen::NUMERIC
+AND usename = session_user AND application_name = current_setting('application_name')
+"""
 
 
 class Server(NamedTuple):
@@ -60,6 +69,14 @@ class Server(NamedTuple):
 
     start: str
     fsync: str
+
+
+class Backend(NamedTuple):
+    """The server's process for one session. server: see `Server.start`. seen: when it ran, by the server's clock."""
+
+    server: str
+    pid: int
+    seen: str
 
 
 def start_tls(sock: socket.socket, context: ssl.SSLContext, host: str, *, is_direct: bool) -> ssl.SSLSocket | None:
@@ -108,6 +125,8 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         self._opening: list[_Statement] = []
         self._statements: dict[str, _Statement] = {}  # the least recently used first
         self._keeps_prepared = True
+        #: Whether a statement was sent, and the server has not finished it.
+        self.is_busy = False
         try:
             super().__init__(
                 raw(address.user),
@@ -142,6 +161,24 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         if known.get("default_transaction_isolation") != "read committed":  # other levels only cause more conflicts
             self._opening.insert(0, _Statement("SET transaction_isolation = 'read committed'"))
         return bool(known["transaction_read_only"] == "off")
+
+    def backend(self) -> Backend | None:
+        """Return the process that serves this session alone. Behind a pooler there is none: it makes up a pid."""
+        server, [(pid, seen)] = self.transact(_BACKEND, {})
+        is_own = server.start and pid == int.from_bytes((self._backend_key_data or b"")[:4])
+        return Backend(server.start, pid, seen) if is_own else None
+
+    def terminate(self, backend: Backend) -> bool:
+        """Ask the server to end an earlier session. Return whether that still existed, as far as this role may know."""
+        try:
+            return bool(self.transact(_TERMINATE, {"pid": backend.pid, "seen": backend.seen})[1])
+        except native.DatabaseError:
+            return False
+
+    @property
+    def cancel_request(self) -> bytes:
+        """The message that cancels this session's statement. It needs a socket of its own, but no login."""
+        return _message(b"", _CANCEL_CODE, self._backend_key_data or bytes(8))
 
     def begin_snapshot(self) -> None:
         """Let all later statements be part of one read-only transaction with repeatable reads."""
@@ -197,13 +234,18 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         return len(data).to_bytes(4) + data
 
     def _exchange(self, messages: bytes, context: Any) -> None:
+        self.is_busy = True
         self._send(messages)
         try:
             self.handle_messages(context)
+        except native.DatabaseError:
+            self.is_busy = False
+            raise
         except native.InterfaceError as error:
             if context.error is None:
                 raise
             raise context.error from error  # the server said why it closes the connection
+        self.is_busy = False
 
     def _send(self, messages: bytes) -> None:
         self._sock.write(messages)

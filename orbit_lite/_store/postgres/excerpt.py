@@ -183,6 +183,8 @@ class Excerpt:
         self.missing: set[Lookup] = set()
         #: Actors and epochs of the activations whose version `apply` has refused to a transaction.
         self.stale: set[tuple[str, int]] = set()
+        #: Whether it has given the result of a committed call or transaction; see `Database.confirm`.
+        self.shows_commit = False
         self._records = RECORDS[version]
         self._guards: set[bytes] = set()
         self._changes = 0
@@ -363,6 +365,7 @@ class Excerpt:
         if (row := self._row(*_place_of_result(call, actor))) is None:
             return None
         _, index, span, result = row
+        self.shows_commit |= result is not None
         # Entries of different nodes have no order, so a commit refuses all other attempts, whenever they began.
         return (span, index, None) if result is None else (span, _LAST if self._is_deciding else index, result.decode())
 

@@ -39,6 +39,7 @@ __all__ = [
     "Table",
     "Write",
     "Writes",
+    "advance_call_numbers",
     "create",
     "entry_statement",
     "identify",
@@ -59,6 +60,17 @@ TICK: Final = f"UPDATE $schema.store SET clock_ms = {_CLOCK_MS}, ticked_ms = {_W
 #: An entry is valid only if its decision time is within this much of the database's clock.
 MAX_SKEW_MS: Final = 30_000
 _NUMBER, _BYTES = "BIGINT", "BYTEA"
+#: A step of the sequence `call_numbers` has numbers for all calls that fit into an entry.
+_NUMBERS_STEP: Final = 1 << 17
+#: The numbers below are for imported calls.
+_FIRST_NUMBER: Final = 1 << 48
+_ADVANCE: Final = "SELECT setval('$schema.call_numbers', max(id)) FROM $schema.calls"
+#: Null for a role without any right to the sequence, which cannot schedule calls anyway.
+_NEXT_NUMBER: Final = f"""(
+    SELECT coalesce(last_value + {_NUMBERS_STEP}, {_FIRST_NUMBER}) FROM pg_sequences
+    WHERE schemaname = '{{}}' AND sequencename = 'call_numbers'
+    AND has_sequence_privilege('$schema.call_numbers', 'SELECT, USAGE')
+)"""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -184,14 +196,15 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
     table_of = "CREATE TABLE IF NOT EXISTS {}".format
     index = "CREATE INDEX IF NOT EXISTS {0}_{1} ON $schema.{0} ({1} ASC)".format
     for statement in (
-        *(table_of(_definition(table)) for table in (RECORDS[1], TRANSACTIONS, ANSWERS, REPEATED, JOURNALS)),
+        # With room in its page, a row's next version needs no index entry. Under a long snapshot those would pile up.
+        f"{table_of(_definition(RECORDS[1]))} WITH (fillfactor = 40)",
+        *(table_of(_definition(table)) for table in (TRANSACTIONS, ANSWERS, REPEATED, JOURNALS)),
         table_of(_definition(CALLS, "leased_for BIGINT NOT NULL DEFAULT 0, leased_ms BIGINT NOT NULL DEFAULT 0, ")),
         *(index(table.name, "span") for table in (TRANSACTIONS, ANSWERS, REPEATED)),
         *(index(CALLS.name, column) for column in ("actor_id", "name_id")),
         # All rows meet the condition. Without it, a plan for an empty table reads this whole index to find an id.
         "CREATE INDEX IF NOT EXISTS calls_due ON $schema.calls (at_ms ASC, id ASC) WHERE at_ms >= 0",
-        # A step has numbers for all calls that fit into an entry. Those below the start are for imported calls.
-        f"CREATE SEQUENCE IF NOT EXISTS $schema.call_numbers INCREMENT BY {1 << 17} START WITH {1 << 48}",
+        f"CREATE SEQUENCE IF NOT EXISTS $schema.call_numbers INCREMENT BY {_NUMBERS_STEP} START WITH {_FIRST_NUMBER}",
         "CREATE TABLE IF NOT EXISTS $schema.store (id BIGINT PRIMARY KEY, version BIGINT, uuid TEXT, is_open BOOLEAN,"
         " importer TEXT, records BIGINT, calls BIGINT, parked BIGINT, count_ms BIGINT, expire_ms BIGINT,"
         " clock_ms BIGINT, ticked_ms BIGINT)",
@@ -222,6 +235,21 @@ def identify(run: Callable[[str], list[Any]], schema: str) -> tuple[int, str]:
             "Remove ?schema= from `state`, or name an unused schema there"
         )
     return version, str(identity)
+
+
+def advance_call_numbers(run: Callable[[str], list[Any]], schema: str) -> None:
+    """Set the sequence past the numbers that calls have. Logical replication copies rows, but no sequence's value.
+
+    Raises ConfigurationError if that is needed, and the role may not do it.
+    """
+    try:
+        if run(f"{_ADVANCE} HAVING max(id) > {_NEXT_NUMBER.format(schema)}"):
+            _log.warning("advanced the sequence call_numbers in schema %s, which was behind its table", schema)
+    except ConfigurationError as error:
+        if "call_numbers" not in error.message:
+            raise
+        statement = _ADVANCE.replace("$schema", f'"{schema}"')
+        raise ConfigurationError(f"{error.message}. It is behind its table: let its owner run {statement}") from error
 
 
 # ---------------------------------------------------------------- writing
@@ -282,8 +310,10 @@ def _text(verb: str, table: Table) -> str:
     given, if_accepted = f"unnest({arrays}) AS given ({columns})", "EXISTS (SELECT 1 FROM accepted)"
     if verb == "check":  # the rows are sorted, so all nodes lock in the same order
         # No join: its plan for a tiny table compares each given row with each stored one.
-        is_same = " AND ".join(f"{name} = given.{name}" for name in names)
-        return f"SELECT 1 FROM {given}, LATERAL (SELECT 1 FROM {target} WHERE {is_same} FOR UPDATE) AS kept"
+        # Backwards, the index usually has a row's newest version first. A long snapshot keeps all earlier ones.
+        is_same = " AND ".join(f"{name} = given.{name}" for name in names if name != "id")
+        newest = f"id BETWEEN given.id AND given.id AND {is_same} ORDER BY id DESC LIMIT 1"
+        return f"SELECT 1 FROM {given}, LATERAL (SELECT 1 FROM {target} WHERE {newest} FOR UPDATE) AS kept"
     if verb == "delete":
         return f"DELETE FROM {target} WHERE id = ANY({arrays}) AND {if_accepted}"
     insert = f"INSERT INTO {target} ({columns}) SELECT * FROM {given} WHERE {if_accepted}"

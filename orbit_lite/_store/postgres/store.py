@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Final, TypeVar, cast
@@ -28,6 +29,7 @@ from typing import Final, TypeVar, cast
 from orbit_lite._store.dump import Snapshot
 from orbit_lite._store.entry import Entry, read_entry
 from orbit_lite._store.ports import Counts
+from orbit_lite._store.postgres.authors import Author
 from orbit_lite._store.postgres.connection import Conflict
 from orbit_lite._store.postgres.database import Database
 from orbit_lite._store.postgres.excerpt import SCANS, Excerpt
@@ -36,8 +38,7 @@ from orbit_lite._store.postgres.reading import ActorRead, RowRead
 from orbit_lite._store.postgres.scans import Hit
 from orbit_lite._store.postgres.schema import MAX_SKEW_MS, NOW_MS, Writes, entry_statement
 from orbit_lite._store.postgres.seen import SeenRecords
-from orbit_lite._store.postgres.snapshot import reading
-from orbit_lite._store.rules import SPAN_MS, RecordsState, StoredCall
+from orbit_lite._store.rules import SPAN_MS, RecordsState, Result, StoredCall
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError, StateUnavailable
 from orbit_lite.model import AddressableReference, TransactionEnd
@@ -102,6 +103,7 @@ class PostgresStore:
         self._check_members = check_members
         self.presence = Presence(str(database))
         self._seen = SeenRecords()
+        self._authors: defaultdict[str, Author] = defaultdict(Author)
         #: Why the records cannot be used yet.
         self.waits = f"this node has not opened {database} yet"
         self.counted = Counts()
@@ -150,6 +152,8 @@ class PostgresStore:
             await self._excerpt_for(version)
             return b""
         entry = read_entry(data)
+        author = self._authors[entry.journal]
+        entry = entry._replace(journal=author.name_for(entry.journal, entry.number))
         has_calls = any(change.stored_calls for commit in entry.commits for change in commit.changes)
         for attempt in range(_ATTEMPTS):
             try:
@@ -163,6 +167,7 @@ class PostgresStore:
             with suppress(Conflict):
                 if await self.database.writer.run(statement, **values):
                     self.writes += 1
+                    author.written = entry.number
                     if writes and excerpt.version > 1:
                         excerpt.note_records(writes, self._seen)
                     if self.on_recorded is not None and (has_calls or entry.updates):
@@ -232,7 +237,7 @@ class PostgresStore:
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
         """See Store."""
-        return reading(lambda: self.database.connect(60.0), self.database._schema)
+        return self.database.snapshot()
 
     async def _patiently(self, read: Callable[[], Awaitable[_Answer]]) -> _Answer:
         loop = asyncio.get_running_loop()
@@ -247,7 +252,10 @@ class PostgresStore:
 
     async def _read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         excerpt = self._excerpt()
-        return await self._complete(excerpt, lambda: question(excerpt.state()))
+        answer = await self._complete(excerpt, lambda: question(excerpt.state()))
+        if excerpt.shows_commit:
+            await self.database.confirm()
+        return answer
 
     async def _scan(self, questions: Sequence[Question]) -> list[Page]:
         """Answer questions in one statement. It guesses the ids of spaces, and is repeated if they were others."""
@@ -319,7 +327,13 @@ class PostgresStore:
             self._note_ended([(actor, epoch) for actor, epoch in lives if epochs.get(key_of(actor)) != epoch])
         before, self._awaited = self._awaited, {name for _, wanted in self._listeners for name in wanted}
         slow = before & self._awaited
-        for name, result in await self._read(lambda state: [(one, state.result(one)) for one in slow]):
+        excerpt = self._excerpt()
+
+        def look() -> list[tuple[str, Result | None]]:
+            state = excerpt.state()
+            return [(name, state.result(name)) for name in slow]
+
+        for name, result in await self._complete(excerpt, look):  # it acknowledges no commit, so it confirms none
             for listener, wanted in self._listeners:
                 if result is not None and result[2] is None and name in wanted:
                     listener(TransactionEnd(name, result[1]))

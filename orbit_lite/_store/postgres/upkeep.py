@@ -2,7 +2,8 @@
 
 An idle node sends one statement about every second, the probe. That renews its leases, and tells it whether the
 database answers, who else uses the schema, and when the next call is due. It also says when to expire results, delete
-dropped rows and count next. The node that advances such a time does the work, on a connection of its own.
+dropped rows and count next. The node that advances such a time does the work, in short statements between its
+reads.
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ import logging
 import math
 import random
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Final, NoReturn
 
 from orbit_lite._store.ports import Counts
-from orbit_lite._store.postgres.connection import Conflict, Connection
+from orbit_lite._store.postgres.connection import Conflict
 from orbit_lite._store.postgres.excerpt import Excerpt
 from orbit_lite._store.postgres.keys import all_entry_rows
 from orbit_lite._store.postgres.presence import NODES, Profile
@@ -43,12 +44,15 @@ expire_ms, {NODES}, records, calls, parked, (SELECT min(at_ms) FROM $schema.call
 _LONGEST: Final = 300
 _REST: Final = 50
 #: Rows that one statement deletes.
-_ROWS: Final = 5_000
+_ROWS: Final = 1_000
+#: Rows that one statement counts.
+_COUNTED_ROWS: Final = 5_000
 _EXPIRE: Final = f"""
 WITH gone AS (
     DELETE FROM $schema.{{0}}
-    WHERE id = ANY(ARRAY(SELECT id FROM $schema.{{0}} WHERE span < :span LIMIT {_ROWS} FOR UPDATE SKIP LOCKED))
-    RETURNING 1
+    WHERE id = ANY(ARRAY(
+        SELECT id FROM $schema.{{0}} WHERE span >= :first AND span < :span LIMIT {_ROWS} FOR UPDATE SKIP LOCKED
+    )) RETURNING 1
 ) SELECT count(*) FROM gone
 """
 _DROPPED: Final = "SELECT id, until FROM $schema.dropped_rows WHERE id > :after ORDER BY id LIMIT 100"
@@ -80,9 +84,10 @@ WITH listed AS (
 """
 #: Follows the ids of all actors.
 _ALL_LISTED: Final = b"\xff"
-_COUNT: Final = """
-SELECT (SELECT count(*) FROM $schema.records WHERE version > 0), count(*), count(*) FILTER (WHERE at_ms = 0)
-FROM $schema.calls
+#: For a table and a condition: the rows of one page, those that meet the condition, and the page's last id.
+_COUNT: Final = f"""
+SELECT count(*), count(*) FILTER (WHERE is_met), (array_agg(id ORDER BY id DESC))[1]
+FROM (SELECT id, {{1}} AS is_met FROM $schema.{{0}} WHERE id > :after ORDER BY id LIMIT {_COUNTED_ROWS}) AS page
 """
 
 
@@ -107,6 +112,8 @@ class Upkeep:
         self._is_member = is_member
         self._max_interval = max_interval
         self._database = store.database
+        self._run = store.database.reader.attempt
+        self._expired_span = 0  # a long snapshot keeps the deleted rows before it, which are not worth another look
         self._is_due = asyncio.Event()
         self._tidied_writes = -1  # `PostgresStore.writes` when it last tried to tidy
 
@@ -164,50 +171,62 @@ class Upkeep:
     async def tidy(self) -> None:
         """Do the periodic work, if it is time and no other node was faster. Raises OrbitError."""
         if await self._take_turn("expire_ms", _TURN_MS):
-            with closing(self._database.connect(_LONGEST)) as connection:
-                await self._expire(connection)
-                if self._database.version > 1:
-                    await self._list(connection)
-                    await self._sweep(connection)
-                if await self._take_turn("count_ms", _LONGEST * 1000):
-                    await self._count(connection)
+            await self._expire()
+            if self._database.version > 1:
+                await self._list()
+                await self._sweep()
+            if await self._take_turn("count_ms", _LONGEST * 1000):
+                await self._count()
 
     async def _take_turn(self, column: str, pause_ms: int) -> bool:
         statement = f"UPDATE $schema.store SET {column} = {NOW_MS} + {pause_ms} WHERE {column} <= {NOW_MS} RETURNING 1"
         return bool(await self._database.reader.run(statement))
 
-    async def _expire(self, connection: Connection) -> None:
+    async def _expire(self) -> None:
         # One span later than the rules forget them: an entry in flight may have been decided a moment ago.
         span = Excerpt(self._database.now_ms, self._database.version, self._store.presence).state().oldest_span - 1
         for table in (ANSWERS, TRANSACTIONS, REPEATED, JOURNALS):
-            while await connection.run(_EXPIRE.format(table.name), span=span) == [[_ROWS]]:
+            while await self._run(_EXPIRE.format(table.name), first=self._expired_span, span=span) == [[_ROWS]]:
                 pass
+        self._expired_span = span
 
-    async def _list(self, connection: Connection) -> None:
+    async def _list(self) -> None:
         """Give the actors that were saved before the upgrade the entry of their empty signature."""
-        while records := await connection.run(_UNLISTED):
+        while records := await self._run(_UNLISTED):
             rows = sorted(row for _, name, is_due in records if is_due for row in all_entry_rows(name.decode(), b""))
             ids, keys, actors = zip(*rows, strict=True) if rows else ((), (), ())
             start = records[-1][0] + b"\0" if len(records) == _ROWS else _ALL_LISTED
-            await connection.run(_LIST, ids=ids, keys=keys, actors=actors, start=start)
+            await self._run(_LIST, ids=ids, keys=keys, actors=actors, start=start)
 
-    async def _sweep(self, connection: Connection) -> None:
+    async def _sweep(self) -> None:
         """Delete the rows of spaces that were cleared or trimmed, or whose actor was deleted."""
         after = b""
-        while ranges := await connection.run(_DROPPED, after=after):
+        while ranges := await self._run(_DROPPED, after=after):
             starts, ends = zip(*ranges, strict=True)
-            while await connection.run(_SWEEP, starts=starts, ends=ends) == [[_ROWS]]:
+            while await self._run(_SWEEP, starts=starts, ends=ends) == [[_ROWS]]:
                 pass
-            await connection.run(_SWEPT, starts=starts, ends=ends)
+            await self._run(_SWEPT, starts=starts, ends=ends)
             after = starts[-1]
 
-    async def _count(self, connection: Connection) -> None:
+    async def _count(self) -> None:
         began = self._database.now_ms
-        [(records, calls, parked)] = await connection.run(_COUNT)
-        await connection.run(
+        _, records = await self._count_rows("records", "version > 0", after=b"")
+        calls, parked = await self._count_rows("calls", "at_ms = 0", after=-1)
+        await self._run(
             "UPDATE $schema.store SET records = :records, calls = :calls, parked = :parked, count_ms = :next_ms",
             records=records,
             calls=calls,
             parked=parked,
             next_ms=began + _REST * (self._database.now_ms - began),
         )
+
+    async def _count_rows(self, table: str, condition: str, after: bytes | int) -> tuple[int, int]:
+        """Return how many rows follow an id, and how many of them meet the condition."""
+        all_rows = 0
+        all_met = 0
+        while True:
+            [(rows, met, after)] = await self._run(_COUNT.format(table, condition), after=after)
+            all_rows += rows
+            all_met += met
+            if rows < _COUNTED_ROWS:
+                return all_rows, all_met

@@ -38,13 +38,16 @@ class PostgresKeys:
         address: the database.
         cluster_id: the cluster whose keys these are.
         lease_duration: the node's lease in seconds, from which all intervals and time limits follow.
+        sharing: keys in another thread, whose connection these use. Only those need `close`.
     """
 
-    def __init__(self, address: Address, cluster_id: str, lease_duration: float) -> None:
+    def __init__(
+        self, address: Address, cluster_id: str, lease_duration: float, sharing: PostgresKeys | None = None
+    ) -> None:
         self._address = address
         self._lease_duration = lease_duration
         self._timeout = max(lease_duration * PATIENCE, _MIN_TIMEOUT)
-        self._tables = Tables(address, cluster_id, self._timeout)
+        self._tables: Tables = Tables(address, cluster_id, self._timeout) if sharing is None else sharing._tables
         self._expiry = Expiry(max_gap=lease_duration * PATIENCE, grace=lease_duration * TTL)
         self._lock = asyncio.Lock()
         #: None before the first listing, and once the copy may have missed changes.

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from functools import partial
 from importlib.util import find_spec
 from typing import Protocol
 
@@ -16,7 +17,7 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.node.settings.node_config import NodeConfig, failover_of
 from orbit_lite.node.settings.values import DATABASE_SCHEMES
 
-__all__ = ["DirectoryServer", "connect", "connected_store", "place_of"]
+__all__ = ["DirectoryServer", "connect", "place_of"]
 
 
 class DirectoryServer(Protocol):
@@ -24,6 +25,10 @@ class DirectoryServer(Protocol):
 
     #: The cluster's keys.
     store: Store
+
+    def store_for_thread(self) -> AbstractAsyncContextManager[Store]:
+        """Yield the cluster's keys for the event loop of another thread."""
+        ...
 
     async def examine(self) -> Sequence[Contact]:
         """Return how this node reaches each endpoint, where readiness alone does not tell."""
@@ -57,16 +62,6 @@ def _address_of(url: str) -> Address:
         raise ConfigurationError(f"directory, together with the variables PG…: must be {error}") from error
 
 
-@asynccontextmanager
-async def connected_store(url: str, config: NodeConfig) -> AsyncIterator[Store]:
-    """Yield the cluster's keys, through a client of their own."""
-    server = connect(url, config)
-    try:
-        yield server.store
-    finally:
-        await server.close()
-
-
 class _EtcdServer(DirectoryServer):
     def __init__(self, url: str, config: NodeConfig) -> None:
         from orbit_lite.directory.etcd.store import EtcdStore  # noqa: PLC0415  (only for nodes that use it)
@@ -74,6 +69,15 @@ class _EtcdServer(DirectoryServer):
 
         self._etcd = Etcd(url, timeout=failover_of(config) * PATIENCE)
         self.store = EtcdStore(self._etcd, config.cluster_id)
+        self._connect_again = partial(_EtcdServer, url, config)
+
+    @asynccontextmanager
+    async def store_for_thread(self) -> AsyncIterator[Store]:
+        server = self._connect_again()
+        try:
+            yield server.store
+        finally:
+            await server.close()
 
     async def examine(self) -> Sequence[Contact]:
         return [
@@ -91,8 +95,12 @@ class _PostgresServer(DirectoryServer):
             raise ConfigurationError('`directory` needs a driver for PostgreSQL: pip install "orbit-lite[postgres]"')
         from orbit_lite.directory._postgres.store import PostgresKeys  # noqa: PLC0415  (it needs the extra)
 
-        self._keys = PostgresKeys(_address_of(url), config.cluster_id, failover_of(config))
+        self._make_keys = partial(PostgresKeys, _address_of(url), config.cluster_id, failover_of(config))
+        self._keys = self._make_keys()
         self.store = self._keys
+
+    def store_for_thread(self) -> AbstractAsyncContextManager[Store]:
+        return nullcontext(self._make_keys(sharing=self._keys))
 
     async def examine(self) -> Sequence[Contact]:
         return ()  # one server accepts writes, and a node that cannot use it is not ready

@@ -21,7 +21,7 @@ from orbit_lite.directory.replicated._service import StuckService
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode
-from orbit_lite.node.cluster._directory_server import connect, connected_store, place_of
+from orbit_lite.node.cluster._directory_server import connect, place_of
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
@@ -54,7 +54,7 @@ class EtcdMembership(Membership):
         self._identity = identity
         self._place = place_of(url)
         self._server = connect(url, config)
-        self._connect_again = partial(connected_store, url, config)
+        self._connect_again = self._server.store_for_thread
         self._claim = None if raft is None else _RaftClaim(node, raft, self._place)
         self._was_ready = False
         self.refuse_to_run = node.refuse_to_run

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -46,7 +47,8 @@ class Proxy:
 
         async def answer() -> None:
             while data := await from_server.read(1 << 16):
-                to_node.write(data)
+                # As a pooler does, hide the pid. Else the node would end the session, and the statement with it.
+                to_node.write(re.sub(rb"(?s)(?<=K\0\0\0\x0c).{4}", b"none", data))
 
         async def cut() -> None:
             await self.cut.wait()
