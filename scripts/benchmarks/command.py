@@ -26,6 +26,7 @@ from benchmarks.actors.queued_jobs import queued_jobs
 from benchmarks.actors.queues import queues
 from benchmarks.actors.rows import rows
 from benchmarks.actors.shards import shards
+from benchmarks.actors.tasks import tasks
 from benchmarks.actors.workflows import runs, workflows
 from benchmarks.cluster.containers import containers
 from benchmarks.cluster.directory import directory
@@ -94,6 +95,7 @@ SCENARIOS = {
     "listing": listing,
     "queues": queues,
     "jobs": queued_jobs,
+    "tasks": tasks,
     "state": state_in_database,
     "failover": failover,
     "containers": containers,

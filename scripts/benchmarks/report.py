@@ -14,7 +14,7 @@ from importlib import metadata
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.actors import queued_jobs
+from benchmarks.actors import queued_jobs, tasks
 from benchmarks.actors.commit import COUNTS
 from benchmarks.processes import available, halves
 from benchmarks.results import Results, Spread
@@ -121,6 +121,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     "listing": (("figure", "ratio", 2), ("ours_us", "µs", 0), ("theirs_us", "against, µs", 0)),
     "queues": (("figure", "ratio, or MiB", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "jobs": tuple((metric, heading, 1) for metric, heading in queued_jobs.METRICS.items()),
+    "tasks": tuple((metric, heading, 1) for metric, heading in tasks.METRICS.items()),
     "live": (("figure", "ratio", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "rows": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "scaling": (
@@ -179,6 +180,7 @@ ALONE = {
     "stages",
     "state",
     "steady",
+    "tasks",
     "telemetry",
 }
 MOST_WARNINGS = 8

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, workflows
+from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import containers, etcd, failover, raft
 from benchmarks.network import balancing, costs, drop_in, first_reply, memory, stream, telemetry, tls, unary
@@ -130,6 +130,11 @@ TABLES = {
         Figure(f"{case}: {heading}", queued_jobs.SCENARIO, case, metric)
         for case in queued_jobs.CASES
         for metric, heading in queued_jobs.METRICS.items()
+    ),
+    "tasks": tuple(
+        _against(f"{ours} ÷ {theirs}: {text}", tasks.SCENARIO, ours, theirs, metric)
+        for ours, theirs in tasks.PAIRS
+        for metric, text in (("cpu_ms", "CPU"), ("calls_per_s", "rate"))
     ),
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in FAULTS),

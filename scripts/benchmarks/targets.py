@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 
-from benchmarks.actors import burst, commit, durable, live, queues, rows, shards, workflows
+from benchmarks.actors import burst, commit, durable, live, queues, rows, shards, tasks, workflows
 from benchmarks.cluster import containers, failover, join
 from benchmarks.network import balancing, costs, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
@@ -120,6 +120,8 @@ def _workflow_targets() -> Iterator[Target]:
     for case in queues.COST.values():
         yield Target(case, value(queues.SCENARIO, case, "figure"), 2, 1.3, more=False)
     yield Target(queues.RATE, value(queues.SCENARIO, queues.RATE, "figure"), 2, 10)
+    task_cpu = against(tasks.SCENARIO, tasks.ON_POSTGRES, tasks.PROCRASTINATE, "cpu_ms")
+    yield Target(f"CPU of {tasks.ON_POSTGRES}, against {tasks.PROCRASTINATE}", task_cpu, 0.9, 0.5, more=False)
     for case in (burst.case(nodes, work) for nodes in workflows.CLUSTERS for work in burst.RUNS):
         yield Target(f"burst on {case}: failures", value(burst.BURST, case, "failed"), 0, 0, more=False, unit="runs")
         yield Target(f"burst on {case}: rate", value(burst.BURST, case, "rate"), 0.6, 0.9)
