@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 import orbit_lite
 from orbit_lite._admin.data.editor import Editor
@@ -16,8 +17,6 @@ from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.runs import Runs
 from orbit_lite._admin.node import Node
 from orbit_lite._admin.page.actions import Browsing, perform
-from orbit_lite._admin.page.application import Application
-from orbit_lite._admin.page.port import AdminPort
 from orbit_lite._admin.page.runs import RUN_ACTIONS, RunPages
 from orbit_lite._admin.status.activity import ActivityService, NodeActivity
 from orbit_lite._admin.status.chronicle import Standing
@@ -30,6 +29,9 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.rpc import Endpoint
 from orbit_lite.rpc.server._binding import is_wildcard, listen, listen_near
 from orbit_lite.telemetry.recorder import Recorder
+
+if TYPE_CHECKING:
+    from orbit_lite._admin.page.port import AdminPort
 
 __all__ = ["Visibility"]
 
@@ -84,6 +86,9 @@ class Visibility:
         host, port = self._node.config.http_bind, self._node.config.http_port
         if port is None:
             return
+        from orbit_lite._admin.page.application import Application  # noqa: PLC0415  (only for a node with a page)
+        from orbit_lite._admin.page.port import AdminPort  # noqa: PLC0415
+
         if isinstance(port, int):
             listener = listen(host, port, option="--http-port")
         else:

@@ -19,7 +19,7 @@ from typing import IO
 from uuid import uuid4
 
 from orbit_lite._backup.file import IN_DATABASE, Backup, BackupReport, Progress
-from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, KeySources, with_keys
+from orbit_lite._backup.keys import Keys, KeySources, with_keys
 from orbit_lite._backup.machine import RESTORES, restored
 from orbit_lite._backup.moments import Moment
 from orbit_lite._backup.passage import read_pipe
@@ -32,7 +32,7 @@ from orbit_lite.model import Identity, LiteCommand, NodeId
 from orbit_lite.model._limits import check_cluster_id
 from orbit_lite.raft import Configuration, Member, founding_id
 from orbit_lite.security._origin import ORIGIN_FILE, Origin
-from orbit_lite.security.authority import Authority
+from orbit_lite.security.authority import AUTHORITY_FILE, Authority
 from orbit_lite.security.record import SecurityRecord, _Bar, _BarName, _Refound, encode
 from orbit_lite.security.registrar import MACHINE as CERTIFICATES
 from orbit_lite.storage import RecoveryReport, describe

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from orbit_lite._backup.keys import AUTHORITY_FILE, Keys, with_keys
 from orbit_lite._part import Part
 from orbit_lite._system.shell import shell_word
 from orbit_lite._text import ip_of
@@ -30,7 +29,7 @@ from orbit_lite.security import ClusterFile, SecurityRecord
 from orbit_lite.security._origin import Origin
 from orbit_lite.security._session import SessionLog
 from orbit_lite.security._signing.tools import can_sign
-from orbit_lite.security.authority import Authority, draw_serial
+from orbit_lite.security.authority import AUTHORITY_FILE, Authority, draw_serial
 from orbit_lite.security.credentials import CredentialFiles
 from orbit_lite.security.enrolment import EnrolmentService, join
 from orbit_lite.security.registrar import INVITED, Registrar
@@ -274,6 +273,8 @@ class Certificates:
 
     def _refound(self, origin: Origin) -> None:
         """Give the node its first certificate of a restored cluster. `Registrar.found` then brings the log in line."""
+        from orbit_lite._backup.keys import Keys, with_keys  # noqa: PLC0415  (most nodes never need it)
+
         now, realm = int(time.time()), self._config.cluster_id
         if (keys := Keys.of_node(self.file)) is None:
             authority, roots = Authority.found(now), tuple[str, ...]()

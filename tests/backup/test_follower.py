@@ -11,8 +11,8 @@ import pytest
 
 from orbit_lite import OrbitNode
 from orbit_lite._admin.data.offline import export_moment
+from orbit_lite._backup import feed
 from orbit_lite._backup import follower as _follower
-from orbit_lite._backup import online
 from orbit_lite._backup.archive import Archive
 from orbit_lite._backup.follower import Follower
 from orbit_lite._backup.moments import open_moment
@@ -119,7 +119,7 @@ def complete_ms(node):
 
 
 async def test_the_log_is_kept_for_a_backup_that_is_away(node, backup, monkeypatch):
-    monkeypatch.setattr(online, "_BATCH_ENTRIES", 2)
+    monkeypatch.setattr(feed, "_BATCH_ENTRIES", 2)
     async with backup.following(node):
         moments = [await credit(node)]
         await backup.until(lambda: complete_ms(node) > moments[0])
@@ -136,7 +136,7 @@ async def test_the_log_is_kept_for_a_backup_that_is_away(node, backup, monkeypat
 async def test_a_gap_is_told_and_its_moments_are_refused(node, backup, monkeypatch):
     async with backup.following(node):
         await backup.wait_for(before := await credit(node))
-    monkeypatch.setattr(online, "_KEPT_SECONDS", -1)
+    monkeypatch.setattr(feed, "_KEPT_SECONDS", -1)
     lost = await credit(node)
     await compact(node)
     async with backup.following(node):

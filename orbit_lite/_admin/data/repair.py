@@ -12,9 +12,7 @@ from orbit_lite._actors.definition import check_names
 from orbit_lite._actors.state import BadState, StateCodec, StateType, show_state
 from orbit_lite._admin.data.audit import operator_of_call
 from orbit_lite._admin.data.editor import Edit, Editor
-from orbit_lite._admin.data.exporting import kept_answers
 from orbit_lite._admin.data.records import OWN_TYPES
-from orbit_lite._admin.data.renaming import Rename
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
 from orbit_lite._admin.node import Node
 from orbit_lite._store.prepared import committed_state
@@ -51,6 +49,8 @@ class RepairService(lite.RepairBase):
             async for parts in batches:
                 yield lite.ScanSavedResponse([change_to_proto(part, actor_to_text(part.actor)) for part in parts])
         if scan_saved_request.answers:
+            from orbit_lite._admin.data.exporting import kept_answers  # noqa: PLC0415  (most nodes never need it)
+
             async with aclosing(kept_answers(self._editor.journal, self._editor.store)) as responses:
                 async for response in responses:
                     yield response
@@ -123,6 +123,8 @@ class RepairService(lite.RepairBase):
         asked = rename_type_request
         if asked.new_name in OWN_TYPES:
             raise ParseError(f"the name {asked.new_name} is taken by records of the nodes")
+        from orbit_lite._admin.data.renaming import Rename  # noqa: PLC0415  (most nodes never need it)
+
         rename = Rename(self._node, self._editor, asked.old_name, asked.new_name)
         async with aclosing(rename.survey()) as steps:
             async for found in steps:

@@ -11,8 +11,6 @@ from functools import partial
 
 from orbit_lite._admin.data.audit import audit_page, operator_of_call
 from orbit_lite._admin.data.editor import Editor
-from orbit_lite._admin.data.exporting import exported_chunks
-from orbit_lite._admin.data.importing import Import
 from orbit_lite._admin.node import Node
 from orbit_lite._part import Part
 from orbit_lite._store.journal import Journal
@@ -43,6 +41,8 @@ class DataService(lite.DataBase):
         await self.editor.fences.close()
 
     async def export(self, export_request: lite.ExportRequest) -> AsyncIterator[lite.ExportChunk]:
+        from orbit_lite._admin.data.exporting import exported_chunks  # noqa: PLC0415  (most nodes never need it)
+
         self._check_caller("export actors")
         chosen = export_request.types, export_request.actors
         async with aclosing(exported_chunks(self.editor.journal, self.editor.store, *chosen)) as chunks:
@@ -52,6 +52,8 @@ class DataService(lite.DataBase):
     async def import_(
         self, import_request_iterator: AsyncIterator[lite.ImportRequest]
     ) -> AsyncIterator[lite.ImportProgress]:
+        from orbit_lite._admin.data.importing import Import  # noqa: PLC0415  (most nodes never need it)
+
         self._check_caller("import actors")
         requests, failures = aiter(import_request_iterator), list[OrbitError]()
         request = options = await anext(requests, lite.ImportRequest())

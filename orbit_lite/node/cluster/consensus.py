@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from orbit_lite._admin.status.disks import DiskWatch, folder_bytes
 from orbit_lite._admin.status.readiness import ConsensusFacts
+from orbit_lite._backup.feed import LogFeedService
 from orbit_lite._backup.machine import PAUSED, RESTORES, RESUME, RestoresMachine
-from orbit_lite._backup.online import LogFeedService, backup
 from orbit_lite._store.folder import check_data_dir
 from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._store.sqlite.opening import distrust
@@ -55,6 +55,7 @@ from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
 from orbit_lite.storage import SqliteLogStore, restore_machines
 from orbit_lite.storage._data_dir import store_folders
 from orbit_lite.storage.files import as_store_failure
+from orbit_proto.orbit import lite
 
 __all__ = ["MOST_VOTERS", "NodeConsensus", "ReplicatedState", "Voters", "next_voter"]
 
@@ -245,7 +246,7 @@ class NodeConsensus(ReplicatedState):
         admin = RaftAdminService(
             self.consensus,
             allow_remote=self._config.allow_remote_drain,
-            backup=partial(backup, self.consensus, self.machines),
+            backup=self._backup,
             add=self._joins.add,
             removed=self._lock_out,
             addresses=self.transport.addresses,
@@ -253,6 +254,11 @@ class NodeConsensus(ReplicatedState):
             resume=self._resume,
         )
         return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._joins), admin]
+
+    def _backup(self) -> AsyncGenerator[lite.BackupChunk, None]:
+        from orbit_lite._backup.online import backup  # noqa: PLC0415  (most nodes never need it)
+
+        return backup(self.consensus, self.machines)
 
     async def _resume(self) -> bool:
         await self.consensus.read()

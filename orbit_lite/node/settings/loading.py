@@ -13,7 +13,6 @@ import dataclasses
 import difflib
 import operator
 import re
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -157,6 +156,8 @@ def _read_file(file: Path) -> dict[str, Any]:
         raise ConfigurationError(f"{file}: cannot be read: {error.strerror or error}") from error
     except ValueError as error:
         raise ConfigurationError(f"{file}: {error}") from error
+    import tomllib  # noqa: PLC0415  (only for a node with a file of settings)
+
     try:
         return tomllib.loads(text)
     except (ValueError, RecursionError) as error:
