@@ -238,7 +238,7 @@ MOVED_NAMES = {
     "records.postgres.excerpt": {"orbit_lite.model._actor_text": "key_of"},
     "records.state": {"orbit_lite.model.records": "delivery_id delivery_of"},
     "rpc.assignment": {"orbit_lite.rpc.link.connection": "Connectable=Connection"},
-    "rpc.client": {"orbit_lite.rpc.client.call": "Caller ClientCall undecodable"},
+    "rpc.client": {"orbit_lite.rpc.client.call": "Caller ClientCall", "orbit_lite.rpc.link.endings": "undecodable"},
     "rpc.client.assignment": {"orbit_lite.rpc.link.connection": "Connectable=Connection"},
     "rpc.client.balance.backend": {"orbit_lite.rpc.client.pool_endpoint": "SharedEndpoint=PoolEndpoint"},
     "rpc.client.balance.policies": {"orbit_lite.rpc.client.balance.balancer": "Policy make_policy"},

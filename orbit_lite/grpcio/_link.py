@@ -21,6 +21,7 @@ from orbit_lite.grpcio._credentials import ChannelCredentials
 from orbit_lite.grpcio._interfaces import ChannelConnectivity
 from orbit_lite.grpcio._metadata import text_of
 from orbit_lite.grpcio._options import UNLIMITED, Options
+from orbit_lite.rpc.client._calls.attempts import RetryRules
 from orbit_lite.rpc.client.balance.course import Plan
 from orbit_lite.rpc.client.balance.group import EndpointGroup
 from orbit_lite.rpc.client.balance.resolve import AFTER_FAILURE, Address, look_up
@@ -160,7 +161,8 @@ class Link(EndpointGroup):
         target.request_headers = RequestHeads(scheme, settings.authority, settings.user_agent, packed=packed).request
         target.url, target.packed = settings.target, packed
         target = target.limited(settings.options.max_send, settings.options.max_receive)
-        plan = Plan(path, self, rules, self._pool.policy, self._budget, is_idempotent=False, is_traced=False)
+        retry = RetryRules(path, self._pool.policy, self._budget, is_idempotent=False, rule=rules.retry)
+        plan = Plan(self, rules, retry, is_traced=False)
         return plan, target.limited(rules.max_request_bytes, rules.max_reply_bytes), target.method(path, bytes, bytes)
 
     def connect(self) -> None:

@@ -35,11 +35,12 @@ from orbit_lite.grpcio._options import encoding_of
 from orbit_lite.grpcio._stubs import Stub
 from orbit_lite.grpcio._threads import call_back, can_wait_for, log
 from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc.client._calls.driven import DrivenCall
 from orbit_lite.rpc.client.balance.course import Course
-from orbit_lite.rpc.client.call import ClientCall
+from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.handover import PATIENCE
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
-from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.link.stream import SLICE
 from orbit_lite.rpc.wire import headers
 from orbit_lite.rpc.wire.errors import Unauthenticated, Unavailable
@@ -52,8 +53,6 @@ WITHDRAWN = "Locally cancelled by application!"
 END: Any = object()
 #: Stands among the requests for one that the transport still holds.
 _LEAVING: Any = object()
-#: Most bytes of a stream of requests that a retry repeats, as in gRPC.
-_REPLAY = 256 * 1024
 #: Bytes of messages after which one side waits until the other has taken them all.
 MAX_AHEAD = 512 * 1024
 #: Bytes that each of those messages counts beyond its length.
@@ -78,13 +77,18 @@ class _Course(Course):
 
     picked: Any
     is_sent: bool
+    target: Target
+
+    def channel_to(self, member: Member) -> PooledChannel:
+        channel = super().channel_to(member)
+        channel.target = self.target
+        return channel
 
     async def pick(self) -> PooledChannel:
         link: Any = self.plan.group
         member, self.picked = self.picked, None
         if member is not None and (self.is_sent or member.is_ready):
-            self._tried.append(member)
-            return PooledChannel(member.pooled)
+            return self.channel_to(member)
         is_first = link.state is IDLE
         if is_first:
             link.leave_idle()  # while this call waits, the link needs no task of its own
@@ -110,9 +114,7 @@ class Rpc:
     _framed: Framed = b""
     _ahead = 0  # bytes of requests that were written since the program last waited
     _reply: Any = END
-    _sent: Any = ()  # the requests of a stream, for another attempt
-    _sent_size = 0
-    _sending: Any = None  # the attempt that takes the requests of a stream
+    _sending: DrivenCall | None = None  # takes the requests of a stream
     _wants_status = False
     _on_loop: Any = staticmethod(operator.call)
 
@@ -190,7 +192,7 @@ class Rpc:
 
     def _send_here(self, data: bytes) -> bool:
         """Send a request without the attempt's task, or return False."""
-        return self._sending is not None and self._sending._stream.turns > 0 and self._send_now(data, turns=1)
+        return self._send_now(data, uses_turn=True)
 
     async def read(self) -> Any:
         """Return the next reply of a stream, or END once the call has ended in any way."""
@@ -320,8 +322,8 @@ class Rpc:
             self._task = spawn(self._run(), self.method.path)
             return
         self._member.channel.answered(exchange, headers.OK, self._unary, self._began)
-        if not self._plan.budget.is_full:
-            self._plan.budget.succeeded()
+        if not self._plan.retry.budget.is_full:
+            self._plan.retry.budget.succeeded()
         self._exchange, self.head = None, exchange.head
         self._replies.append(exchange.reply)
         self.ends.append(Outcome(OK, headers.read_outcome(exchange.tail).message, exchange.tail))
@@ -351,10 +353,12 @@ class Rpc:
         try:
             for plugin in self._plugins:
                 await self._authenticate(plugin)
-            course = _Course(self._plan, self._at, self._metadata)
+            course = _Course(self._plan, self._at, is_unary=self.method.is_unary)
+            course.target = self._target
             course.picked, course.is_sent = self._member, self._exchange is not None
-            attempt = partial(self._attempt, course)
-            return await (course.unary(attempt) if self.method.is_unary else course.run(attempt))
+            if self.method.is_unary:
+                return await course.unary(partial(self._call, course))
+            return await self._call(course, await course.first_channel())
         except OrbitError as error:
             return self._outcome_of(error)
 
@@ -390,14 +394,12 @@ class Rpc:
         if failure is not None:
             raise Unavailable(f"Getting metadata from plugin failed with error: {failure}")
 
-    async def _attempt(self, course: Course, channel: PooledChannel) -> Outcome:
-        """Raises the error of an attempt that another one may follow."""
-        channel.target, deadline = self._target, None if self._at == inf else Deadline(self._at)
-        caller = channel._caller_of(self.method, deadline)
-        call: Any = ClientCall(caller, self.method, course.metadata, deadline)
+    async def _call(self, course: Course, channel: PooledChannel) -> Outcome:
+        """Run a stream, or one attempt of a unary call. Raises an error that comes before the response's headers."""
+        call = DrivenCall(course, channel, self.method, self._metadata)
         if (exchange := self._exchange) is not None:
-            self._exchange, caller.slot = None, exchange.ticket
-            call.take_over(exchange.stream(), self._framed)
+            self._exchange = None
+            call.take_over_exchange(exchange, self._framed)
         sender = None
         try:
             async with call:
@@ -411,26 +413,26 @@ class Rpc:
                 self.is_open = True
                 self._notify()
                 await call.recv_initial_metadata()
-                if not call._stream.is_head_only:
+                if not call.is_head_only:
                     if self.head is not None:  # another attempt of a hedged call was faster, and will cancel this one
                         await self._until()
-                    self.head = call._stream.head
+                    self.head = call.head
                     self._notify()
                 await self._receive(call)
-            return Outcome(OK, call._outcome.message, call._stream.tail or call._stream.head)
+            return Outcome(OK, headers.read_outcome(call.tail).message, call.tail)
         except OrbitError as error:
-            if call._outcome is not None and call._outcome.status is error.code:
-                error.tail = call._stream.tail or call._stream.head  # type: ignore[attr-defined]
-            head = error.head = getattr(call._stream, "head", None)  # type: ignore[attr-defined]
+            if call.outcome is not None and call.outcome.status is error.code:
+                error.tail = call.tail  # type: ignore[attr-defined]
+            head = error.head = call.head  # type: ignore[attr-defined]
             is_committed = self.head is not None and head is self.head
-            if not is_committed and self._sent_size <= _REPLAY:
+            if not is_committed:
                 raise
             return self._outcome_of(error)
         finally:
             if sender is not None:
                 sender.cancel()
 
-    async def _receive(self, call: Any) -> None:
+    async def _receive(self, call: DrivenCall) -> None:
         ahead = 0
         async for reply in call:
             self._replies.append(reply)
@@ -442,52 +444,41 @@ class Rpc:
                     ahead = 0
                     await self._until(lambda: not self._replies)
 
-    async def _send(self, call: Any) -> None:
-        self._requests[:0], self._sent, self._sent_size = self._sent, [], 0
+    async def _send(self, call: DrivenCall) -> None:
         self._sending = call
         try:
             while True:
                 if not self._requests:
                     self._notify()
                     await self._until(self._requests.__len__)
-                if self.ends or call._stream.receive_ended:
+                if self.ends or call.is_answered:
                     return
                 if self._requests[0] is _LEAVING:
-                    await call._stream.drain()
+                    await call.drain()
                     del self._requests[0]
                     continue
                 if self._requests[0] is END:
                     await call.end()
-                elif len(self._requests) == 1 or not call._send_if_room(self._requests[0]):
+                elif len(self._requests) == 1 or not call.send_if_room(self._requests[0]):
                     await call.send_message(self._requests[0])
-                self._keep_for_retry(self._requests.pop(0))
+                del self._requests[0]
         except OrbitError as error:
-            if call._failure is None and call._outcome is None:  # otherwise the attempt learns of it
+            if not call.has_ended:  # otherwise the attempt learns of it
                 self.end(self._outcome_of(error))
         finally:
-            if self._sending is call:
-                self._sending = None
+            self._sending = None
 
-    def _send_now(self, data: bytes, turns: int = 0) -> bool:
-        """Send a request unless it has to wait. turns: what it uses of the stream's share of the loop."""
+    def _send_now(self, data: bytes, uses_turn: bool = False) -> bool:
+        """Send a request unless it has to wait. uses_turn: see `DrivenCall.send_now`."""
         call = self._sending
         try:
-            if call is None or self._requests or self.ends or not call._send_now(data):
+            if call is None or self._requests or self.ends or not call.send_now(data, uses_turn=uses_turn):
                 return False
         except OrbitError:  # `send_message` raises it again, in the attempt's task
             return False
-        call._sent += 1
-        call._stream.turns -= turns
-        self._keep_for_retry(data)
-        if call._stream.connection.outbox.needs_loop:
+        if call.needs_drain:
             self._requests.append(_LEAVING)
         return True
-
-    def _keep_for_retry(self, data: Any) -> None:
-        self._sent.append(data)
-        self._sent_size += 0 if data is END else len(data) + 5
-        if self._sent_size > _REPLAY:
-            self._sent.clear()
 
 
 class BaseCall:

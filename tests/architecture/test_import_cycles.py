@@ -37,7 +37,6 @@ BACK_REFERENCES = {
     ("node.shards.system", "node.shards.supervisor"),
     ("rpc.client.balance.member", "rpc.client.balance.group"),
     ("rpc.client.pool", "rpc.client.balance.group"),
-    ("rpc.client.pool_endpoint", "rpc.client.balance.member"),
     ("rpc.link.exchange", "rpc.link.connection"),
     ("rpc.link.inbox", "rpc.link.connection"),
     ("rpc.link.keepalive", "rpc.link.connection"),

@@ -54,7 +54,7 @@ class Arrivals:
         for row in ROWS:
             for size in row:
                 yield BytesValue(bytes(size))
-                stream = getattr(call, "stream", None) or call._stream
+                stream = getattr(call, "stream", None) or call._stream.link
                 held = stream.connection.outbox.transport.get_extra_info("socket")
                 held.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)
             self.rows.append([self.sizes.get(timeout=20) for _ in row])

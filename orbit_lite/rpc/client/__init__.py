@@ -8,7 +8,7 @@
     dial          open a connection
     target        what all calls to one server share: headers, limits, interceptors
     call, unary   send the request, and resend it if no server has processed it
-    retry         whether to retry a failed call, and when
+    retry         whether to retry a failed call, and when; the one loop in `_calls.attempts` carries that out
 
 `pool` does this for many endpoints. A `channel` has one connection at a time to one server. The pool reserves such
 channels for calls that must not wait behind others, above all Raft's messages.

@@ -52,9 +52,11 @@ class CallMethods:
         method = method_of(name, cardinality, request_type, reply_type)
         if timeout is None and deadline is None and method.is_unary:
             timeout = self.target.request_timeout
-        effective = call_deadline(timeout, deadline)
-        make: Callable[..., ClientCall[Q, R]] = self.target.make_call or ClientCall
-        return make(self._caller_of(method, effective), method, as_metadata(metadata), effective)
+        return self._new_call(method, as_metadata(metadata), call_deadline(timeout, deadline))
+
+    def _new_call(self, method: Method, metadata: Metadata, deadline: Deadline | None) -> ClientCall[Any, Any]:
+        make: Callable[..., ClientCall[Any, Any]] = self.target.make_call or ClientCall
+        return make(self._caller_of(method, deadline), method, metadata, deadline)
 
     def unary_unary(
         self,

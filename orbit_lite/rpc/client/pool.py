@@ -1,7 +1,7 @@
 """ConnectionPool: several connections to each of several endpoints, statistics, and calls with retry.
 
-`assignment` decides which connection a call takes, `retry` whether and when to retry it. `pool_endpoint` carries this
-out for one endpoint. This module knows all endpoints, and repeats the attempts of a call.
+`assignment` decides which connection a call takes, and `pool_endpoint` carries this out for one endpoint. This module
+knows all endpoints.
 """
 
 from __future__ import annotations
@@ -24,10 +24,9 @@ from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.pool_endpoint import EndpointStats, PoolEndpoint
-from orbit_lite.rpc.client.pooled_channel import PooledChannel
-from orbit_lite.rpc.client.retry import RetryPolicy, note_execution
-from orbit_lite.rpc.context import Peer, deadline_scope
-from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.client.pooled_channel import PoolAttempts, PooledChannel
+from orbit_lite.rpc.client.retry import RetryPolicy
+from orbit_lite.rpc.context import Peer, call_deadline, deadline_scope
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig
@@ -114,7 +113,7 @@ class ConnectionPool:
         Raises ParseError for a malformed endpoint.
 
         Args:
-            retry: whether to retry unary calls that certainly did not run. Pass False if you retry them yourself.
+            retry: whether to retry calls that did not run or are idempotent. Pass False if you retry them yourself.
         """
         return PooledChannel(self._endpoint(endpoint), retry=retry)
 
@@ -181,30 +180,19 @@ class ConnectionPool:
             idempotent: `attempt` may run twice. Then `attempt_timeout` limits each attempt.
         """
         timeout = limit_of(timeout)
-        known, avoid, failures = self._endpoint(endpoint), None, 0
-        deadline = Deadline.after(self.config.request_timeout if timeout is None else timeout)
-        may_have_run = False
-        limit = None
-        with deadline_scope(deadline):
-            while True:
-                channel = PooledChannel(known, avoid=avoid)
-                if known.config.attempt_timeout is not None:
-                    limit = known.attempt_limit(method, failures, deadline, idempotent=idempotent)
-                try:
-                    if limit is None:
-                        return await attempt(channel)
-                    with deadline_scope(Deadline.after(limit)):
-                        return await attempt(channel)
-                except OrbitError as error:
-                    failures += 1
-                    error.at(peer=known.endpoint.url, method=method or None, attempt=failures)
-                    was_limited = limit is not None
-                    delay = known.retry_delay(error, method, failures, idempotent=idempotent, was_limited=was_limited)
-                    may_have_run = note_execution(error, may_have_run)
-                    if delay is None:
-                        raise
-                await asyncio.sleep(delay)
-                avoid = channel.last
+        known = self._endpoint(endpoint)
+        deadline = call_deadline(self.config.request_timeout if timeout is None else timeout, None)
+        attempts = PoolAttempts(known, known.retry_rules(method, idempotent=idempotent), deadline, is_unary=True)
+
+        async def attempt_in_time(channel: PooledChannel) -> T:
+            try:
+                with deadline_scope(attempts.attempt_deadline):
+                    return await attempt(channel)
+            except OrbitError as error:
+                error.at(peer=known.endpoint.url, attempt=attempts.count)
+                raise
+
+        return await attempts.run(attempt_in_time)
 
     def _endpoint(self, text: str) -> PoolEndpoint:
         """Return the state of an endpoint, stored under its canonical URL."""

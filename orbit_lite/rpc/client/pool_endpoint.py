@@ -13,11 +13,12 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from orbit_lite._runtime.futures import settle
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
+from orbit_lite.rpc.client._calls.attempts import RetryRules
 from orbit_lite.rpc.client.admission import Admission
 from orbit_lite.rpc.client.assignment import Assignment, Postponed, Slot, Waiter
 from orbit_lite.rpc.client.breaker import BreakerState
@@ -25,18 +26,16 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.client.dial import Dialer
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
 from orbit_lite.rpc.client.target import Target
-from orbit_lite.rpc.context import current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
+from orbit_lite.rpc.link.exchange import Exchange
+from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, TransportConfig
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.headers import OK
 from orbit_lite.telemetry.metrics import GRPC, CallStats, MethodStats, Sample
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc.client.balance.member import Member
 
 __all__ = ["ConnectionStats", "EndpointStats", "PoolEndpoint"]
 
@@ -92,6 +91,13 @@ def _stats_of(slot: Slot, now: float) -> ConnectionStats:
 _GONE_PATIENCE = 0.2
 
 
+class Observer(NamedTuple):
+    """The callbacks by which a balancer learns about an endpoint; see the methods of `Member`."""
+
+    call_ended: Callable[[Status | None, Stream | Exchange, OrbitError | None, float, bool], None]
+    connection_left: Callable[[], None]
+
+
 class PoolEndpoint:
     """The connections to one endpoint and their counters, which outlive the connections."""
 
@@ -111,7 +117,7 @@ class PoolEndpoint:
         self.config = config
         self.admission = Admission(endpoint.url, breaker)
         self.share = self.admission.share
-        self.observers: list[Member] = []
+        self.observers: list[Observer] = []
         #: Whether a channel to this endpoint alone may exist. If not, the pool drops it with its last observer.
         self.is_pinned = False
         #: Whether its callers have an alternative. Then failed dials cause no warning and no alert.
@@ -227,49 +233,10 @@ class PoolEndpoint:
             if not self._budget.is_full:
                 self._budget.succeeded()
 
-    def attempt_limit(
-        self, method: str, failures: int, deadline: Deadline, *, idempotent: bool = False
-    ) -> float | None:
-        """Return the seconds that a call's next attempt may take; None = until the deadline. See `retry_delay`."""
-        remaining = deadline.remaining()
-        outer = current_deadline()
-        if outer is not None:
-            remaining = min(remaining, outer.remaining())
-        return self._policy.attempt_limit(
-            failures=failures,
-            remaining=remaining,
-            idempotent=idempotent or method in self._policy.config.idempotent_methods,
-            budget=self._budget,
-        )
-
-    def retry_delay(
-        self,
-        error: OrbitError,
-        method: str,
-        failures: int,
-        deadline: Deadline | None = None,
-        *,
-        idempotent: bool = False,
-        was_limited: bool = False,
-    ) -> float | None:
-        """Return the seconds before a failed call is retried, or None if it has failed for good.
-
-        failures: this call's failures so far. deadline: a deadline for all attempts, in addition to the current one.
-        was_limited: the attempt had an `attempt_limit`.
-        """
-        deadline = Deadline.min(deadline, current_deadline())
-        delay = self._policy.delay(
-            error,
-            failures=failures,
-            remaining=None if deadline is None else deadline.remaining(),
-            idempotent=idempotent or method in self._policy.config.idempotent_methods,
-            budget=self._budget,
-            draw=random.random(),
-            was_limited=was_limited,
-        )
-        if delay is not None:
-            log.warning("%s; next attempt in %.3f s", error, delay, extra={"code": error.orb_code})
-        return delay
+    def retry_rules(self, path: str, *, idempotent: bool = False) -> RetryRules:
+        """Return how calls of a method are retried. idempotent: even if the settings do not list the method."""
+        is_idempotent = idempotent or path in self._policy.config.idempotent_methods
+        return RetryRules(path, self._policy, self._budget, is_idempotent)
 
     # ------------------------------------------------------------ carrying out what was decided
 

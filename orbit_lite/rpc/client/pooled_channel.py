@@ -13,12 +13,13 @@ from typing import Any, TypeVar
 
 from orbit_lite.errors import Executed, OrbitError, Status
 from orbit_lite.rpc.client._call_methods import CallMethods
+from orbit_lite.rpc.client._calls.attempts import Attempts, RetryRules
 from orbit_lite.rpc.client.assignment import Slot
+from orbit_lite.rpc.client.call import ClientCall
 from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
-from orbit_lite.rpc.client.retry import note_execution
 from orbit_lite.rpc.client.target import UnaryMethod
 from orbit_lite.rpc.client.unary import Sender, reply_of
-from orbit_lite.rpc.context import current_deadline
+from orbit_lite.rpc.context import call_deadline, current_deadline
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link.exchange import Exchange
@@ -39,7 +40,7 @@ R = TypeVar("R")
 class PooledChannel(CallMethods):
     """Sends each call on the least loaded connection, and counts it in the endpoint's statistics. Needs no `close`.
 
-    retry: retry unary calls that certainly did not run. avoid: a connection on which a call has failed, used only if
+    retry: retry calls that did not run or are idempotent. avoid: a connection on which a call has failed, used only if
     there is no other.
     """
 
@@ -82,6 +83,23 @@ class PooledChannel(CallMethods):
             problem = "the deadline passed before there was a connection"
             raise DeadlineExceeded(problem, executed=Executed.NO, peer=self.endpoint.url) from error
 
+    def _new_call(self, method: Method, metadata: Metadata, deadline: Deadline | None) -> ClientCall[Any, Any]:
+        attempts = None
+        if self._retry:
+            attempts = self._attempts_of(method, deadline)
+            if self._endpoint.config.attempt_timeout is not None:
+                deadline = attempts.attempt_deadline
+        call: ClientCall[Any, Any] = ClientCall(self._caller_of(method, deadline), method, metadata, deadline)
+        call._attempts = attempts
+        return call
+
+    def _attempts_of(self, method: Method, deadline: Deadline | None) -> PoolAttempts:
+        """Return the attempts of a call, of which the first has begun on this channel."""
+        endpoint = self._endpoint
+        attempts = PoolAttempts(endpoint, endpoint.retry_rules(method.path), deadline, is_unary=method.is_unary)
+        attempts.begin(self)
+        return attempts
+
     def _caller_of(self, method: Method, deadline: Deadline | None) -> _PooledCaller:
         stats = self._endpoint.calls.method(method.path) if method.is_unary else None
         return _PooledCaller(self, self._endpoint, inf if deadline is None else deadline.at, time.monotonic(), stats)
@@ -95,37 +113,25 @@ class PooledChannel(CallMethods):
         sender: Sender = self
         if self._endpoint.admission.is_active:  # admission needs state for each call
             sender = self.caller(None, method, now := time.monotonic(), now + timeout)
-        ask = self._ask_again if self._retry else reply_of
+        ask = self._ask_with_retries if self._retry else reply_of
         if (tracing := self.target.tracing) is not None and tracing.wants():
             return tracing.call(ask, sender, method, request, timeout, metadata)
         return ask(sender, method, request, timeout, metadata)
 
-    async def _ask_again(
+    async def _ask_with_retries(
         self, sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata
     ) -> Any:
         """Return the reply like `reply_of`, and retry calls that certainly did not run or are idempotent."""
-        failures, ask, at = 0, reply_of, time.monotonic() + timeout
-        may_have_run = False
-        limit = None
-        while True:
-            if self._endpoint.config.attempt_timeout is not None:
-                limit = self._endpoint.attempt_limit(unary.path, failures, Deadline(at))
-            try:
-                return await ask(sender, unary, request, limit or timeout, metadata)
-            except OrbitError as error:
-                failures += 1
-                delay = self._endpoint.retry_delay(
-                    error, unary.path, failures, Deadline(at), was_limited=limit is not None
-                )
-                may_have_run = note_execution(error, may_have_run)
-                if delay is None:
-                    error.at(attempt=failures if failures > 1 else None)
-                    raise
-            await asyncio.sleep(delay)
-            if (tracing := self._endpoint.target.tracing) is not None and moment() is not None:
-                ask = partial(tracing.call, reply_of)
-            now = time.monotonic()
-            sender, timeout = PooledChannel(self._endpoint, avoid=self.last).caller(None, unary, now, at), at - now
+        at = time.monotonic() + timeout
+        attempts = None  # for speed, they are made only when they have something to decide
+        if self._endpoint.config.attempt_timeout is not None:
+            attempts = self._attempts_of(unary.method, call_deadline(None, Deadline(at)))
+            timeout = attempts.timeout or timeout
+        try:
+            return await reply_of(sender, unary, request, timeout, metadata)
+        except OrbitError as error:
+            attempts = attempts or self._attempts_of(unary.method, call_deadline(None, Deadline(at)))
+            return await attempts.run(partial(attempts.ask, unary, request, metadata), after=error)
 
     # ---------------------------------------------------------------- for `reply_of`
 
@@ -164,6 +170,30 @@ class PooledChannel(CallMethods):
     def __repr__(self) -> str:
         stats = self._endpoint.stats
         return f"<PooledChannel {stats.endpoint}, {stats.connections} connections, {stats.open_streams} calls>"
+
+
+class PoolAttempts(Attempts[PooledChannel]):
+    """The attempts of a call to one endpoint. Each avoids the connection of the attempt before."""
+
+    def __init__(self, endpoint: PoolEndpoint, rules: RetryRules, deadline: Deadline | None, *, is_unary: bool) -> None:
+        super().__init__(rules, inf if deadline is None else deadline.at, is_unary=is_unary)
+        self._endpoint = endpoint
+
+    async def pick(self) -> PooledChannel:
+        return PooledChannel(self._endpoint, avoid=None if self.channel is None else self.channel.last)
+
+    def succeeded(self) -> None:
+        if not self.is_unary:  # the endpoint refills its budget for every unary call, with or without retries
+            super().succeeded()
+
+    async def ask(self, unary: UnaryMethod[Any], request: object, metadata: Metadata, channel: PooledChannel) -> Any:
+        """Make one retry of `PooledChannel.ask`. If the call has a span, the retry has one below it."""
+        now = time.monotonic()
+        timeout = inf if self.timeout is None else self.timeout
+        sender = channel.caller(None, unary, now, self.deadline)
+        tracing = channel.target.tracing
+        ask = reply_of if tracing is None or moment() is None else partial(tracing.call, reply_of)
+        return await ask(sender, unary, request, timeout, self.numbered(metadata))
 
 
 class _PooledCaller:

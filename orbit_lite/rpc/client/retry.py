@@ -4,6 +4,9 @@
 retried only if running it twice does no harm. *When* is exponential backoff with full jitter, never past the deadline,
 which covers all attempts. A budget per endpoint keeps retries from multiplying the load on a failing server.
 
+A *failover* goes to another endpoint at once, and costs no token of the budget: when a server dies, all its calls fail
+together, and the others can take them. It follows a refusal, and a lost connection if the method may run twice.
+
 `attempt_timeout` limits an attempt only if a retry can follow it, so that this limit alone never fails a call.
 """
 
@@ -11,10 +14,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from orbit_lite import _compat
 from orbit_lite.backoff import FAILOVER, Backoff
-from orbit_lite.errors import ConnectError, Executed, OrbitError, Status, TimeoutError
+from orbit_lite.errors import ConnectError, ConnectionLost, Executed, OrbitError, Status, TimeoutError
 from orbit_lite.rpc.rpc_config import RetryConfig, TransportConfig
 from orbit_lite.rpc.wire.errors import RpcError
 from orbit_lite.rpc.wire.metadata import PUSHBACK_METADATA
@@ -157,15 +161,88 @@ class RetryPolicy:
         return self.backoff.after(failures, 1.0)
 
 
-def note_execution(error: OrbitError, may_have_run: bool) -> bool:
-    """Make an attempt's `executed` describe the whole call. Return whether any attempt may have run.
+class Retry(NamedTuple):
+    """A retryPolicy (gRFC A6). attempts: the first one included."""
 
-    Args:
-        may_have_run: the result for the attempt before; False for the first one.
-    """
-    if error.executed is Executed.NO and may_have_run:
-        error.executed = Executed.MAYBE
-    return error.executed is not Executed.NO
+    attempts: int
+    backoff: Backoff
+    codes: frozenset[Status]
+
+
+class Retries:
+    """The failures of one call. rule: the method's retryPolicy; None = `policy` decides."""
+
+    def __init__(self, policy: RetryPolicy, rule: Retry | None, budget: RetryBudget, *, idempotent: bool) -> None:
+        self._policy = policy
+        self._rule = rule
+        self._budget = budget
+        self._idempotent = idempotent
+        self._refusals = self._failures = self._backoffs = 0
+        self._was_limited = False
+
+    def attempt_limit(self, remaining: float) -> float | None:
+        """Return the seconds that the next attempt of a unary call may take; None = all that remain."""
+        if self._rule is not None:  # a retryPolicy has no limit for an attempt (gRFC A6)
+            return None
+        limit = self._policy.attempt_limit(
+            failures=self._failures, remaining=remaining, idempotent=self._idempotent, budget=self._budget
+        )
+        self._was_limited = limit is not None
+        return limit
+
+    def delay(
+        self, error: OrbitError, *, remaining: float, has_other: bool, is_committed: bool, draw: float
+    ) -> float | None:
+        """Return the seconds before the next attempt, or None if the call has failed for good.
+
+        remaining: seconds until the deadline. has_other: the call has not tried all endpoints. is_committed: the server
+        sent response headers before the error. draw: random number in 0..1.
+        """
+        policy, rule = self._policy, self._rule
+        if remaining <= 0.0:
+            return None
+        retries = policy.transport.retry_attempts
+        is_refusal = policy.may_repeat(error, idempotent=False) and pushback_of(error) is None
+        if is_refusal and has_other and self._refusals < retries:
+            self._refusals += 1
+            return 0.0
+        self._failures += 1
+        may_run_twice = self._idempotent if rule is None else error.code in rule.codes and not is_committed
+        # A server that stops ends all its calls with UNAVAILABLE. Only the first one is free: all servers may say it.
+        has_stopped = rule is None and self._failures == 1 and _is_unavailable(error, policy)
+        if (isinstance(error, ConnectionLost) or has_stopped) and has_other and may_run_twice:
+            return 0.0 if self._failures <= (retries if rule is None else rule.attempts - 1) else None
+        if rule is None:
+            return policy.delay(
+                error,
+                failures=self._failures,
+                remaining=remaining,
+                idempotent=self._idempotent,
+                budget=self._budget,
+                draw=draw,
+                was_limited=self._was_limited,
+            )
+        wait = self._by_rule(rule, error, draw)
+        return wait if 0.0 <= wait < remaining and not is_committed else None
+
+    def _by_rule(self, rule: Retry, error: OrbitError, draw: float) -> float:
+        """Return the delay; negative = no retry."""
+        pushback, is_listed = pushback_of(error), error.code in rule.codes and not is_hopeless(error)
+        if is_listed or (pushback is not None and pushback < 0.0):
+            self._budget.failed()
+        if not is_listed or self._failures >= rule.attempts or not self._budget.allows:
+            return -1.0
+        self._backoffs = self._backoffs + 1 if pushback is None else 0
+        return rule.backoff.after(self._backoffs, draw) if pushback is None else pushback
+
+
+def _is_unavailable(error: OrbitError, policy: RetryPolicy) -> bool:
+    return error.code is Status.UNAVAILABLE and policy.may_repeat(error, idempotent=True) and pushback_of(error) is None
+
+
+def is_hopeless(error: OrbitError) -> bool:
+    """Return whether the error says, despite its class, that no retry helps: a message too large, a closed channel."""
+    return type(error).retryable and not error.retryable
 
 
 def pushback_of(error: OrbitError) -> float | None:

@@ -204,6 +204,7 @@ class RequestStream:
 
     async def _run(self, call: ClientCall[bytes, bytes]) -> None:
         self._look()
+        call._commit()  # on another connection, the peer would not have identified itself
         is_append = call.method.path == APPEND
         try:
             with suppress(OrbitError, struct.error):  # the next call finds out what is wrong

@@ -304,15 +304,16 @@ async def test_a_request_that_the_server_did_not_process_is_resent_whatever_its_
         message = StringValue("x" * size)
         await call.send_message(message)
         assert await call.recv_message() == StringValue("x")
-        assert call._framed is None, "once an answer has begun, the request is never sent again"
+        assert call._kept is None, "once an answer has begun, the request is never sent again"
     assert received == [0, 5 + len(bytes(message))]
 
 
-async def test_a_request_stream_that_was_refused_fails_and_says_that_it_did_not_run(raw_server: RawServer) -> None:
-    """Its messages are not kept, since there may be any number."""
-
+async def test_a_request_stream_that_is_always_refused_fails_and_says_that_it_did_not_run(
+    raw_server: RawServer,
+) -> None:
     async def script(peer: RawPeer) -> None:
-        peer.reset((await peer.next(HeadersFrame)).stream_id, 0x7)
+        for _ in range(1 + RESENDS):
+            peer.reset((await peer.next(HeadersFrame)).stream_id, 0x7)
         await peer.closed()
 
     channel = await raw_server(script)
@@ -553,7 +554,7 @@ async def test_a_complete_answer_outlives_the_deadline(serve: Serve) -> None:
     async with served.call(timeout=0.5) as call:
         await call.send_message(StringValue("q"))
         await call.recv_message()
-        while not call._stream.receive_ended:  # noqa: ASYNC110
+        while not call._stream.link.receive_ended:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         while not call.deadline.is_over():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
@@ -714,8 +715,8 @@ async def test_messages_that_are_there_are_received_without_a_wait(serve: Serve)
     served = await serve(chat, Cardinality.STREAM_STREAM)
     async with served.call() as call:
         await call.send_all(StringValue(str(number)) for number in range(20))
-        while not call._stream.receive_ended:
-            await call._stream.wait()
+        while not call._stream.link.receive_ended:
+            await call._stream.link.wait()
         assert await call.recv_message() == StringValue("0")
         for number in range(1, 20):
             with pytest.raises(StopIteration) as caught:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Iterable
+from functools import partial
 from typing import Any
 
 from grpclib.const import Status as GrpclibStatus
@@ -10,12 +11,41 @@ from multidict import MultiDict
 
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc._extensions import Extensions
+from orbit_lite.rpc.client._calls.stream import ClientStream
 from orbit_lite.rpc.client.call import Caller, ClientCall, each
 from orbit_lite.rpc.deadline import Deadline
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.details import decoded
+from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.headers import Outcome, read_response
 from orbit_lite.rpc.wire.metadata import Headers, Metadata
+
+
+class _ExtendedStream(ClientStream[Any]):
+    """Sends and checks the codec's content type, and decodes status details by their codec."""
+
+    def __init__(self, extensions: Extensions, reply_type: type, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._extensions = extensions
+        self._reply_type = reply_type
+
+    def _headers(self) -> Headers:
+        return self._extensions.labelled(super()._headers())
+
+    async def _wait_head(self) -> HeaderBlock:
+        head = await super()._wait_head()
+        if not self.link.is_head_only:
+            read_response(head)  # its errors say more
+            self._extensions.check(head)
+        return head
+
+    def _read_whole(self) -> None:
+        """Decline: it would read the headers again, without what listeners have changed."""
+
+    def details_of(self, outcome: Outcome) -> Any:
+        if (codec := self._extensions.details_codec) is None or outcome.encoded_details is None:
+            return decoded(outcome.details, self._reply_type)
+        return codec.decode(GrpclibStatus(outcome.status.value), outcome.message or None, outcome.encoded_details)
 
 
 class ExtendedCall(ClientCall[Any, Any]):
@@ -24,11 +54,12 @@ class ExtendedCall(ClientCall[Any, Any]):
     def __init__(
         self, extensions: Extensions, caller: Caller, method: Method, metadata: Metadata, deadline: Deadline | None
     ) -> None:
+        self._make_stream = partial(_ExtendedStream, extensions, method.reply_type)
         super().__init__(caller, extensions.coded(method), metadata, deadline)
-        self._extensions, self._events, self._reply_type = extensions, extensions.events, method.reply_type
+        self._extensions, self._events = extensions, extensions.events
         self._told_request = self._told_head = self._told_outcome = False
 
-    async def _open(self, *, end: bool = False) -> None:
+    async def _send(self, framed: Framed, *, end: bool) -> None:
         if not self._told_request:
             (self.metadata,) = await self._events.send_request(
                 MultiDict(self.metadata.items()),
@@ -37,10 +68,7 @@ class ExtendedCall(ClientCall[Any, Any]):
                 content_type=self._extensions.content_type,
             )
             self._told_request = True
-        await super()._open(end=end)
-
-    def _headers(self) -> Headers:
-        return self._extensions.labelled(super()._headers())
+        await super()._send(framed, end=end)
 
     async def send_message(self, message: Any, *, end: bool = False) -> None:
         self._watch_sender()
@@ -53,13 +81,6 @@ class ExtendedCall(ClientCall[Any, Any]):
         async for message in messages if isinstance(messages, AsyncIterable) else each(messages):
             await self.send_message(message)
         await self.end()
-
-    async def _wait_head(self) -> HeaderBlock:
-        head = await super()._wait_head()
-        if not self._stream_now.is_head_only:
-            read_response(head)  # its errors say more
-            self._extensions.check(head)
-        return head
 
     async def recv_initial_metadata(self) -> None:
         try:
@@ -77,13 +98,8 @@ class ExtendedCall(ClientCall[Any, Any]):
         finally:
             await self._tell()
 
-    def _read_whole(self) -> None:
-        """Decline: it would read the headers again, without what listeners have changed."""
-
     async def __anext__(self) -> Any:
-        if (message := await self.recv_message()) is None:
-            raise StopAsyncIteration
-        return message
+        return await self._recv_or_stop()
 
     async def recv_trailing_metadata(self) -> None:
         try:
@@ -101,17 +117,12 @@ class ExtendedCall(ClientCall[Any, Any]):
             self._told_head = True
             (metadata,) = await self._events.recv_initial_metadata(MultiDict(self.initial_metadata.items()))
             self.initial_metadata = Metadata(metadata)
-        if (outcome := self._outcome) is not None and not self._told_outcome:
+        if (outcome := self._stream.outcome) is not None and not self._told_outcome:
             self._told_outcome = True
             (metadata,) = await self._events.recv_trailing_metadata(
                 MultiDict(outcome.metadata.items()),
                 status=GrpclibStatus(outcome.status.value),
                 status_message=outcome.message or None,
-                status_details=self._details_of(outcome) or None,
+                status_details=self._stream.details_of(outcome) or None,
             )
             self.trailing_metadata = Metadata(metadata)
-
-    def _details_of(self, outcome: Outcome) -> Any:
-        if (codec := self._extensions.details_codec) is None or outcome.encoded_details is None:
-            return decoded(outcome.details, self._reply_type)
-        return codec.decode(GrpclibStatus(outcome.status.value), outcome.message or None, outcome.encoded_details)

@@ -6,14 +6,14 @@ These files decide, without I/O:
     backend          what a balancer knows of one endpoint
     outliers         which endpoints fail so much more than others that they are ejected
     balancer         picks an endpoint: by locality, then by a policy such as round_robin
-    attempts         whether and when a call gets another attempt: failover, retry, hedging
+    attempts         when a hedged call gets another attempt
 
 These carry it out:
 
     resolve          finds the addresses, and follows their changes
     member           connects to one endpoint, follows its health and load, and learns from its calls
     group            keeps the members, and lets calls wait for one
-    course           makes the attempts of one call
+    course           picks the endpoint for each attempt of one call
     call, channel    are what stubs use
 """
 

@@ -10,7 +10,8 @@ from typing import Any, Self, TypeVar
 
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConfigurationError
-from orbit_lite.rpc.client.balance.call import BalancedCall
+from orbit_lite.rpc.client._calls.attempts import RetryRules
+from orbit_lite.rpc.client.balance.call import BalancedCall, HedgedCall, NoEndpoint
 from orbit_lite.rpc.client.balance.course import Course, Plan
 from orbit_lite.rpc.client.balance.group import EndpointGroup
 from orbit_lite.rpc.client.balance.resolve import TargetLike
@@ -18,7 +19,9 @@ from orbit_lite.rpc.client.balance.rules import Hedging
 from orbit_lite.rpc.client.pool import ConnectionPool
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.client.retry import RetryBudget, RetryPolicy
+from orbit_lite.rpc.client.target import Target
 from orbit_lite.rpc.context import call_deadline
+from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.method import CardinalityLike, method_of
 from orbit_lite.rpc.rpc_config import RetryConfig
 from orbit_lite.rpc.tls import FixedCredentials, TlsLike
@@ -69,6 +72,8 @@ class BalancedChannel:
         self._policy = self.pool.policy if retry is None else RetryPolicy(self.pool.config, retry)
         self._budget = RetryBudget(self._policy.config, self._group.config.throttling)
         self._plans: dict[str, Plan] = {}
+        self._no_endpoint = NoEndpoint(Target(Endpoint("localhost", 443), self.pool.config, self.pool.credentials))
+        self._no_endpoint.target.url = self._group.name
 
     def request(
         self,
@@ -84,7 +89,10 @@ class BalancedChannel:
         """Return a call, see `Channel.request`. The service config's timeout applies as well."""
         timeout = limit_of(timeout)
         method = method_of(name, cardinality, request_type, reply_type)
-        return BalancedCall(self._course(name, timeout, deadline, metadata, is_unary=method.is_unary), method)
+        course = self._course(name, timeout, deadline, is_unary=method.is_unary)
+        if method.is_unary and course.plan.rules.hedging is not None:
+            return HedgedCall(self._no_endpoint, method, as_metadata(metadata), course)
+        return BalancedCall(self._no_endpoint, method, as_metadata(metadata), course)
 
     def unary_unary(
         self,
@@ -98,27 +106,22 @@ class BalancedChannel:
     ) -> Coroutine[Any, Any, R]:
         """Return the reply of a unary call, see `Channel.unary_unary`."""
         timeout = limit_of(timeout)
-        course = self._course(name, timeout, deadline, metadata, is_unary=True)
+        course = self._course(name, timeout, deadline, is_unary=True)
+        sent = as_metadata(metadata)
         return course.unary(
-            lambda one: one.unary_unary(name, request, reply_type, timeout=course.timeout, metadata=course.metadata)
+            lambda channel: channel.unary_unary(
+                name, request, reply_type, timeout=course.timeout, metadata=course.numbered(sent)
+            )
         )
 
-    def _course(
-        self,
-        path: str,
-        timeout: float | None,
-        deadline: object | None,
-        metadata: MetadataLike | Metadata | None,
-        *,
-        is_unary: bool,
-    ) -> Course:
+    def _course(self, path: str, timeout: float | None, deadline: object | None, *, is_unary: bool) -> Course:
         plan = self._plans.get(path) or self._plan(path)
         if (longest := plan.rules.timeout) is not None:
             timeout = longest if timeout is None else min(timeout, longest)
         elif is_unary and timeout is None and deadline is None:
             timeout = self.pool.config.request_timeout
         effective = call_deadline(timeout, deadline)
-        return Course(plan, inf if effective is None else effective.at, as_metadata(metadata))
+        return Course(plan, inf if effective is None else effective.at, is_unary=is_unary)
 
     def _plan(self, path: str) -> Plan:
         config, own, budget = self._group.config, self._policy.config, self._budget
@@ -130,8 +133,8 @@ class BalancedChannel:
             budget = RetryBudget(own, (0.0, 0.0))  # as in gRPC, only retryThrottling limits these
         if len(self._plans) >= _PLANS:
             self._plans.clear()
-        is_traced = self.pool.tracing is not None
-        plan = self._plans[path] = Plan(path, self._group, rules, self._policy, budget, is_idempotent, is_traced)
+        retry = RetryRules(path, self._policy, budget, is_idempotent, rules.retry)
+        plan = self._plans[path] = Plan(self._group, rules, retry, is_traced=self.pool.tracing is not None)
         return plan
 
     async def pick(self) -> PooledChannel:

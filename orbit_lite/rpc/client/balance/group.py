@@ -161,13 +161,13 @@ class EndpointGroup:
         for endpoint, zone in zones.items():
             if (member := old.pop(endpoint, None)) is None:
                 member = Member(self, self._pool.hold(endpoint))
-                member.pooled.observers.append(member)
+                member.pooled.observers.append(member.observer)
             member.locality = locality_of(endpoint, zone, self._zone)
             self.members[endpoint] = member
         for member in old.values():
             member.stop()
             self.on_removed(member)
-            member.pooled.observers.remove(member)
+            member.pooled.observers.remove(member.observer)
             self._pool.let_go(member.pooled)
         self._balancer.update(list(self.members.values()))
         self.wake()

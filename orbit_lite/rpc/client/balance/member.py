@@ -22,7 +22,7 @@ from orbit_lite.errors import DrainingError, OrbitError, Status
 from orbit_lite.rpc.client.balance.backend import Backend
 from orbit_lite.rpc.client.breaker import is_fault
 from orbit_lite.rpc.client.dial import ATTEMPT_DELAY
-from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint
+from orbit_lite.rpc.client.pool_endpoint import Observer, PoolEndpoint
 from orbit_lite.rpc.client.pooled_channel import PooledChannel
 from orbit_lite.rpc.link.exchange import Exchange
 from orbit_lite.rpc.link.stream import Stream
@@ -54,6 +54,7 @@ class Member(Backend):
         super().__init__(pooled, pooled.admission.config)
         self.pooled = pooled
         self.channel = PooledChannel(pooled)
+        self.observer = Observer(self.call_ended, self.connection_left)
         #: Why it was last found down or unhealthy, and when; "" once it is ready.
         self.problem = ""
         self.failed_at = -inf

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Status
+from orbit_lite.rpc.client.retry import Retry
 from orbit_lite.rpc.rpc_config import RetryConfig
 
 __all__ = ["Balancing", "Criterion", "Hedging", "MethodRules", "Outliers", "Retry", "ServiceConfig", "Weighting"]
@@ -56,14 +56,6 @@ class Balancing(NamedTuple):
     choices: int = 2
     weighting: Weighting = Weighting()
     outliers: Outliers = Outliers()
-
-
-class Retry(NamedTuple):
-    """A retryPolicy (gRFC A6). attempts: the first one included."""
-
-    attempts: int
-    backoff: Backoff
-    codes: frozenset[Status]
 
 
 class Hedging(NamedTuple):

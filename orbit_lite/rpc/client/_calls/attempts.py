@@ -1,0 +1,165 @@
+"""The one loop that makes the attempts of a call, for every channel, stub and kind of call.
+
+It owns the delays, the retry budget, `attempt_timeout` and `executed`, as `retry` decides them. A pool and a balancer
+each have a subclass, which only picks the channel of the next attempt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from math import inf
+from time import monotonic
+from typing import Generic, NamedTuple, TypeVar
+
+from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.rpc.client.retry import Retries, Retry, RetryBudget, RetryPolicy
+from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.wire.metadata import ATTEMPTS_METADATA, Metadata
+
+log = logging.getLogger("orbit_lite.rpc")
+
+C = TypeVar("C")
+T = TypeVar("T")
+
+
+class RetryRules(NamedTuple):
+    """How the calls of one method are retried. rule: the retryPolicy of a service config, which replaces `policy`."""
+
+    path: str
+    policy: RetryPolicy
+    budget: RetryBudget
+    is_idempotent: bool
+    rule: Retry | None = None
+
+
+class Attempts(ABC, Generic[C]):
+    """The attempts of one call, each on a channel of type C.
+
+    Args:
+        deadline: for all attempts together, in monotonic seconds, or inf.
+        is_unary: False for a stream, which `attempt_timeout` does not limit.
+    """
+
+    #: The number of attempts that have got a channel.
+    count = 0
+    #: The channel of the latest attempt; None if none could be picked.
+    channel: C | None = None
+    _retries: Retries | None = None
+    _may_have_run = False
+
+    def __init__(self, rules: RetryRules, deadline: float, *, is_unary: bool) -> None:
+        self.rules = rules
+        self.deadline = deadline
+        self.is_unary = is_unary
+        self._attempt_ends = deadline
+
+    # ---------------------------------------------------------------- for subclasses
+
+    @abstractmethod
+    async def pick(self) -> C:
+        """Return the channel for the next attempt. Raises OrbitError if there is none."""
+
+    def has_other_endpoint(self) -> bool:
+        """Return whether an endpoint that the call has not tried could take it."""
+        return False
+
+    def has_response_headers(self) -> bool:
+        """Return whether the failed attempt got response headers. Only a retryPolicy asks for that."""
+        return False
+
+    def count_retry(self) -> None:
+        """Note a retry for the metrics."""
+
+    # ---------------------------------------------------------------- the loop
+
+    async def run(self, attempt: Callable[[C], Awaitable[T]], *, after: OrbitError | None = None) -> T:
+        """Return the result of the first attempt that raises no OrbitError. Raises the error of the last attempt.
+
+        Args:
+            after: the error of the latest attempt, if that has failed outside of this method.
+        """
+        try:
+            while True:
+                if after is not None:
+                    delay = self._delay_after(after)
+                    if delay is None:
+                        raise after
+                    await asyncio.sleep(delay)
+                channel = None
+                try:
+                    channel = await self.pick()
+                    self.begin(channel)
+                    return await attempt(channel)
+                except OrbitError as error:
+                    self.channel = channel
+                    after = error
+        finally:
+            del after  # breaks the cycle between the error's traceback and this frame
+
+    def begin(self, channel: C) -> None:
+        """Count an attempt on this channel, and start its time limit."""
+        self.channel = channel
+        self.count += 1
+        if self.is_unary and self.rules.policy.transport.attempt_timeout is not None:
+            now = monotonic()
+            limit = self._get_retries().attempt_limit(self.deadline - now)
+            self._attempt_ends = self.deadline if limit is None else now + limit
+
+    @property
+    def timeout(self) -> float | None:
+        """The seconds that the current attempt has left."""
+        return None if self._attempt_ends == inf else self._attempt_ends - monotonic()
+
+    @property
+    def attempt_deadline(self) -> Deadline | None:
+        """When the current attempt ends."""
+        return None if self._attempt_ends == inf else Deadline(self._attempt_ends)
+
+    def numbered(self, metadata: Metadata) -> Metadata:
+        """Return the metadata of the current attempt, which tells the server how many came before."""
+        if self.count <= 1:
+            return metadata
+        others = (pair for pair in metadata.items() if pair[0] != ATTEMPTS_METADATA)
+        return type(metadata)([*others, (ATTEMPTS_METADATA, str(self.count - 1))])
+
+    def succeeded(self) -> None:
+        """Refill the budget, since the server has answered."""
+        if not self.rules.budget.is_full:
+            self.rules.budget.succeeded()
+
+    def complete(self, error: OrbitError) -> None:
+        """Make an attempt's error describe the whole call: an earlier attempt may have run."""
+        if error.executed is not Executed.NO:
+            self._may_have_run = True
+        elif self._may_have_run:
+            error.executed = Executed.MAYBE
+        error.at(method=self.rules.path or None, attempt=self.count if self.count > 1 else None)
+
+    def _delay_after(self, error: OrbitError) -> float | None:
+        """Return the seconds before the next attempt, or None if the call has failed for good."""
+        has_other = self.channel is not None and self.has_other_endpoint()
+        delay = self._get_retries().delay(
+            error,
+            remaining=self.deadline - monotonic(),
+            has_other=has_other,
+            is_committed=self.has_response_headers(),
+            draw=random.random(),
+        )
+        self.complete(error)
+        if delay is not None:
+            self.count_retry()
+            is_routine = has_other or self.rules.rule is not None
+            level = logging.INFO if is_routine else logging.WARNING
+            log.log(level, "%s; next attempt in %.3f s", error, delay, extra={"code": error.orb_code})
+        return delay
+
+    def _get_retries(self) -> Retries:
+        """Return the call's failures. They are created on first use, since most calls have none."""
+        if self._retries is None:
+            rules = self.rules
+            self._retries = Retries(rules.policy, rules.rule, rules.budget, idempotent=rules.is_idempotent)
+        return self._retries

@@ -1,0 +1,460 @@
+"""A call's messages and status on one HTTP/2 stream. It knows nothing of retries: each of them has a new stream.
+
+This module translates every failure into one of the library's errors, and keeps it as `failure`. Data that arrived
+before the failure can still be received, unless this side ended the stream.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
+from functools import cached_property
+from math import inf
+from time import monotonic
+from typing import Any, Generic, NoReturn, Protocol, TypeVar, cast
+
+from orbit_lite.backoff import Backoff
+from orbit_lite.errors import ConnectError, Executed, OrbitError, Status
+from orbit_lite.fast import FAST
+from orbit_lite.http2.fields import HeaderBlock
+from orbit_lite.rpc.client.target import Target
+from orbit_lite.rpc.deadline import Deadline
+from orbit_lite.rpc.link.endings import (
+    ConnectionEnded,
+    Ending,
+    StreamReset,
+    deadline_passed,
+    explain,
+    forget_frames,
+    undecodable,
+    was_unseen,
+)
+from orbit_lite.rpc.link.exchange import Exchange
+from orbit_lite.rpc.link.stream import Stream
+from orbit_lite.rpc.link.timers import Timer
+from orbit_lite.rpc.method import Method
+from orbit_lite.rpc.wire.compression import IDENTITY
+from orbit_lite.rpc.wire.errors import Cancelled, Internal, rpc_error
+from orbit_lite.rpc.wire.framing import Framed, MessageReader
+from orbit_lite.rpc.wire.headers import OK, Outcome, encoding_of, read_outcome, read_response
+from orbit_lite.rpc.wire.metadata import Headers, Metadata
+from orbit_lite.rpc.wire.serialization import decoder
+from orbit_lite.rpc.wire.status import ErrorCode
+
+R = TypeVar("R")
+
+#: Text that a tonic server sends with CANCELLED when a call's deadline has passed there.
+TONIC_TIMEOUT = "Timeout expired"
+#: Delays while a call waits for a server that cannot be reached.
+UNREACHABLE = Backoff()
+_NO_LIMIT = nullcontext()  # cheaper than `asyncio.timeout(None)`
+_ENDINGS = (StreamReset, ConnectionEnded)
+_FAILURES = (OrbitError, StreamReset, ConnectionEnded)
+
+
+class Caller(Protocol):
+    """The channel of a call, as the call sees it."""
+
+    @property
+    def target(self) -> Target: ...
+
+    def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None: ...
+    async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream: ...
+    def call_ended(
+        self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None = None
+    ) -> None:
+        """Note the end of a call. status: None = the caller left before its end. stream: None = it was not sent."""
+
+
+class ClientStream(Generic[R]):
+    """One task at a time may send, and one may receive. The owner must `release` it, whatever happened."""
+
+    #: The HTTP/2 stream. It exists once `is_open`.
+    link: Stream
+    #: The requests of an earlier stream that this one has yet to send.
+    backlog: deque[Framed] | None = None
+    #: How the peer has said that it did not process the stream, if it has.
+    refusal: Ending | None = None
+    trailing_metadata: Metadata | None = None
+    _opening: asyncio.Lock | None = None
+
+    def __init__(self, caller: Caller, method: Method, metadata: Metadata, deadline: Deadline | None) -> None:
+        self.caller = caller
+        self.method = method
+        self.metadata = metadata
+        self.deadline = deadline
+        self.is_open = False
+        self.initial_metadata: Metadata | None = None
+        self.outcome: Outcome | None = None
+        self.failure: OrbitError | None = None
+        self._has_sent_end = False
+        self._is_reported = False
+        self._received = 0
+        self._ready: Sequence[bytes] = ()  # complete messages that the caller has not received yet
+        self._timer: Timer | None = None
+
+    @cached_property
+    def _reader(self) -> MessageReader:
+        head = self.link.head
+        encoding = IDENTITY if head is None else encoding_of(head)
+        reader = MessageReader(self.caller.target.largest_reply(self.method.path), encoding)
+        if FAST and self.method.server_streaming:
+            self._ready = reader.ready
+        return reader
+
+    @cached_property
+    def _decode(self) -> Callable[[bytes], R]:
+        return cast(Callable[[bytes], R], decoder(self.method.reply_type))
+
+    @property
+    def has_reply(self) -> bool:
+        """Whether a reply has begun to arrive."""
+        return self.is_open and self.link._has_body
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the whole response has arrived."""
+        return self.is_open and self.link.receive_ended
+
+    # ---------------------------------------------------------------- sending
+
+    def take_over(self, link: Stream) -> None:
+        """Continue on an HTTP/2 stream whose whole request was sent."""
+        self.link = link
+        self.is_open = True
+        self._has_sent_end = True
+
+    def send_at_once(self, framed: Framed) -> bool:
+        """Open the stream with a whole request, unless that has to wait. Return whether it was sent."""
+        now = monotonic()
+        timeout = None if self.deadline is None else self.deadline.remaining(now)
+        if timeout == 0.0 or self.failure is not None:
+            return False
+        headers = self.caller.target.request_headers(self.method.path, timeout, self.metadata)
+        exchange = self.caller.open_at_once(headers, framed, now, inf)
+        if exchange is None:
+            return False
+        self.take_over(exchange.stream())
+        return True
+
+    async def catch_up(self, *, end: bool) -> None:
+        """Open the stream if necessary, and send its `backlog`. end: nothing follows the backlog."""
+        await self._open()
+        with suppress(*_ENDINGS):  # the next operation of the owner meets it again
+            while self.backlog:
+                await self._send_data(self.backlog[0], end=end and len(self.backlog) == 1)
+                self.backlog.popleft()
+            if end:
+                await self._send_data(b"", end=True)
+
+    async def send(self, framed: Framed, *, end: bool) -> bool:
+        """Send a message, however long it has to wait. Return False if the server has ended the call with OK.
+
+        Args:
+            framed: b"" only opens the stream, or only ends the request.
+        """
+        if self.backlog:
+            await self.catch_up(end=False)
+        await self._open(end=end and not framed)
+        try:
+            if framed or end:
+                await self._send_data(framed, end=end)
+        except _ENDINGS as error:
+            if not self.link.receive_ended:
+                self._fail(error)
+            self._settle()
+            return False
+        return True
+
+    async def _send_data(self, data: Framed, *, end: bool) -> None:
+        if not self._has_sent_end:
+            await self.link.share()
+            await self.link.send_data(data, end=end)
+            self._has_sent_end = end
+
+    async def _open(self, *, end: bool = False) -> None:
+        """Send the request's headers unless they were sent, and dial if necessary. end: no message follows."""
+        if not self.is_open:
+            self._opening = self._opening or asyncio.Lock()
+            async with self._opening:
+                if not self.is_open and self.failure is None:
+                    await self._open_in_time(end=end)
+        self.raise_if_failed()
+
+    async def _open_in_time(self, *, end: bool) -> None:
+        self._start_timer()
+        try:
+            if self._is_late():
+                raise deadline_passed(Executed.NO)
+            try:
+                async with _NO_LIMIT if self.deadline is None else asyncio.timeout(self.deadline.remaining()):
+                    self.link = await self._open_link(end=end)
+            except TimeoutError as error:
+                if isinstance(error, OrbitError):
+                    raise
+                raise deadline_passed(Executed.NO) from error
+        except _FAILURES as error:
+            self._fail(error)
+        self.is_open = True
+        self._has_sent_end = end
+        if self.failure is not None:  # the call was cancelled while it opened
+            self.link.reset(ErrorCode.CANCEL)
+
+    async def _open_link(self, *, end: bool) -> Stream:
+        failures = 0
+        while True:
+            try:
+                return await self.caller.open_stream(self._headers, end=end)
+            except ConnectionEnded:
+                continue  # the connection ended before the call had a stream: nothing was sent, so use the next one
+            except ConnectError as error:
+                if not self.caller.target.wait_for_ready or not error.retryable:
+                    raise
+                failures += 1
+                await asyncio.sleep(UNREACHABLE.after(failures, random.random()))
+
+    def _headers(self) -> Headers:
+        timeout = None if self.deadline is None else self.deadline.remaining()
+        if timeout == 0.0:
+            raise deadline_passed(Executed.NO)
+        return self.caller.target.request_headers(self.method.path, timeout, self.metadata)
+
+    # ---------------------------------------------------------------- receiving; ClientCall documents the methods
+
+    async def recv_initial_metadata(self) -> None:
+        self.raise_if_failed()
+        if self.initial_metadata is not None:
+            return
+        if not self.is_open:
+            await self._open()
+        self._start_timer()
+        try:
+            head = await self._wait_head()
+            if self.link.is_head_only:
+                self.initial_metadata = Metadata()
+                self._settle()
+            else:
+                self.initial_metadata = read_response(head)
+        except _FAILURES as error:
+            self._fail(error)
+
+    async def _wait_head(self) -> HeaderBlock:
+        return await self.link.wait_head()
+
+    async def recv_message(self) -> R | None:
+        if self._ready and self.link.turns > 0:
+            return self._take_ready()
+        if self.method.is_unary and self.is_open and self.failure is None:
+            if self._received == 0:
+                if self.link.head is None and self.link.failure is None:
+                    self._start_timer()
+                    await self.link.wait()
+                reply = self._read_whole()
+                if reply is not None:
+                    return reply
+            elif self.outcome is not None:
+                return None
+        await self.recv_initial_metadata()
+        try:
+            return await self._read_next()
+        except _FAILURES as error:
+            self._fail(error)
+
+    async def recv_confirmed(self) -> R | None:
+        """Return the only reply once the status OK has followed it."""
+        reply = await self.recv_message()
+        if self.outcome is None:
+            await self.recv_trailing_metadata()
+        return reply
+
+    async def __anext__(self) -> R:
+        is_midway = FAST and self._received and self.failure is None and self.outcome is None
+        if is_midway and self.method.server_streaming and self._reader.is_empty:  # for speed: wait in fewer coroutines
+            try:
+                self._reader.feed(await self.link.read())
+            except _FAILURES as error:
+                self._fail(error)
+        if self._ready and self.link.turns > 0:
+            return self._take_ready()
+        message = await self.recv_message()
+        if message is None:
+            raise StopAsyncIteration
+        return message
+
+    async def _read_next(self) -> R | None:
+        message = await self._next()
+        if message is None:
+            self._finish()
+            if self._received == 0 and not self.method.server_streaming:
+                raise Internal("the server ended the call with OK but without its reply")
+            return None
+        self._received += 1
+        if self._received > 1 and not self.method.server_streaming:
+            raise Internal("the server sent more than one reply")
+        try:
+            return self._decode(message)
+        except OrbitError as error:
+            raise undecodable(error) from error
+
+    def _take_ready(self) -> R:
+        """Return a message that is ready, whatever has happened to the call since it arrived."""
+        self.link.turns -= 1
+        try:
+            return self._decode(self._reader.ready.popleft())
+        except OrbitError as error:
+            self._fail(undecodable(error))
+
+    def _read_whole(self) -> R | None:
+        """Return the reply of a unary call in the usual case: everything arrived in one piece, with status OK.
+
+        Otherwise return None and leave everything in place.
+        """
+        link = self.link
+        if link.head is None or link.tail is None or self.failure is not None:
+            return None
+        outcome = read_outcome(link.tail)
+        if outcome.status is not OK:
+            return None
+        try:
+            initial = read_response(link.head)
+        except OrbitError:
+            return None
+        message = link.take_whole(self.caller.target.max_reply_size)
+        if message is None:
+            return None
+        self.outcome = outcome
+        self.initial_metadata = initial
+        self.trailing_metadata = outcome.metadata
+        self._received = 1
+        try:
+            return cast(R, decoder(self.method.reply_type)(message))  # the cached `_decode` only pays for streams
+        except OrbitError as error:
+            del message
+            self._fail(undecodable(error))
+
+    async def recv_trailing_metadata(self) -> None:
+        await self.recv_initial_metadata()
+        try:
+            while await self._next() is not None:
+                if self._received and not self.method.server_streaming:
+                    raise Internal("the server sent more than one reply")
+            self._finish()
+        except _FAILURES as error:
+            self._fail(error)
+
+    async def _next(self) -> bytes | None:
+        link = self.link
+        await link.share()
+        while (message := self._reader.next()) is None:
+            data = await link.read()
+            if not data:
+                return None
+            self._reader.feed(data)
+        if self._reader.is_packed:
+            return await link.connection.unpacker.unpack(message, self.caller.target.largest_reply(self.method.path))
+        return message
+
+    # ---------------------------------------------------------------- the end
+
+    def _settle(self) -> None:
+        """Read the status of a complete response. Raises the call's error, even if another task has read it first."""
+        if self.outcome is None and self.failure is None:
+            self._conclude(read_outcome(self.link.head if self.link.is_head_only else self.link.tail))
+        self.raise_if_failed()
+
+    def _finish(self) -> None:
+        """Check the end of the response. Raises the call's error, or Internal if OK follows an incomplete message."""
+        self._settle()
+        self._reader.end()
+
+    def _conclude(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+        self.trailing_metadata = outcome.metadata
+        if outcome.status is OK:
+            return
+        if outcome.status is Status.CANCELLED and TONIC_TIMEOUT in outcome.message and self._is_late():
+            self.failure = self.located(deadline_passed(Executed.MAYBE))
+        else:
+            self.failure = self.located(rpc_error(outcome.status, outcome.message, metadata=outcome.metadata))
+            self.failure.details = self.details_of(outcome)
+
+    def details_of(self, outcome: Outcome) -> Any:
+        """Return the messages that the server has attached to its status."""
+        from orbit_lite.rpc.wire.details import decoded  # noqa: PLC0415
+
+        return decoded(outcome.details, self.method.reply_type)
+
+    def report(self, error: BaseException | None = None) -> None:
+        """Tell the channel once how the attempt has ended. error: what the caller's own code has raised."""
+        if self._is_reported:
+            return
+        self._is_reported = True
+        failure = self.failure or error
+        status = None if self.outcome is None else OK
+        if isinstance(failure, Exception):
+            status = failure.code if isinstance(failure, OrbitError) else Status.UNKNOWN
+        self.caller.call_ended(status, self.link if self.is_open else None, self.failure)
+
+    def release(self) -> None:
+        """Give up the timer and the HTTP/2 stream. The server learns of it, unless the call has ended there."""
+        self.backlog = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self.is_open:
+            link = self.link
+            if not link.h2.is_closed and self.refusal is None:
+                link.reset(ErrorCode.NO_ERROR if link.receive_ended else ErrorCode.CANCEL)
+            link.release()
+
+    def forget_failure(self) -> None:
+        """Replace the failure, to break a cycle: its traceback refers to this stream."""
+        self.failure = self.located(Cancelled("the call is over"))
+
+    def _start_timer(self) -> None:
+        """Set a timer for the deadline. A unary call needs it only once it waits."""
+        if self.deadline is not None and self._timer is None:
+            self._timer = self.caller.target.timers().start(self.deadline.at, self._expire)
+
+    def _expire(self) -> None:
+        if self.failure is None and not self.is_answered:
+            self.end_with(deadline_passed(Executed.MAYBE if self.is_open else Executed.NO))
+
+    def _is_late(self) -> bool:
+        return self.deadline is not None and self.deadline.is_over()
+
+    # ---------------------------------------------------------------- errors
+
+    def located(self, error: OrbitError) -> OrbitError:
+        """Return the error, with the server and the method filled in."""
+        return error.at(peer=self.caller.target.url, method=self.method.path)
+
+    def end_with(self, failure: OrbitError) -> None:
+        """End the stream from this side. Drops what was not received and what was not sent."""
+        self.failure = self.located(failure)
+        self._ready = ()
+        self.__dict__.pop("_reader", None)
+        if self.is_open and self.refusal is None:
+            self.link.reset(ErrorCode.CANCEL)
+
+    def raise_if_failed(self) -> None:
+        if self.failure is not None:
+            raise self.failure
+
+    def _fail(self, error: OrbitError | Ending) -> NoReturn:
+        """End the stream with an error unless it has failed before, and raise its `failure`."""
+        forget_frames(error)
+        if self.failure is None:
+            self.end_with(error if isinstance(error, OrbitError) else self._explain(error))
+        del error  # breaks the cycle between the traceback and this function
+        raise cast(OrbitError, self.failure)
+
+    def _explain(self, ending: Ending) -> OrbitError:
+        if was_unseen(ending) and self.is_open and self.link.head is None:
+            self.refusal = ending
+        failure = explain(ending, is_late=self._is_late())
+        failure.__cause__ = ending
+        return failure
