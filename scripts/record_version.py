@@ -7,6 +7,7 @@ files.tar.xz   data directories, backups, certificates and a cluster file: see r
 postgres.sql   a dump of the schema with the state of actors
 shop.tar.xz    collections, indexes, events, runs, queues and schedules: in data directories, backups, an export and a
                schema's dump
+cluster.tar.xz the same in the dump of a cluster on PostgreSQL alone, with its directory
 etcd.json      the keys of the directory in etcd
 messages.json  an example of every message
 """
@@ -70,6 +71,12 @@ def record_shop(code: Path, file: Path) -> None:
         pack(Path(files), file)
 
 
+def record_cluster(code: Path, file: Path) -> None:
+    with tempfile.TemporaryDirectory() as files, LocalPostgres() as server:
+        record_postgres(code, Path(files), server, what="postgres_cluster")
+        pack(Path(files), file)
+
+
 def main(commit: str = RELEASES[-1]) -> None:
     folder = EARLIER / commit
     folder.mkdir(parents=True)  # a recording is never replaced
@@ -86,6 +93,8 @@ def main(commit: str = RELEASES[-1]) -> None:
             asyncio.run(record_etcd(code, folder))
         if commit in RELEASES[2:]:
             record_shop(code, folder / "shop.tar.xz")
+        if commit in RELEASES[4:]:
+            record_cluster(code, folder / "cluster.tar.xz")
 
 
 if __name__ == "__main__":

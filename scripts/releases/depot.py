@@ -268,6 +268,9 @@ STATUSES = {
     "paused": "paused",
     "failed": "failed",
 }
+#: Later releases cannot bring these runs to their places: `awaits_workflows` holds the van's slot there, and `resume`
+#: accepts changed data.
+ONLY_IN_030 = ("gathers_workflows", "queued_children", "paused")
 #: The priority of each run of `unload`, in the order of their launches. The first has the slot.
 PRIORITIES = {"docked": 0, "early": 0, "late": 0, "urgent": 1}
 
@@ -291,14 +294,15 @@ async def fill_queues(node: Any) -> None:
         await reach(await node.launch(dock.cross, label, id=label), status)
 
 
-async def begin(node: Any) -> None:
+async def begin(node: Any, without: tuple[str, ...] = ()) -> None:
     """Bring each run to the place where it is recorded."""
+    statuses = {name: status for name, status in STATUSES.items() if name not in without}
     runs.outside.era = "old"
     runs.outside.is_edited = False
     for cls in (Depot, Calendar, Tariff):
         node.register(cls)
     blocked.update(("retried 1", "forced 1"))
-    for name in STATUSES:
+    for name in statuses:
         await node.launch(getattr(node.actor(Depot, name), name), id="run")
     await node.launch(node.actor(Tariff, "tea").revise, Price(Decimal("1.50")), id="run")
     await fill_queues(node)
@@ -311,6 +315,7 @@ async def begin(node: Any) -> None:
     await asyncio.sleep(5)  # a status does not tell a run's short waits from its last one
 
     runs.outside.is_edited = True
-    await run_of(node, "paused").resume()
-    for name, status in STATUSES.items():
+    if "paused" in statuses:
+        await run_of(node, "paused").resume()
+    for name, status in statuses.items():
         await reach(run_of(node, name), status)

@@ -12,6 +12,7 @@ import os
 import socket
 import sys
 import time
+import traceback
 from decimal import Decimal
 from pathlib import Path
 from subprocess import PIPE, STDOUT
@@ -123,11 +124,16 @@ async def open_shop(node: Any) -> None:
 async def begin_runs(node: Any) -> None:
     from releases import runs, shop  # noqa: PLC0415  # as above
 
+    has_office = hasattr(orbit_lite.ActorContext, "launch")
     await runs.begin(node)
     if hasattr(orbit_lite, "Queue"):
         from releases import depot  # noqa: PLC0415  # releases before 0.3.0 cannot import it
 
-        await depot.begin(node)
+        await depot.begin(node, without=depot.ONLY_IN_030 if has_office else ())
+    if has_office:
+        from releases import office  # noqa: PLC0415  # as above
+
+        await office.begin(node)
     for name, key in runs.outside.keys.items():
         await node.actor(shop.Till, "notes").label(name, key)
 
@@ -168,6 +174,14 @@ async def write_postgres_shop(url: str) -> None:
     await begin_runs(node)
 
 
+async def write_postgres_cluster(url: str) -> None:
+    """Leave the same of a cluster on PostgreSQL alone, whose directory has two members with their leases."""
+    node = OrbitNode(node_id="one", port=0, directory=url, state=url)
+    await open_shop(node)
+    await begin_runs(node)
+    await OrbitNode(node_id="two", port=0, directory=url, state=url).start()
+
+
 async def write_etcd(url: str) -> None:
     """Leave `etcd.json`: the keys of a cluster with one node."""
     from orbit_lite.etcd import Etcd  # noqa: PLC0415  # as above
@@ -181,11 +195,22 @@ async def write_etcd(url: str) -> None:
     await asyncio.to_thread(Path("etcd.json").write_text, json.dumps(keys, indent=1) + "\n")
 
 
+def hide_folders() -> None:
+    """Keep the folders of the recording machine out of saved tracebacks."""
+    format_frame = traceback.StackSummary.format_frame_summary
+
+    def without_folder(stack: Any, frame: traceback.FrameSummary, **options: Any) -> str:
+        return format_frame(stack, frame, **options).replace(frame.filename, Path(frame.filename).name)
+
+    traceback.StackSummary.format_frame_summary = without_folder
+
+
 async def main(what: str, *arguments: str) -> None:
     behind = time.time_ns() - 1_583_020_800 * 10**9
     time.time_ns = lambda real=time.time_ns: real() - behind
     time.time = lambda: time.time_ns() / 1e9
     socket.gethostname = lambda: "localhost"
+    hide_folders()
     await globals()[f"write_{what}"](*arguments)
     os._exit(0)
 

@@ -31,11 +31,6 @@ RESULTS = {
 }
 #: The effects of the runs that wait for the dock, in the order of their turns.
 UNLOADED = ["urgent", "early", "late"]
-EFFECTS = [
-    *(item.removesuffix(":new") for result in RESULTS.values() for item in result if item.endswith(":new")),
-    *UNLOADED,
-    "second ferry",
-]
 
 
 @dataclass
@@ -64,14 +59,15 @@ class Tariff:
         return [price, changed]
 
 
-async def check_steps(caller):
-    for name in ("paused", "failed"):
-        assert await run_of(caller, name).status() == name
-    await run_of(caller, "paused").resume()
+async def check_steps(caller, results):
+    if "paused" in results:
+        assert await run_of(caller, "paused").status() == "paused"
+        await run_of(caller, "paused").resume()
+    assert await run_of(caller, "failed").status() == "failed"
     await run_of(caller, "failed").retry()
-    for name in RESULTS:
+    for name in results:
         await caller.actor(Depot, name).go()
-    for name, result in RESULTS.items():
+    for name, result in results.items():
         assert await run_of(caller, name).result(30) == result, name
 
 
@@ -108,8 +104,12 @@ async def check_stamps(caller):
     assert await caller.get_run(tariff.revise, "run").result(30) == prices
 
 
-async def check_all(caller):
-    await check_steps(caller)
+async def check_all(caller, without):
+    """Finish all runs but those that the recording lacks. Return the effects that they must have had meanwhile."""
+    results = {name: result for name, result in RESULTS.items() if name not in without}
+    await check_steps(caller, results)
     await check_queues(caller)
     await check_schedules(caller)
     await check_stamps(caller)
+    of_steps = [item.removesuffix(":new") for result in results.values() for item in result if item.endswith(":new")]
+    return [*of_steps, *UNLOADED, "second ferry"]

@@ -15,7 +15,6 @@ from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, OrbitError
 from orbit_lite.etcd import Etcd
 from orbit_lite.model import LiteCommand, LogEntry
-from orbit_lite.model._formats import STEPS_TAG
 from orbit_lite.raft import Configuration, SnapshotMeta
 from orbit_lite.raft.machines import Machines
 from orbit_lite.records import RecordsMachine
@@ -29,7 +28,7 @@ from releases import EARLIER, RELEASES
 
 LAST = RELEASES[-1]
 #: Tags of members that the last release lacks. It keeps any tag, and ignores these.
-NEW_TAGS = (STEPS_TAG,)
+NEW_TAGS = ()
 ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored format' in docs/contributing/releasing.md"
 
 # ---------------------------------------------------------------- what is written
@@ -102,7 +101,6 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     run(None, today, "writing", "bank")
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
-    wanted["head of the records"]["checkpointed"] = "int"  # the last release passes over it
     assert found == wanted, ADVICE
 
 

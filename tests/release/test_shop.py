@@ -17,8 +17,9 @@ from orbit_lite.testing.postgres import find_postgres
 from record_version import SCHEMA
 from releases import RELEASES, runs
 from releases.bank import DAY, Account, Entry
-from releases.depot import Calendar, Depot
+from releases.depot import ONLY_IN_030, Calendar, Depot
 from releases.kinds import Collector
+from releases.office import Office
 from releases.runs import STATUSES, Declined, Flow, run_of
 from releases.shop import Order, Sale, Till, entry, events
 from releases.writing import command
@@ -62,6 +63,8 @@ EFFECTS = [
 DUE = ("sleeps", "overdue_signal", "gathers", "overdue_limit", "children", "retries", "interrupted")
 #: Their recordings also have the runs of `releases.depot`.
 WITH_DEPOT = RELEASES[3:]
+#: Their recordings also have the runs of `releases.office`, and a cluster on PostgreSQL alone.
+WITH_OFFICE = RELEASES[4:]
 
 
 @pytest.fixture(params=RELEASES[2:])
@@ -76,12 +79,27 @@ def files(commit, files_of, monkeypatch):
 
 
 def shop_node(commit, *, has_schedules=True, **settings):
-    actors = [Account, Collector, Order, Till, Flow]
+    actors = [Account, Collector, Order, Till, Flow, Office]
     if commit in WITH_DEPOT:
         actors += [Depot, depot_checks.Tariff]
         if has_schedules:
             actors.append(Calendar)
     return OrbitNode(node_id="one", port=0, actors=actors, **settings)
+
+
+async def check_office(caller):
+    """Finish the runs of `releases.office`. Return the effects that they must have had meanwhile."""
+    office = caller.actor(Office, "main")
+    bill = caller.get_run(office.write, "bill")
+    assert await bill.result(30) == ["draft of bill to ann:old", "1 of bill to ann:new"]
+    memo = caller.get_run(caller.actor(Office, "branch").write, "memo")
+    assert await memo.result(30) == ["draft of memo to cy:old", "1 of memo to cy:new"]
+    assert await caller.get_run(office.delegate, "boss").result(30) == "boss"
+    assert await caller.get_run(office.sign_all, "papers").result(30) == ["deed:old", "lease:new", "will:new"]
+    [fax] = [run async for run in caller.runs(Office.fax, status="failed")]
+    await fax.retry()
+    assert await fax.result(30) == "fax:new"
+    return ["1 of bill to ann", "1 of memo to cy", "lease", "will", "fax"]
 
 
 async def check_runs(caller, commit):
@@ -103,8 +121,9 @@ async def check_runs(caller, commit):
 
     effects = list(EFFECTS)
     if commit in WITH_DEPOT:
-        await depot_checks.check_all(caller)
-        effects += depot_checks.EFFECTS
+        effects += await depot_checks.check_all(caller, without=ONLY_IN_030 if commit in WITH_OFFICE else ())
+    if commit in WITH_OFFICE:
+        effects += await check_office(caller)
     assert sorted(runs.outside.effects) == sorted(effects)
     assert [(await caller.actor(Account, name).show()).balance for name in ("erin", "fred")] == [14, 6]
     _, notes = await caller.actor(Till, "notes").show()
@@ -179,10 +198,23 @@ async def test_an_export_goes_on_in_a_new_cluster(commit, files):
         await check_runs(node, commit)
 
 
-async def test_a_postgresql_schema_goes_on(commit, files, postgres):
+async def load_dump(files, postgres):
+    """Load the recorded dump into a new schema, and return the schema's URL."""
     schema = f"test_{uuid.uuid4().hex}"
     dump = (files / "postgres.sql").read_text(encoding="utf-8").replace(SCHEMA, schema)
     psql = [f"{find_postgres()}/psql", "-Xq", "--single-transaction", "--set=ON_ERROR_STOP=1", "--file=-", postgres.url]
     await asyncio.to_thread(subprocess.run, psql, input=dump.encode(), check=True)  # it is too long for an argument
-    async with shop_node(commit, state=f"{postgres.url}?schema={schema}") as node:
+    return f"{postgres.url}?schema={schema}"
+
+
+async def test_a_postgresql_schema_goes_on(commit, files, postgres):
+    async with shop_node(commit, state=await load_dump(files, postgres)) as node:
+        await check_all(node, commit)
+
+
+@pytest.mark.parametrize("commit", WITH_OFFICE)
+@pytest.mark.usefixtures("files")
+async def test_a_cluster_on_postgresql_alone_goes_on(commit, files_of, postgres):
+    url = await load_dump(files_of(commit, "cluster"), postgres)
+    async with shop_node(commit, directory=url, state=url) as node:
         await check_all(node, commit)

@@ -326,18 +326,29 @@ async def test_a_cluster_on_etcd_and_postgresql(commit, code_of, etcd_url, datab
         assert "has version 2, and this program knows up to 1" in cluster.log("n1")
 
 
-@pytest.fixture(params=["raft", "postgresql"])
+@pytest.fixture
 def places(request, cluster, etcd_url):
     """Return the options of each node that say where its cluster and its records are."""
     if request.param == "postgresql":
         return dict.fromkeys(
             cluster.ports, ("--directory", etcd_url, "--state", request.getfixturevalue("database_url"))
         )
+    if request.param == "postgresql-alone":
+        url = request.getfixturevalue("database_url")
+        return dict.fromkeys(cluster.ports, ("--directory", url, "--state", url))
     join = ("--insecure", "--join", f"127.0.0.1:{cluster.ports['n1']}")
     return {"n1": ("--insecure", "--new-cluster"), "n2": join, "n3": join}
 
 
-@pytest.mark.parametrize("commit", RELEASES[2:])
+ROLLS = [
+    *(("raft", commit) for commit in RELEASES[2:-1]),
+    pytest.param("raft", RELEASES[-1], marks=pytest.mark.gate),
+    *(("postgresql", commit) for commit in RELEASES[2:]),
+    *(("postgresql-alone", commit) for commit in RELEASES[4:]),
+]
+
+
+@pytest.mark.parametrize(("places", "commit"), ROLLS, indirect=["places"])
 async def test_collections_queries_events_and_open_runs_roll_up_and_back(commit, places, code_of, cluster):
     held = {"ORBIT_COMPATIBLE_WITH": VERSIONS[commit]}
     has_queues = commit in RELEASES[3:]
