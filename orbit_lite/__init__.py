@@ -19,6 +19,7 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite._actors.indexes.fields import Indexed as Indexed
     from orbit_lite._actors.indexes.fields import Unique as Unique
     from orbit_lite._actors.queues.declaring import Queue as Queue
+    from orbit_lite._actors.stalls.subprocesses import in_subprocess as in_subprocess
     from orbit_lite._actors.workflows.declaring import workflow as workflow
     from orbit_lite._actors.workflows.execution.step_calls import step_key as step_key
     from orbit_lite._actors.workflows.handle import WorkflowRun as WorkflowRun
@@ -128,6 +129,7 @@ _lazy.offer(
         "orbit_lite._actors.collections.list": "DurableList",
         "orbit_lite._actors.indexes.fields": "Indexed Unique",
         "orbit_lite._actors.queues.declaring": "Queue",
+        "orbit_lite._actors.stalls.subprocesses": "in_subprocess",
         "orbit_lite._actors.workflows.execution.step_calls": "step_key",
         "orbit_lite._actors.workflows.declaring": "workflow",
         "orbit_lite._actors.workflows.handle": "WorkflowRun",

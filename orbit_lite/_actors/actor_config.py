@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from orbit_lite._compat import old_calls
+from orbit_lite._system.processes import usable_cores
 from orbit_lite.config import Config, flag, seconds, size, whole
 
 __all__ = ["ActorConfig"]
@@ -55,12 +56,22 @@ class ActorConfig(Config):
     blocking_threads: int = whole(16, 1, 1024)
     """Maximum `@blocking` methods that run at a time in each shard. Further calls wait. A method that is waiting for
     another actor does not count, and eight times this many methods may wait so. Two more pools of this size exist: one
-    for `@blocking` methods that steps and scheduled calls run, and one for steps that are plain functions."""
+    for `@blocking` methods that steps and scheduled calls run, and one for steps that are plain functions. In
+    these two, each queue gets one thread even if the pool is full."""
+
+    thread_grace: float = seconds(60.0)
+    """Time for which a thread still counts after its step has timed out or was cancelled. Meanwhile its run keeps its
+    slot in a queue, and the cleanup of a cancelled run waits. Then the thread is given up, with a warning."""
+
+    subprocesses: int | None = whole(None, 1, 1024, none="auto")
+    """Maximum worker processes for `in_subprocess` on this node; None = one for each core. Further steps wait. Shards
+    divide the number, and each gets at least one."""
 
     wrap_arguments: bool = flag(True)
     """Send arguments to Orbit-RS nodes as `{"value", "type_name"}` objects, as their actors expect them; false sends
     bare values. Both forms are accepted."""
 
     def per_shard(self, count: int) -> ActorConfig:
-        """Return the settings of one of `count` shards, which share the node's actor limit."""
-        return replace(self, max_addressables=-(-self.max_addressables // count))
+        """Return the settings of one of `count` shards, which share the node's limits of actors and workers."""
+        workers = self.subprocesses if count == 1 else max(1, (self.subprocesses or usable_cores()) // count)
+        return replace(self, max_addressables=-(-self.max_addressables // count), subprocesses=workers)

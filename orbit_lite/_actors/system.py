@@ -43,6 +43,7 @@ from orbit_lite._actors.threads import Threads
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.ports import OtherCoordinators
+from orbit_lite._actors.workers import refuse_while_importing
 
 # `ActorContext` would load it at its first use, in a run's own code. An error of that import would fail the run.
 from orbit_lite._actors.workflows import primitives  # noqa: F401
@@ -193,7 +194,7 @@ class ActorSystem(Dispatcher):
             places=Places(config.max_addressables, self._workflows.is_working),
             ownership=Ownership(node_id, directory),
             records=records,
-            threads=Threads(config.blocking_threads),
+            threads=Threads(config),
             spawn=tasks.spawn,
             hooks=hooks,
         )
@@ -222,6 +223,7 @@ class ActorSystem(Dispatcher):
 
     async def start(self) -> None:
         """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
+        refuse_while_importing("starts a node")
         self._home = HomeLoop(partial(refuse_in_workflow, "call actors"))
         if self._sweeper is None and not self._is_draining:
             self._sweeper = create_task(self._sweep(), name=f"sweep actors of {self.node_id}")

@@ -1,7 +1,7 @@
 """Closes Django's stale database connections around steps and blocking methods, as its handlers do around requests.
 
 Django keeps one connection for each thread, and leaves it to its host to close those that are broken or older than
-`CONN_MAX_AGE`. Nothing here imports Django, and nothing happens unless the program has configured it.
+`CONN_MAX_AGE`. Nothing happens here unless the program has imported and configured Django.
 
 Blocking code has a thread to itself, which calls `close_stale_connections`. Async code reaches the ORM by
 `sync_to_async`, on one thread that the whole process shares; see `AsyncStep`. Django's ASGI handler gives each request
@@ -12,7 +12,9 @@ transaction of an async `TestCase`.
 from __future__ import annotations
 
 import asyncio
+import importlib
 import logging
+import os
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -21,10 +23,8 @@ from orbit_lite.background import Tasks
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: The async steps of all loops that are under way.
-_running_steps: set[AsyncStep] = set()
-#: The checks that wait for the shared thread, by loop and kind. So they do not pile up behind a slow query.
-_queued_checks: set[tuple[asyncio.AbstractEventLoop, Callable[[], None]]] = set()
+#: The loops whose check waits for the shared thread. So checks do not pile up behind a slow query.
+_queued_checks: set[asyncio.AbstractEventLoop] = set()
 _check_tasks = Tasks()
 
 
@@ -60,7 +60,7 @@ def close_connections() -> None:
 
 
 def _close_broken_connections() -> None:
-    """Close only the connections that no longer work, because another step may be reading from a cursor."""
+    """Close only the connections that no longer work, because any other task may be reading from a cursor."""
 
     def close_if_broken(connection: Any) -> None:
         if connection.connection is not None and not connection.is_usable():
@@ -70,24 +70,17 @@ def _close_broken_connections() -> None:
 
 
 class AsyncStep:
-    """Has the shared thread check its connections before and after the step in the `async with` block.
+    """Has the shared thread close its broken connections before and after the step in the `async with` block.
 
     The thread takes its jobs in order, so the step need not wait for a check. Thus a slow query holds up no step that
     does not use the ORM.
     """
 
     async def __aenter__(self) -> None:
-        has_check = _queue_check()
-        _running_steps.add(self)
-        if has_check:
-            try:
-                await asyncio.sleep(0)  # the check's task reaches the thread before the step's first query
-            except BaseException:
-                _running_steps.discard(self)
-                raise
+        if _queue_check():
+            await asyncio.sleep(0)  # the check's task reaches the thread before the step's first query
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        _running_steps.discard(self)
         if kind is not GeneratorExit:  # else its loop has ended
             _queue_check()
 
@@ -96,16 +89,40 @@ def _queue_check() -> bool:
     """Let the shared thread check its connections soon. Return False if there is no Django."""
     if _connection_handler() is None or "asgiref.sync" not in sys.modules:
         return False
-    close = _close_broken_connections if _running_steps else close_stale_connections
-    key = asyncio.get_running_loop(), close
-    if key in _queued_checks:
+    loop = asyncio.get_running_loop()
+    if loop in _queued_checks:
         return True
 
     def check() -> None:
-        _queued_checks.discard(key)
-        close()
+        _queued_checks.discard(loop)
+        _close_broken_connections()
 
-    _queued_checks.add(key)
+    _queued_checks.add(loop)
     task = _check_tasks.spawn(sys.modules["asgiref.sync"].sync_to_async(check)(), "check Django's connections")
-    task.add_done_callback(lambda _: _queued_checks.discard(key))  # it may have been cancelled
+    task.add_done_callback(lambda _: _queued_checks.discard(loop))  # it may have been cancelled
     return True
+
+
+# ---------------------------------------------------------------- for worker processes
+
+
+def current_settings() -> dict[str, object] | None:
+    """Return the settings that are not Django's defaults, for `set_up`; None if the program has not set Django up."""
+    apps = getattr(sys.modules.get("django.apps"), "apps", None)
+    if apps is None or not apps.ready:
+        return None
+    conf = sys.modules["django.conf"]
+    holder = conf.settings._wrapped  # `settings` itself warns of each deprecated name
+    values = {name: getattr(holder, name) for name in dir(holder) if name.isupper() and hasattr(holder, name)}
+    return {name: value for name, value in values.items() if value is not getattr(conf.global_settings, name, ...)}
+
+
+def set_up(values: dict[str, object]) -> None:
+    """Set Django up with the node's settings. In a test they differ from their module, and name another database."""
+    settings = importlib.import_module("django.conf").settings
+    if not settings.configured and not os.environ.get("DJANGO_SETTINGS_MODULE"):
+        settings.configure()
+    for name, value in values.items():
+        setattr(settings, name, value)
+    vars(settings)["configure"] = lambda *_, **__: None  # the module that has called it in the node is imported next
+    importlib.import_module("django").setup()

@@ -49,6 +49,12 @@ def own_command() -> list[str]:
     return [sys.executable, *sys.orig_argv[1:]]
 
 
+def python_options() -> list[str]:
+    """Return the options for another Python that behaves as this one, and gets its `sys.path` from this one."""
+    options = [f"-X{key}" if value is True else f"-X{key}={value}" for key, value in sys._xoptions.items()]
+    return ["-P", *options, *(f"-W{option}" for option in sys.warnoptions), *["-O"] * sys.flags.optimize]
+
+
 def ask_to_end(child: subprocess.Popen[bytes]) -> None:
     """Let a child that ends with its stdin clean up and end. On Windows, `terminate` would kill it."""
     if IS_WINDOWS and child.stdin is not None:
@@ -169,9 +175,12 @@ def wait_until_stopped(pid: int) -> None:
 
 
 def cores_for_shards(cgroup: Path) -> int:
-    """Return the cores that the CPU affinity and a container's quota allow; 1 on Windows, which has no shards."""
-    if IS_WINDOWS:
-        return 1
+    """Return `usable_cores`, but 1 on Windows, which has no shards."""
+    return 1 if IS_WINDOWS else usable_cores(cgroup)
+
+
+def usable_cores(cgroup: Path = Path("/sys/fs/cgroup")) -> int:
+    """Return the cores that the CPU affinity and a container's quota allow."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     for names in _QUOTAS:
         with suppress(OSError, ValueError):  # there is no such file, or it says "max"

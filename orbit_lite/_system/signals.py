@@ -1,13 +1,20 @@
-"""Signals. Windows has only Ctrl-C and Ctrl-Break, and its event loops handle neither."""
+"""Signals. Windows has only Ctrl-C and Ctrl-Break, and its event loops handle neither.
+
+A forked child has none of the handlers that are installed here. With them it would ignore `terminate`, and tell its
+parent's event loop of the signal instead.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
+import sys
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from types import FrameType
-from typing import Final
+from typing import Any, Final
 
 from orbit_lite.errors import ConfigurationError
 
@@ -20,6 +27,11 @@ def _present(*names: str) -> tuple[signal.Signals, ...]:
 TERMINATE: Final = _present("SIGTERM", "SIGBREAK")
 #: The signal that asks a server to read its settings again, if there is one.
 HANG_UP: Final = _present("SIGHUP")
+
+#: For each handler of ours, the oldest first: its signal, the handler itself, and the handler before it.
+_installed: list[tuple[int, Any, Any]] = []
+#: In a thread that forks, `mask` has the signals that it had blocked before.
+_forking = threading.local()
 
 
 def posix_signal(name: str) -> signal.Signals:
@@ -36,6 +48,7 @@ def handling(numbers: Iterable[int], handle: Callable[[int, FrameType | None], o
         for number in numbers:
             before = signal.signal(number, handle)
             installed.callback(signal.signal, number, signal.SIG_DFL if before is None else before)
+            installed.enter_context(_undone_in_children(number, before))
         yield
 
 
@@ -48,10 +61,51 @@ def handling_in_loop(numbers: Iterable[int], handle: Callable[[], object]) -> It
     loop = asyncio.get_running_loop()
     with ExitStack() as installed:
         for number in numbers:
+            before = signal.getsignal(number)
             try:
                 loop.add_signal_handler(number, handle)
             except NotImplementedError:
                 installed.enter_context(handling([number], lambda *_: loop.call_soon_threadsafe(handle)))
             else:
                 installed.callback(loop.remove_signal_handler, number)
+                installed.enter_context(_undone_in_children(number, before))
         yield
+
+
+@contextmanager
+def _undone_in_children(number: int, before: Any) -> Iterator[None]:
+    entry = number, signal.getsignal(number), before
+    _installed.append(entry)
+    try:
+        yield
+    finally:
+        if entry in _installed:  # else this is the child
+            _installed.remove(entry)
+
+
+if sys.platform != "win32" and hasattr(os, "register_at_fork"):
+
+    def _block() -> None:
+        """Hold our signals back during a fork: the parent may send one before the child has run `_undo`."""
+        if _installed:
+            _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [number for number, _, _ in _installed])
+
+    def _unblock() -> None:
+        mask = vars(_forking).pop("mask", None)
+        if mask is not None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def _undo() -> None:
+        try:
+            if _installed:
+                signal.set_wakeup_fd(-1)
+            while _installed:
+                number, ours, before = _installed.pop()
+                if signal.getsignal(number) is ours:
+                    # An earlier function, such as that of `asyncio.run`, would also act on the parent's loop.
+                    default = signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL
+                    signal.signal(number, before if before == signal.SIG_IGN else default)
+        finally:
+            _unblock()
+
+    os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_undo)

@@ -56,7 +56,7 @@ async def launch(node, keys, *args):
 async def skip(monkeypatch, seconds):
     """Let virtual time pass although threads work."""
     with monkeypatch.context() as patch:
-        patch.setattr(threads, "busy_loops", type("Idle", (dict,), {"values": lambda _: ()})())
+        patch.setattr(threads.pool, "busy_loops", type("Idle", (dict,), {"values": lambda _: ()})())
         await asyncio.sleep(seconds)
 
 
@@ -101,7 +101,7 @@ def test_a_step_does_not_time_out_while_its_call_waits_for_a_thread_on_another_n
             patch.setattr(threads.Threads, "_dispatch", lambda *pool: held.append(pool))
             runs = await launch(cluster, range(8), "other", False, 2)
             await asyncio.sleep(6)
-        for pool, places in held:
+        for pool, places, *_ in held:
             pool._dispatch(places)
         assert [await run.result() for run in runs] == [None] * 8
 

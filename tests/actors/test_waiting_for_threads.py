@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import OrbitNode, actor, workflow
+from orbit_lite.actors import ActorConfig
 from tests import needs
 
 pytestmark = [pytest.mark.real_loop, pytest.mark.pypy, pytest.mark.plain]
@@ -133,9 +134,8 @@ async def test_shielded_steps_all_run_once_after_a_cancellation(mailer):
         assert sorted(mailer.begun) == list(range(STEPS))
 
 
-async def test_cancelled_threads_that_hang_leave_their_places_to_other_runs(mailer, monkeypatch):
-    monkeypatch.setattr("orbit_lite._actors.threads._CANCEL_GRACE", 0.1)
-    async with node_with(mailer) as node:
+async def test_cancelled_threads_that_hang_leave_their_places_to_other_runs(mailer):
+    async with node_with(mailer, actor_system=ActorConfig(thread_grace=0.1)) as node:
         run = await fill_threads(node, "steps")
         await node.launch(node.actor(Campaign, "other").send, -1)
         await until_threads(node, waiting=STEPS - THREADS + 1)

@@ -26,6 +26,10 @@ MODULES = {
 CALLS = {"__import__", "compile", "eval", "exec"}
 # The codec's generated functions: built from checked identifiers and integers only, in one place.
 ALLOWED = {("orbit_lite/codec/compile.py", "compile"), ("orbit_lite/codec/compile.py", "exec")}
+# Only over the private pipes between a node and the workers that it has started.
+ALLOWED |= {("orbit_lite/_actors/workers/pickling.py", "pickle")}
+# Windows ends a tree of processes only by a job object, for which Python has no module.
+ALLOWED |= {("orbit_lite/_system/children.py", "ctypes")}
 
 
 def forbidden(nodes: Iterable[ast.AST]) -> Iterator[tuple[int, str]]:
@@ -53,6 +57,12 @@ def test_no_module_can_run_or_unpickle_data(nodes_of, folder: str) -> None:
         name = path.relative_to(ROOT).as_posix()
         found += [f"{name}:{line} {what}" for line, what in forbidden(nodes_of(path)) if (name, what) not in ALLOWED]
     assert found == []
+
+
+def test_only_the_workers_use_the_module_that_unpickles() -> None:
+    files = (ROOT / "orbit_lite").rglob("*.py")
+    users = {path.parent.name for path in files if "workers.pickling" in path.read_text(encoding="utf-8")}
+    assert users == {"workers"}
 
 
 def test_exec_appears_once_in_the_whole_package(nodes_of) -> None:

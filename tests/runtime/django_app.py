@@ -19,6 +19,7 @@ DATABASE = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER
 settings.configure(DATABASES={"default": {**DATABASE, "PORT": sys.argv[1]}})
 django.setup()
 
+ON_THREADS = ["plain", "blocking method"]
 KINDS = ["plain", "bridged", "async ORM", "lambda", "method", "blocking method", "other actor", "transaction"]
 
 
@@ -98,8 +99,8 @@ class Connections(unittest.IsolatedAsyncioTestCase):
         functions[function.__name__] = function
         return await self.node.launch(self.tasks.run, function.__name__)
 
-    async def test_by_default_each_step_and_blocking_call_has_a_new_connection(self):
-        backends = [await self.tasks.query(kind) for kind in KINDS * 2]
+    async def test_by_default_each_function_on_a_thread_has_a_new_connection(self):
+        backends = [await self.tasks.query(kind) for kind in ON_THREADS * 2]
         backends += [await self.tasks.on_thread() for _ in range(2)]
         backends += [await Tasks().on_thread() for _ in range(2)]
         assert len(set(backends)) == len(backends)
@@ -111,7 +112,7 @@ class Connections(unittest.IsolatedAsyncioTestCase):
             assert await self.tasks.query(kind) == backend, kind
             assert disconnect(backend)
             [error] = await asyncio.gather(self.tasks.query(kind), return_exceptions=True)
-            assert OperationalError.__name__ in str(error), kind
+            assert (OperationalError.__name__ in str(error)) == (kind in ON_THREADS), kind
             assert await self.tasks.query(kind) != backend, kind
 
     async def test_with_health_checks_no_step_fails(self):
@@ -134,6 +135,11 @@ class Connections(unittest.IsolatedAsyncioTestCase):
         assert await self.tasks.query("async ORM") == await self.tasks.query("method")
         may_go_on.set()
         await run.result()
+
+    async def test_a_step_does_not_close_the_cursor_of_a_task_that_is_no_step(self):
+        backends = [await self.tasks.query("async ORM") async for _ in Backend.objects.aiterator(chunk_size=1)]
+        assert len(backends) > 1
+        assert set(backends) == {await async_pid()}
 
     async def test_a_broken_connection_is_replaced_while_another_step_lasts(self):
         has_begun = asyncio.Event()

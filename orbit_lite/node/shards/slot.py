@@ -25,12 +25,14 @@ from time import monotonic
 from typing import Any, Final, Protocol
 
 from orbit_lite._system import need_posix
+from orbit_lite._system.processes import python_options
 from orbit_lite.backoff import Backoff, Redial
 from orbit_lite.errors import ConfigurationError, ConnectionLost, IoError, OrbitError
 from orbit_lite.node.shards import shard
 from orbit_lite.node.shards.link import Link
 from orbit_lite.node.shards.proxy import Proxy
 from orbit_lite.node.shards.reports import Report, counters, merge, replay
+from orbit_lite.rpc.link.sockets import keep_from_children
 from orbit_lite.telemetry import Sample
 
 __all__ = ["Carrier", "Slot", "carrier_of"]
@@ -72,10 +74,8 @@ class Carrier(Protocol):
 
 class _Process:
     def __init__(self, name: str, descriptors: Sequence[int]) -> None:
-        options = [f"-X{key}" if value is True else f"-X{key}={value}" for key, value in sys._xoptions.items()]
-        options += [f"-W{option}" for option in sys.warnoptions] + ["-O"] * sys.flags.optimize
         numbers = " ".join(map(str, (os.getpid(), *descriptors)))
-        command = [sys.executable, "-P", *options, "-c", _BOOT, name, numbers, *sys.path]
+        command = [sys.executable, *python_options(), "-c", _BOOT, name, numbers, *sys.path]
         self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=descriptors)  # noqa: S603
         self.pid = self._process.pid
 
@@ -172,7 +172,7 @@ class Slot:
         try:
             ours, theirs = socket.socketpair()
             with theirs:
-                await link.open(ours)
+                await link.open(keep_from_children(ours))
                 descriptors = [sock.fileno() for sock in (theirs, *self.listeners)]
                 self.carrier = self.carry(f"orbit-lite shard {self.index}", descriptors)
             async with asyncio.timeout(_START_TIMEOUT):

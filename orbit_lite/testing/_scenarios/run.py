@@ -68,7 +68,7 @@ class _Node(Member):
     def _prepare(self) -> None:
         super()._prepare()
         system = self.wiring.hosting.actors
-        self.threads = system._shared.threads = SteppedThreads(system._shared.threads._size, self.process)
+        self.threads = system._shared.threads = SteppedThreads(system.config, self.process)
 
     @property
     def is_busy(self) -> bool:

@@ -6,6 +6,7 @@ import threading
 import time
 from typing import Any
 
+from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.threads import Job, Threads, current_job
 from orbit_lite.testing.simulation._kernel.process import Process
 
@@ -29,8 +30,8 @@ def sleep(seconds: float) -> None:
 class SteppedThreads(Threads):
     """The threads of one process. Those of a killed one never wake up."""
 
-    def __init__(self, size: int, process: Process) -> None:
-        super().__init__(size)
+    def __init__(self, config: ActorConfig, process: Process) -> None:
+        super().__init__(config)
         self._process = process
         self._world = process.world
         self._home = threading.get_ident()

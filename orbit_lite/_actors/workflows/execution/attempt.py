@@ -18,6 +18,7 @@ import builtins
 import logging
 import random
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -27,8 +28,9 @@ from orbit_lite._actors.runs.failures import Failure, class_path
 from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.runs.states import StepEvent, StepState
-from orbit_lite._actors.threads import step_limit
+from orbit_lite._actors.threads import Job, Lane, StepJobs, current_step
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workers import NoProcesses
 from orbit_lite._actors.workflows.activation.lending import keep_lending
 from orbit_lite._actors.workflows.execution.progress import Progress
 from orbit_lite._actors.workflows.execution.starts import ChildNotStarted
@@ -78,11 +80,13 @@ class StepAttempt(ABC):
 
     _call: StepCall
     _limit: asyncio.Timeout
+    _jobs: StepJobs
     #: The exception as it was raised. That of a time limit shows where the function was.
     _exception: BaseException
     _call_class = StepCall
     _holds_actors = False
     _failed_at = 0
+    _late_threads: Sequence[Job] = ()
     _waits_for_child = False
 
     def __init__(self, progress: Progress, request: Request, step: Step, mark: int) -> None:
@@ -104,6 +108,8 @@ class StepAttempt(ABC):
         self._enter()
         try:
             if self._progress.starts.unconfirmed and not await self._wait_for_children():
+                return
+            if self._ledger.replay.is_cancelled and not await self._wait_for_late_threads():
                 return
             with host.engine.telemetry.attempt(host.reference, run, request.name):
                 await self._perform()
@@ -142,6 +148,12 @@ class StepAttempt(ABC):
         if holder.ticket or holder.parent:
             self.waits.lend = partial(keep_lending, host, holder)
         current_waits.set(self.waits)
+        self._jobs = StepJobs(request.name, request.function, self._limit, run.uid)
+        for ticket in (run.ticket, holder.ticket):
+            if ticket is not None:
+                self._jobs.queue = ticket.queue
+                self._jobs.tickets += (ticket.id,)
+        current_step.set(self._jobs)
 
     def report(self) -> None:
         """Tell the ledger how the attempt has ended, after `run`."""
@@ -179,9 +191,14 @@ class StepAttempt(ABC):
 
     @property
     def problem(self) -> str:
-        """For which child or busy actor the step waits, if any."""
+        """For which child, thread or busy actor the step waits, if any."""
         if self._waits_for_child:
             return f"the {self.request} waits for the start of {self._progress.starts.awaited}"
+        if self._late_threads:
+            return f"the {self.request} waits for the thread of {self._late_threads[0]}, which still runs"
+        if self._jobs.is_waiting:
+            awaited = "worker process" if self._jobs.jobs[0].lane is Lane.WORKER else "thread"
+            return f"the {self.request} waits for a {awaited}"
         actor = self.waits.busy_actor
         return "" if actor is None else f"the {self.request} waits in the backlog of {quote(str(actor))}"
 
@@ -203,6 +220,17 @@ class StepAttempt(ABC):
         self._waits_for_child = False
         return self._is_wanted()
 
+    async def _wait_for_late_threads(self) -> bool:
+        """Keep the cleanup of a cancelled run from overtaking its steps' threads. Return whether the step may begin."""
+        uid = self._ledger.run.uid
+        threads = self._host.cell.shared.threads.of_steps(lambda step: step.run == uid)
+        self._late_threads = [job for job in threads if job.is_abandoned]
+        if not self._late_threads:
+            return True
+        await asyncio.wait([job.released for job in self._late_threads])
+        self._late_threads = ()
+        return self._is_wanted()
+
     async def _let_run_look(self) -> bool:
         """Wait until the run has looked for its cancellation and other events. Return whether the step may begin.
 
@@ -222,7 +250,7 @@ class StepAttempt(ABC):
         return self._step.timeout or LONGEST_SHARED_STEP
 
     def _start_limit(self) -> None:
-        step_limit.set(self._limit)
+        current_step.set(self._jobs)
         self._limit.reschedule(self._host.loop.time() + self._seconds)
 
     # ------------------------------------------------------------ its outcome
@@ -355,7 +383,7 @@ class StepAttempt(ABC):
         return True
 
     def _is_worth_retry(self, error: BaseException) -> bool:
-        if isinstance(error, Misuse):
+        if isinstance(error, Misuse | NoProcesses):
             return False
         try:
             return self._step.retry_if is None or bool(self._step.retry_if(error))

@@ -25,7 +25,7 @@ from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.runs.states import StepEvent
-from orbit_lite._actors.threads import step_limit
+from orbit_lite._actors.threads import current_step
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.scope import Scope, current_scope
 from orbit_lite._actors.workflows.activation.contention import MIN_SLOW_STEP
@@ -211,7 +211,7 @@ class MethodAttempt(_InTurn):
         began = host.loop.time()
         try:
             self._tries += 1
-            step_limit.set(self._limit)
+            current_step.set(self._jobs)
             if self._limit.when() is None:
                 self._start_limit()
             self._write_interrupted(earlier_calls)
@@ -288,7 +288,7 @@ class _Transacting(_ClusterAttempt):
     async def _transact(self) -> None:
         async def step() -> None:
             self._tries += 1
-            step_limit.set(self._limit)
+            current_step.set(self._jobs)
             if self._limit.when() is None or (self._has_yielded and not self._limit.expired()):
                 self._limit_began_at = self._tries
                 self._start_limit()

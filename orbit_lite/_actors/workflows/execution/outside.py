@@ -7,17 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from functools import partial
 from typing import cast
 
-from orbit_lite._actors.threads import Lane
+from orbit_lite._actors.threads import Lane, NotBegun
 from orbit_lite._actors.workflows.activation.effects import Effect
 from orbit_lite._actors.workflows.execution.attempt import StepAttempt
 from orbit_lite._runtime.django import AsyncStep
 from orbit_lite.errors import InvocationFailed
-
-
-class _NotBegun(Exception):
-    """The step must not begin now. That is no attempt: its execution decides again whether and where it runs."""
 
 
 class OutsideAttempt(StepAttempt):
@@ -72,6 +69,7 @@ class OutsideAttempt(StepAttempt):
         step = self._step
         self.has_outside_effect = step.is_async
         work = self._run_on_loop if step.is_async else self._run_on_thread
+        self._jobs.may_begin = partial(self._may_begin, cast("asyncio.Task[None]", asyncio.current_task()))
         try:
             if step.timeout is None:
                 self._result = self._text_of(await work())
@@ -80,36 +78,33 @@ class OutsideAttempt(StepAttempt):
                 self._start_limit()
                 result = self._text_of(await work())
             self._result = result
-        except _NotBegun:
-            pass
+        except NotBegun:
+            if self._effect is not None:
+                self._effect.has_begun = False
+        finally:
+            self._jobs.may_begin = None
+
+    def _may_begin(self, task: asyncio.Task[None]) -> bool:
+        """Return whether the function gets the thread or the worker that has become free."""
+        if task.cancelling() or not self._is_wanted():
+            return False
+        self.has_outside_effect = True
+        if self._effect is not None:
+            self._effect.has_begun = True
+        return True
 
     async def _run_on_loop(self) -> object:
         async with AsyncStep():
             return await self._step.call()
 
     async def _run_on_thread(self) -> object:
-        threads = self._host.cell.shared.threads
-        task = cast("asyncio.Task[None]", asyncio.current_task())
-
-        def may_begin() -> bool:
-            if task.cancelling() or not self._is_wanted():
-                return False
-            self.has_outside_effect = True
-            if self._effect is not None:
-                self._effect.has_begun = True
-            return True
-
-        job = threads.submit(self._call, self._step.call, Lane.STEP, may_begin)
+        job = self._host.cell.shared.threads.submit(self._call, self._step.call, Lane.STEP, self._jobs.may_begin)
         try:
             await asyncio.shield(job.done)
-        except asyncio.CancelledError:
-            if not self._limit.expired():
-                threads.keep_place(job)
-            raise
         finally:
             job.abandon()
         if not self.has_outside_effect:
-            raise _NotBegun
+            raise NotBegun
         result = job.result()
         if not inspect.isawaitable(result):
             return result

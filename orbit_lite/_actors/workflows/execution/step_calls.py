@@ -9,6 +9,7 @@ from orbit_lite._actors.idempotency import is_from_key, origin_of
 from orbit_lite._actors.runs.rows import key_for
 from orbit_lite._actors.threads import Job
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workers import worker_step_key
 from orbit_lite.model.participation import PROTECTED
 
 __all__ = ["ReceiptedStepCall", "StepCall", "step_key"]
@@ -26,7 +27,7 @@ def step_key() -> str:
     call_id = "" if call is None else call.identify()
     if call is not None and is_from_key(call_id):  # its idempotency key has taken the place of the step's
         return sha256(f"{call.reference} {call_id}".encode()).hexdigest()[:32]
-    key = origin_of(call_id)
+    key = worker_step_key.get() if call is None else origin_of(call_id)
     if not key:
         raise Misuse("`step_key()` works only in a function that a workflow runs by `self.context.step`")
     return key
@@ -48,7 +49,7 @@ class StepCall(ActorCall):
         return self.id
 
     def add_job(self, job: Job) -> None:
-        """Keep no job: nothing waits for a thread that outlives the step."""
+        """Keep no job: the actor does not wait for a step's threads."""
 
 
 class ReceiptedStepCall(StepCall):

@@ -1,0 +1,95 @@
+"""`in_subprocess`: a plain function as a coroutine function whose body runs in a worker process; see `workers`."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Coroutine
+from contextlib import closing, suppress
+from functools import partial, wraps
+from typing import Any, ParamSpec, TypeVar, overload
+
+from orbit_lite._actors.actor_config import ActorConfig
+from orbit_lite._actors.call import current_call
+from orbit_lite._actors.system import threads_of
+from orbit_lite._actors.threads import Lane, NotBegun, Threads, current_step, still_waiting
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workers import refuse_while_importing
+from orbit_lite._actors.workers.pool import CannotTravel, WorkerCall, Workers
+from orbit_lite._actors.workflows.execution.step_calls import step_key
+from orbit_lite._actors.workflows.replay.replay import current_replay
+from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
+
+_P = ParamSpec("_P")
+_Result = TypeVar("_Result")
+
+
+@overload
+def in_subprocess(
+    function: Callable[_P, Coroutine[Any, Any, _Result]],
+) -> Callable[_P, Coroutine[Any, Any, _Result]]: ...
+@overload
+def in_subprocess(function: Callable[_P, _Result]) -> Callable[_P, Coroutine[Any, Any, _Result]]: ...
+def in_subprocess(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, Any, Any]]:
+    """Return an async function that runs `function` in a worker process of the node. Use it as a step.
+
+        text = await self.context.step("read", in_subprocess(ocr), path, timeout="5m", retries=2)
+
+    A timeout or a cancellation kills that process and its children. If the process crashes, the call raises
+    InvocationFailed. The worker imports the function's module, and gets pickled copies of the arguments.
+
+    Raises TypeError for a lambda, a nested function or a generator. The call raises TypeError for a value that cannot
+    travel, and ConfigurationError on a host without processes.
+    """
+    if isinstance(function, partial):
+        return partial(in_subprocess(function.func), *function.args, **function.keywords)
+    name = getattr(function, "__qualname__", type(function).__name__)
+    if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise Misuse(f"`in_subprocess` takes a function without `yield`, and `{name}` is none")
+    if "<" in name:
+        raise Misuse(f"a worker process cannot import `{name}`: give `in_subprocess` a module's top-level function")
+    if hasattr(getattr(getattr(function, "__self__", None), "context", None), "step"):
+        raise Misuse(f"an actor stays in its node: give `in_subprocess` a module's top-level function, not `{name}`")
+
+    @wraps(function, updated=())
+    async def in_worker(*args: Any, **keywords: Any) -> Any:
+        if current_replay() is not None:
+            raise outside_step("use `in_subprocess`")
+        refuse_while_importing("calls `in_subprocess`")
+        key = ""
+        with suppress(Misuse):
+            key = step_key()
+        call = current_call.get()
+        threads = None if call is None else threads_of(call)
+        try:
+            work = WorkerCall(name, (function, args, keywords), key)
+            if threads is not None:
+                return await _run(threads, work, in_worker)
+            with closing(Threads(ActorConfig())) as threads:  # no node runs in this event loop
+                try:
+                    return await _run(threads, work, None)
+                finally:
+                    await threads.quiet(ActorConfig().thread_grace)
+        except CannotTravel as refusal:
+            cause = refusal.__cause__
+            raise Misuse(f"in_subprocess({name}): {refusal}: {type(cause).__name__}: {cause}") from cause
+
+    return in_worker
+
+
+async def _run(threads: Threads, work: WorkerCall, wrapper: object) -> Any:
+    if threads.workers is None:
+        threads.workers = Workers()
+    # A step that consists of this call has done nothing while it waits. So it can be left to another node.
+    step = current_step.get()
+    may_begin = step.may_begin if step is not None and step.function is wrapper else None
+    job = threads.submit(current_call.get(), partial(work.run, threads.workers, still_waiting), Lane.WORKER, may_begin)
+    try:
+        await asyncio.shield(job.done)
+    except BaseException:
+        work.kill()
+        job.abandon()
+        raise
+    if job.is_abandoned:
+        raise NotBegun
+    return job.result()

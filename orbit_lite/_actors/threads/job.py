@@ -1,0 +1,225 @@
+"""One run of a function on a thread, and the step that it belongs to."""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar, copy_context
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from orbit_lite._runtime.django import close_stale_connections
+from orbit_lite.errors import CommitRefused, Executed
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.threads.pool import Threads
+
+_Result = TypeVar("_Result")
+
+#: The job to which the running code belongs, also in the calls that its thread makes.
+current_job: ContextVar[Job | None] = ContextVar("orbit_lite.job", default=None)
+#: The attempt at a step to which the running code belongs.
+current_step: ContextVar[StepJobs | None] = ContextVar("orbit_lite.step", default=None)
+
+
+class NotBegun(Exception):
+    """A step must not begin now. That is no attempt: its execution decides again whether and where it runs."""
+
+
+@dataclass(eq=False, slots=True)
+class StepJobs:
+    """What the threads know of one attempt at a step.
+
+    Attributes:
+        limit: its time limit, which stands still while the step `is_waiting`.
+        run: the uid of its run.
+        queue: the name of the queue in whose slot it works; empty: none.
+        tickets: the ids of the slots that it works in.
+        may_begin: returns whether the step is still wanted here; None once it has ended, or if it changes actors.
+    """
+
+    name: str
+    function: object
+    limit: asyncio.Timeout
+    run: str
+    queue: str = ""
+    tickets: tuple[str, ...] = ()
+    may_begin: Callable[[], bool] | None = None
+    jobs: list[Job] = field(default_factory=list)
+    _seconds_left: float | None = None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a job of the step waits for a thread, and no other job of it works meanwhile."""
+        return all(job.is_queued or job.tasks for job in self.jobs) and any(job.is_queued for job in self.jobs)
+
+    def update_limit(self, now: float) -> None:
+        """Stop the time limit or let it go on, after a change of the jobs."""
+        end = self.limit.when()
+        if end is None and self._seconds_left is None:
+            return
+        with suppress(RuntimeError, AssertionError):  # the step is over
+            if self.is_waiting:
+                if end is not None:
+                    self._seconds_left = end - now
+                    self.limit.reschedule(None)
+            elif self._seconds_left is not None:
+                self.limit.reschedule(now + self._seconds_left)
+                self._seconds_left = None
+
+
+class Lane(enum.Enum):
+    """Whom a job is for."""
+
+    CALLER = enum.auto()
+    BACKGROUND = enum.auto()  # a `@blocking` method for a step or a scheduled call: it keeps its actor busy
+    STEP = enum.auto()  # a plain function
+    WORKER = enum.auto()  # the thread only waits for a worker process
+
+
+class Job:
+    """One run of a function, in a copy of the current context. call: the actor call that it is for.
+
+    done: is set when the thread has left the function, or will never enter it. tasks: what the thread waits for.
+    released: is set with `done`, or when the thread has outlived its step by the grace.
+    may_begin: is asked when a thread is free for the job. If it returns False, the job is done without having begun.
+    """
+
+    def __init__(
+        self,
+        threads: Threads,
+        call: Any,
+        function: Callable[[], Any],
+        lane: Lane,
+        may_begin: Callable[[], bool] | None,
+    ) -> None:
+        self.call = call
+        self.may_begin = may_begin
+        self.lane = lane
+        self.loop = asyncio.get_running_loop()
+        self.done: asyncio.Future[None] = self.loop.create_future()
+        self.released: asyncio.Future[None] = self.loop.create_future()
+        self.is_queued = self.is_abandoned = False
+        self.tasks: set[asyncio.Task[Any]] = set()
+        self._threads = threads
+        context = copy_context()
+        context.run(current_job.set, self)
+        self._work: Callable[[], Any] | None = partial(context.run, function)
+        self._result: Any = None
+        self._error: BaseException | None = None
+        #: The id of its thread, once the function has begun.
+        self.thread: int | None = None
+        self.cpu_at_start = 0.0
+        self.step = current_step.get()
+        self.queue = "" if self.step is None else self.step.queue
+        #: The same for the jobs that run the same code for the same queue.
+        self.kind = "" if call is None else f"{call.reference.addressable_type}.{call.method}"
+        if self.step is not None:
+            self.kind += f" {getattr(self.step.function, '__qualname__', '')} {self.queue}"
+            self.step.jobs.append(self)
+
+    def __str__(self) -> str:
+        if self.step is not None and self.lane in (Lane.STEP, Lane.WORKER):
+            return f"the step {self.step.name!r} of {self.call}"
+        return str(self.call)
+
+    @property
+    def is_late(self) -> bool:
+        """Whether it is a plain function that has outlived its step."""
+        return self.is_abandoned and self.lane is Lane.STEP
+
+    def begin_wait(self) -> None:
+        """Note that the job waits for a thread."""
+        self.is_queued = True
+        if self.step is not None:
+            self.step.update_limit(self.loop.time())
+
+    def end_wait(self) -> None:
+        """Note that the job no longer waits for a thread."""
+        self.is_queued = False
+        if self.step is not None:
+            self.step.update_limit(self.loop.time())
+
+    def finish(self) -> None:
+        """Note that the thread has left the function, or will never enter it."""
+        if self.step is not None:
+            self.step.jobs.remove(self)
+        self.end_wait()
+        self.done.set_result(None)
+        if not self.released.done():
+            self.released.set_result(None)
+
+    def run(self) -> None:
+        """Run the function in this thread."""
+        work, self._work = self._work, None  # its context would keep the turn alive
+        self.cpu_at_start = time.thread_time()
+        self.thread = threading.get_ident()
+        close_stale_connections()
+        try:
+            self._result = work and work()
+        except BaseException as error:  # noqa: BLE001  # `result` raises it
+            self.fail(error)
+        close_stale_connections()
+
+    def fail(self, error: BaseException) -> None:
+        """Let `result` raise an error."""
+        self._work, self._error = None, error
+
+    def result(self) -> Any:
+        """Return what the function has returned, or raise what it has raised."""
+        error, self._error = self._error, None
+        if error is not None:
+            raise error
+        return self._result
+
+    def abandon(self) -> None:
+        """Note that nobody waits for the job any more: cancel its calls, and refuse further ones."""
+        if self.is_abandoned or self.done.done():
+            return
+        self.is_abandoned = True
+        for task in self.tasks:
+            task.cancel()
+        if self._threads.withdraw(self):
+            self.fail(self._refusal(Executed.NO))
+            self.finish()
+
+    def check(self) -> None:
+        """Raise CommitRefused if the thread may not call actors any more."""
+        if self.is_abandoned:
+            raise self._refusal(Executed.NO)
+
+    def _refusal(self, executed: Executed) -> CommitRefused:
+        return CommitRefused(f"{self.call} has ended, so its thread calls nobody", executed=executed, retryable=False)
+
+    async def serve(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
+        """Await `begin()` in the event loop, for the thread, which waits for it."""
+        self.check()
+        if (task := asyncio.current_task()) is None:
+            raise RuntimeError("a thread's calls need a task")
+        self.tasks.add(task)
+        self._threads.update(self)
+        try:
+            return await begin()
+        except asyncio.CancelledError:
+            if self.is_abandoned:
+                raise self._refusal(Executed.MAYBE) from None
+            raise
+        finally:
+            self.tasks.remove(task)
+            self._threads.update(self)
+
+
+@contextmanager
+def still_waiting() -> Iterator[None]:
+    """In a job's thread, let the block count as a wait for a thread."""
+    job = cast(Job, current_job.get())
+    job.loop.call_soon_threadsafe(job.begin_wait, context=Context())
+    try:
+        yield
+    finally:
+        job.loop.call_soon_threadsafe(job.end_wait, context=Context())

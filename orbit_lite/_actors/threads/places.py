@@ -1,0 +1,92 @@
+"""Which job of a lane gets the next thread.
+
+The queue with the fewest threads goes first, and within a queue the oldest job. Work outside of any queue counts as one
+more queue. Nested jobs go before all these, and the pool always grows for them: a thread waits for each.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+from itertools import count
+from typing import Final
+
+from orbit_lite._actors.threads.job import Job
+
+#: With the threads that wait for actors or were given up, a lane grows to this many times its size.
+_GROWTH: Final = 8
+
+
+class Places:
+    """The jobs of one lane.
+
+    Args:
+        size: how many jobs work at a time.
+        is_strict: that holds even if a queue then has no thread at all.
+    """
+
+    def __init__(self, size: int, *, is_strict: bool = False) -> None:
+        self._size = size
+        self._is_strict = is_strict
+        self._serials = count(1)
+        self._nested: OrderedDict[Job, None] = OrderedDict()
+        #: By kind, the jobs that wait, each with a serial number.
+        self._lines: dict[str, OrderedDict[Job, int]] = {}
+        #: By queue, a serial number for when it has last got a thread.
+        self._served: dict[str, int] = {}
+        #: The jobs that have a thread, and those of them that take a place.
+        self.started: dict[Job, None] = {}
+        self.holders: set[Job] = set()
+        self.is_paused = False
+
+    @property
+    def waiting(self) -> list[Job]:
+        """The jobs without a thread."""
+        return [*self._nested, *(job for line in self._lines.values() for job in line)]
+
+    def add(self, job: Job, *, is_nested: bool) -> None:
+        """Let a job wait."""
+        if is_nested:
+            self._nested[job] = None
+        else:
+            self._lines.setdefault(job.kind, OrderedDict())[job] = next(self._serials)
+
+    def remove(self, job: Job) -> None:
+        """End the wait of a job, if it waits."""
+        self._nested.pop(job, None)
+        line = self._lines.get(job.kind)
+        if line is not None:
+            line.pop(job, None)
+            if not line:
+                del self._lines[job.kind]
+
+    def take_next(self, is_in_pace: Callable[[Job], bool], new: Job | None) -> Job | None:
+        """Remove and return a job that may have a thread now. new: the job that has just come, if any."""
+        if self.is_paused:
+            return None
+        if self._nested and len(self.holders) < self._size:
+            return self._nested.popitem(last=False)[0]
+        lines = sorted(self._lines.values(), key=self._rank) if len(self._lines) > 1 else self._lines.values()
+        for line in lines:
+            job = next(iter(line))
+            if self._has_place(job, is_new=job is new) and is_in_pace(job):
+                self.remove(job)
+                self._served[job.queue] = next(self._serials)
+                return job
+        return None
+
+    def _rank(self, line: OrderedDict[Job, int]) -> tuple[int, int, int]:
+        job, serial = next(iter(line.items()))
+        return sum(other.queue == job.queue for other in self.holders), self._served.get(job.queue, 0), serial
+
+    def _has_place(self, job: Job, *, is_new: bool) -> bool:
+        has_room = len(self.holders) < self._size
+        if self._is_strict:
+            return has_room
+        if len(self.started) >= self._size * _GROWTH:
+            return all(other.queue != job.queue for other in self.started)
+        if has_room:
+            return True
+        # A new step need not wait for threads that have outlived their steps. An older step must: their cancellation
+        # may still be on its way to its run.
+        return all(other.queue != job.queue or (is_new and other.is_late) for other in self.holders)

@@ -1,0 +1,225 @@
+"""Gives jobs their threads.
+
+Only the event loop changes the pool. A thread that waits for an actor lends its place to the next job, because that
+actor may need a thread itself. The threads are daemons: nothing can cancel one, and it must not keep its process alive.
+Each `Lane` has its own places, so that no backlog keeps a caller waiting.
+
+A thread that outlives its step has a grace, and is then given up. After a cancellation it keeps its place meanwhile,
+because the same cancellation may be on its way to the runs in line. After a timeout it probably hangs, and makes room.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from contextvars import Context
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
+
+from orbit_lite._actors.actor_config import ActorConfig
+from orbit_lite._actors.threads.job import Job, Lane, StepJobs, current_job
+from orbit_lite._actors.threads.pace import Pace
+from orbit_lite._actors.threads.places import Places
+from orbit_lite._runtime.django import close_connections
+from orbit_lite._system.processes import usable_cores
+from orbit_lite.background import share_gil, start_thread
+from orbit_lite.telemetry import Sample
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workers.pool import Workers
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: The event loops for which a thread works now, with one entry for each pool.
+busy_loops: WeakKeyDictionary[Threads, asyncio.AbstractEventLoop] = WeakKeyDictionary()
+
+
+def has_working_threads(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether a thread works for this loop now, so that virtual time must not jump."""
+    return loop in busy_loops.values()
+
+
+class Threads:
+    """A pool for one event loop."""
+
+    def __init__(self, config: ActorConfig) -> None:
+        self._size = config.blocking_threads
+        self._grace = config.thread_grace
+        self._lanes = {lane: Places(self._size) for lane in Lane}
+        self._lanes[Lane.WORKER] = Places(config.subprocesses or usable_cores(), is_strict=True)
+        #: The processes for the jobs of that lane, from its first job on.
+        self.workers: Workers | None = None
+        self.pace = Pace(self._dispatch_all)
+        self._started: dict[Job, None] = {}
+        self._working: set[Job] = set()
+        self._inbox: SimpleQueue[Job | None] = SimpleQueue()
+        self._idle = 0
+        self._is_closed = False
+
+    @property
+    def calls(self) -> list[Any]:
+        """The calls whose jobs have a thread. Any thread may ask."""
+        return [job.call for job in tuple(self._started)]
+
+    def submit(
+        self, call: object, function: Callable[[], Any], lane: Lane, may_begin: Callable[[], bool] | None = None
+    ) -> Job:
+        """Run a function as soon as a thread is free."""
+        outer = current_job.get()
+        job = Job(self, call, function, lane, may_begin)
+        places = self._lanes[lane]
+        places.add(job, is_nested=outer is not None and bool(outer.tasks))
+        self._dispatch(places, job)
+        if job not in self._started and not job.done.done():
+            job.begin_wait()
+        return job
+
+    def withdraw(self, job: Job) -> bool:
+        """Take an abandoned job back. Return False if it has started."""
+        self._lanes[job.lane].remove(job)
+        if job not in self._started:
+            return True
+        if job.lane is Lane.STEP:
+            _log.info("%s has ended, but its thread runs on", str(job))
+            self.update(job)
+        elif job.lane is not Lane.WORKER:
+            _log.warning("%s has ended, but its thread runs on: the actor waits for it, and saves nothing", job.call)
+            return False
+        timer = job.loop.call_later(self._grace, self._give_up, job, context=Context())
+        job.released.add_done_callback(lambda _: timer.cancel(), context=Context())
+        return False
+
+    def _give_up(self, job: Job) -> None:
+        if job.released.done() or self._is_closed:
+            return
+        if job.lane is Lane.STEP:
+            _log.warning(
+                "%s ended %g s ago, and its thread still runs. Python cannot stop it, so it is given up. "
+                "Use `in_subprocess(function)` for a step that a timeout or a cancellation must stop",
+                str(job),
+                self._grace,
+            )
+        job.released.set_result(None)
+        self.update(job)
+
+    def of_steps(self, is_wanted: Callable[[StepJobs], bool]) -> list[Job]:
+        """Return the plain functions of some steps that still run, in threads or workers, and are not given up."""
+        jobs = (*self._lanes[Lane.STEP].started, *self._lanes[Lane.WORKER].started)
+        return [job for job in jobs if job.step is not None and is_wanted(job.step) and not job.released.done()]
+
+    def pause_steps(self) -> None:
+        """Give no thread to a step, because the node has begun to shut down. `dismiss_steps` must follow."""
+        self._lanes[Lane.STEP].is_paused = True
+        self._lanes[Lane.WORKER].is_paused = True
+
+    def dismiss_steps(self) -> None:
+        """End the wait of all steps without running them. For later ones, `may_begin` decides again."""
+        for places in self._lanes.values():
+            places.is_paused = False
+            for job in places.waiting:
+                if job.may_begin is not None:
+                    job.abandon()
+        self._dispatch_all()
+
+    def update(self, job: Job) -> None:
+        """Note that a job has begun or ceased to wait for actors, was given up, or has ended."""
+        places = self._lanes[job.lane]
+        self._working.discard(job)
+        places.holders.discard(job)
+        if job in self._started and not job.tasks:
+            self._working.add(job)
+            has_timed_out = job.is_late and job.step is not None and job.step.limit.expired()
+            if not job.released.done() and not has_timed_out:
+                places.holders.add(job)
+        self.pace.note(job, is_working=job in self._working and not job.released.done())
+        self._dispatch(places)
+
+    def _dispatch_all(self) -> None:
+        for places in self._lanes.values():
+            self._dispatch(places)
+
+    def _dispatch(self, places: Places, new: Job | None = None) -> None:
+        while (job := places.take_next(self.pace.allows, new)) is not None:
+            job.end_wait()
+            if job.may_begin is None or job.may_begin():
+                self._start(job)
+            else:
+                job.abandon()
+        if self._working:
+            busy_loops[self] = next(iter(self._working)).loop
+        else:
+            busy_loops.pop(self, None)
+        share_gil(self, is_needed=bool(self._working))
+
+    def _start(self, job: Job) -> None:
+        if self._idle:
+            self._idle -= 1
+        else:
+            try:
+                _thread.start_new_thread(self._add_thread, ())
+            except RuntimeError as error:  # the system allows no more threads
+                job.fail(error)
+                job.finish()
+                return
+        self._started[job] = None
+        self._working.add(job)
+        self._lanes[job.lane].holders.add(job)
+        self._lanes[job.lane].started[job] = None
+        self.pace.note(job, is_working=True)
+        share_gil(self, is_needed=True)  # before the thread can begin
+        self._inbox.put(job)
+
+    def _add_thread(self) -> None:
+        """Start a thread and wait until it runs, which takes the event loop too long if others compute."""
+        try:
+            start_thread(self._serve, "blocking method")
+        except RuntimeError:
+            self._serve()
+
+    def _serve(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            while (job := self._inbox.get()) is not None:
+                job.run()
+                job.loop.call_soon_threadsafe(self._ended, job, context=Context())
+                del job
+        close_connections()
+
+    def _ended(self, job: Job) -> None:
+        del self._started[job]
+        del self._lanes[job.lane].started[job]
+        job.finish()
+        self._idle += 1
+        self.update(job)
+        self._shrink()
+
+    def _shrink(self) -> None:
+        while self._idle > (0 if self._is_closed else self._size):
+            self._idle -= 1
+            self._inbox.put(None)
+
+    async def quiet(self, timeout: float) -> None:
+        """Wait until the abandoned jobs have ended, `timeout` seconds at most."""
+        if timeout > 0 and (late := [job.done for job in self._started if job.is_abandoned]):
+            await asyncio.wait(late, timeout=timeout)
+
+    def close(self) -> None:
+        """End each thread as soon as it is idle."""
+        self._is_closed = True
+        self.pace.close()
+        if self.workers is not None:
+            self.workers.close()
+        self._shrink()
+        busy_loops.pop(self, None)
+        share_gil(self, is_needed=False)
+        for job in self._started:
+            _log.error("the thread of %s does not end", job.call)
+
+    def samples(self) -> Iterator[Sample]:
+        """Yield how many jobs have a thread, and how many wait for one."""
+        yield Sample("orbit_actor_threads", len(self._started))
+        waiting = sum(len(places.waiting) for places in self._lanes.values())
+        yield Sample("orbit_actor_threads_awaited", waiting)

@@ -1,0 +1,32 @@
+"""The worker processes of `in_subprocess`.
+
+    pool        the node's side: starts workers, and talks to each from a thread
+    process     the worker's side: runs one function at a time
+    messages    what the two say to each other
+    exceptions  an exception with its causes and its traceback, in another process
+    logs        the worker's log lines go to the node's handlers
+    pickling    values as bytes; functions by their names
+
+A worker is a new Python, never a fork: the node has threads. The pools of concurrent.futures and loky fail all calls
+when one worker dies. That of anyio leaves a worker's children running, and the worker too after kill -9.
+"""
+
+import threading
+from contextvars import ContextVar
+
+from orbit_lite.errors import ConfigurationError
+
+#: In a worker, the `step_key()` of the running function; empty outside a step.
+worker_step_key: ContextVar[str] = ContextVar("orbit_lite.worker_step_key", default="")
+#: Is set while this process is a worker that imports the program.
+is_importing = threading.Event()
+
+
+class NoProcesses(ConfigurationError):
+    """This host starts no processes. Another attempt would not help."""
+
+
+def refuse_while_importing(what: str) -> None:
+    """Raise ConfigurationError if a worker has run into the main part of a script, which would never end."""
+    if is_importing.is_set():
+        raise ConfigurationError(f'importing it {what}: move that code below `if __name__ == "__main__":`')

@@ -1,0 +1,47 @@
+"""What a node and a worker say to each other. A message is its kind, its length, and a packed value.
+
+The node sends one request at a time. The worker answers with any number of LOG, and then with one outcome.
+"""
+
+from __future__ import annotations
+
+import enum
+import struct
+from typing import BinaryIO, Final
+
+_HEAD: Final = struct.Struct("!BQ")
+
+
+class Kind(enum.IntEnum):
+    """The kinds of messages, each with its value."""
+
+    # Requests.
+    LOAD = enum.auto()  # `sys.path`, `sys.argv`, Django's settings or None, and the modules to import
+    CALL = enum.auto()  # the packed call, the step's key, and the levels of the loggers if they have changed
+
+    LOG = enum.auto()  # a log line
+
+    # Outcomes.
+    RETURNED = enum.auto()  # the result
+    RAISED = enum.auto()  # the function's exception
+    REFUSED = enum.auto()  # what has not arrived or cannot travel, and the exception that says why
+
+
+def send(pipe: BinaryIO, kind: Kind, value: bytes) -> None:
+    """Write a message to an unbuffered pipe. Raises OSError."""
+    rest = memoryview(_HEAD.pack(kind, len(value)) + value)
+    while rest:
+        rest = rest[pipe.write(rest) :]
+
+
+def receive(pipe: BinaryIO) -> tuple[int, bytes]:
+    """Wait for a message from a buffered pipe. Raises EOFError, OSError."""
+    kind, size = _HEAD.unpack(_read(pipe, _HEAD.size))
+    return kind, _read(pipe, size)
+
+
+def _read(pipe: BinaryIO, size: int) -> bytes:
+    data = pipe.read(size)
+    if len(data) < size:
+        raise EOFError
+    return data

@@ -1,0 +1,200 @@
+"""The node's side of its workers.
+
+A call has a thread of the node, which only waits for the worker's pipe. So `Threads` decides how many calls run and
+which is next, and the same code serves each kind of event loop, virtual time included.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from typing import Any, Final
+
+from orbit_lite._actors.workers import NoProcesses, logs
+from orbit_lite._actors.workers.exceptions import unpack_error
+from orbit_lite._actors.workers.messages import Kind, receive, send
+from orbit_lite._actors.workers.pickling import pack, pack_call, unpack
+from orbit_lite._runtime import django
+from orbit_lite._system.children import Child
+from orbit_lite._system.processes import python_options
+from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed
+
+#: Its arguments are `sys.path`, and those of `main`.
+_BOOT: Final = (
+    "import os, sys; "
+    "sys.path[:] = sys.argv[1].split(os.pathsep); "
+    "from orbit_lite._actors.workers.process import main; "
+    "main(sys.argv[2:])"
+)
+#: Seconds for a worker whose pipe has closed to end by itself, so that its own exit code is known.
+_EXIT_PATIENCE: Final = 1.0
+#: Why a process may fail to start now, and start later.
+_SHORTAGES: Final = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
+
+
+class CannotTravel(Exception):
+    """A function, an argument or a result cannot get to the other process. Another attempt would not help."""
+
+
+class _Worker:
+    """One process, and what it has been told. Raises ConfigurationError if none can start."""
+
+    def __init__(self) -> None:
+        refusal = "`in_subprocess` needs a worker process"
+        if getattr(sys, "frozen", False) or not sys.executable:
+            raise NoProcesses(f"{refusal}, and this program has no Python to start: use a plain step")
+        try:
+            self.child = Child([*python_options(), "-c", _BOOT, os.pathsep.join(map(str, sys.path))])
+        except (OSError, RuntimeError) as error:
+            kind = ConfigurationError if getattr(error, "errno", None) in _SHORTAGES else NoProcesses
+            raise kind(f"{refusal}, which this host cannot start: {error}") from error
+        self.modules: set[str] | None = None
+        self.has_django = False
+        self.levels: dict[str, int] | None = None
+
+
+class Workers:
+    """The idle workers of one actor system. Any thread may use this."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._idle: list[_Worker] = []
+        self._is_closed = False
+        self._pid = os.getpid()
+
+    def take(self) -> _Worker | None:
+        """Return an idle worker, if there is one."""
+        with self._lock:
+            while self._idle:
+                worker = self._idle.pop()
+                if not worker.child.has_ended:
+                    return worker
+                worker.child.close()
+        return None
+
+    def give_back(self, worker: _Worker) -> None:
+        """Keep a worker for the next call, unless it or the pool has ended."""
+        with self._lock:
+            if not self._is_closed and not worker.child.has_ended:
+                self._idle.append(worker)
+                return
+        worker.child.close()
+
+    def close(self) -> None:
+        """End the idle workers, and each other worker after its call."""
+        if os.getpid() != self._pid:  # they belong to the parent of this forked process
+            return
+        with self._lock:
+            self._is_closed = True
+            while self._idle:
+                self._idle.pop().child.close()
+
+
+class WorkerCall:
+    """One call of a function in a worker. Raises CannotTravel.
+
+    Args:
+        name: that of the function, for messages.
+        call: the function, its arguments and its keywords.
+    """
+
+    def __init__(self, name: str, call: tuple[object, object, object], step_key: str) -> None:
+        try:
+            self._call, self._modules = pack_call(call)
+        except Exception as error:
+            raise CannotTravel("the function or an argument cannot travel to a worker process") from error
+        self._name = name
+        self._step_key = step_key
+        self._lock = threading.Lock()
+        self._worker: _Worker | None = None
+        self._is_killed = False
+
+    def run(self, workers: Workers, starting: Callable[[], AbstractContextManager[object]]) -> Any:
+        """Block until the function has ended, and return its result.
+
+        Args:
+            starting: returns the context in which a worker starts, or imports modules.
+
+        Raises:
+            What the function raises; InvocationFailed if its process ends; CannotTravel; ConfigurationError.
+        """
+        worker = workers.take()
+        if worker is None:
+            with starting():
+                worker = _Worker()
+        with self._lock:
+            self._worker = worker
+        try:
+            if self._is_killed:
+                return None
+            if worker.modules is None or not worker.modules.issuperset(self._modules):
+                with starting():
+                    self._load(worker)
+            levels = logs.levels()
+            request = self._call, self._step_key, None if levels == worker.levels else levels
+            worker.levels = levels
+            return self._ask(worker, Kind.CALL, request)
+        finally:
+            with self._lock:
+                self._worker = None
+            workers.give_back(worker)
+
+    def kill(self) -> None:
+        """End the function's process, or keep the function from beginning. Any thread may call this."""
+        with self._lock:
+            self._is_killed = True
+            if self._worker is not None:
+                self._worker.child.kill()
+
+    def _load(self, worker: _Worker) -> None:
+        loaded = worker.modules or set()
+        missing = {name: place for name, place in self._modules.items() if name not in loaded}
+        settings = None if worker.has_django else _packed_settings()
+        try:
+            self._ask(worker, Kind.LOAD, (sys.path, sys.argv, settings, missing))
+        except CannotTravel:
+            worker.child.kill()  # it has half of a module
+            raise
+        worker.modules = {*loaded, *missing}
+        worker.has_django |= settings is not None
+        worker.levels = None
+
+    def _ask(self, worker: _Worker, request: Kind, value: object) -> Any:
+        child = worker.child
+        try:
+            send(child.writer, request, pack(value))
+            kind, data = receive(child.reader)
+            while kind == Kind.LOG:
+                logs.handle_line(data)
+                kind, data = receive(child.reader)
+        except (EOFError, OSError):
+            problem = f"the worker process of `{self._name}` has ended with {child.close(_EXIT_PATIENCE)}"
+            raise InvocationFailed(problem, executed=Executed.MAYBE) from None
+        except BaseException:
+            child.kill()  # else the next call would get this call's outcome
+            raise
+        try:
+            outcome = unpack(data)
+        except Exception as error:
+            raise CannotTravel("the function has run, but the node cannot rebuild its result") from error
+        if kind == Kind.RAISED:
+            raise unpack_error(outcome)
+        if kind == Kind.REFUSED:
+            problem, cause = outcome
+            raise CannotTravel(problem) from unpack_error(cause)
+        return outcome
+
+
+def _packed_settings() -> dict[str, bytes] | None:
+    settings = django.current_settings()
+    if settings is None:
+        return None
+    packed = {}
+    for name, value in settings.items():
+        with suppress(Exception):  # the worker gets it from the module of the settings
+            packed[name] = pack(value)
+    return packed

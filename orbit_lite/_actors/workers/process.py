@@ -1,0 +1,113 @@
+"""The program of a worker: it answers its node's requests, one at a time, until the node kills it."""
+
+from __future__ import annotations
+
+import asyncio
+import faulthandler
+import inspect
+import logging
+import os
+import signal
+import sys
+import threading
+from collections.abc import Awaitable
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+
+from orbit_lite._actors.workers import is_importing, worker_step_key
+from orbit_lite._actors.workers.exceptions import pack_error
+from orbit_lite._actors.workers.logs import Forwarder, set_levels
+from orbit_lite._actors.workers.messages import Kind, receive, send
+from orbit_lite._actors.workers.pickling import Modules, load_module, pack, unpack
+from orbit_lite._runtime import django
+from orbit_lite._system import in_forked_child
+from orbit_lite._system.children import attach
+from orbit_lite._system.signals import HANG_UP, TERMINATE, handling
+
+_Outcome = tuple[Kind, bytes]
+
+
+def main(pipes: list[str]) -> None:
+    """Serve the node. pipes: the arguments for `attach`."""
+    reader, writer = attach(pipes)
+    sending = threading.RLock()  # the function's threads may log
+    pid = os.getpid()
+
+    def tell(kind: Kind, value: bytes) -> None:
+        with sending:
+            send(writer, kind, value)
+
+    forwarder = Forwarder(partial(tell, Kind.LOG))
+    in_forked_child(partial(logging.root.removeHandler, forwarder))
+    with suppress(RuntimeError, OSError):  # there is no stderr
+        faulthandler.enable()
+    # systemd signals all processes of a service. Only the node may react: it lets its steps finish.
+    with handling((*TERMINATE, *HANG_UP, signal.SIGINT), lambda *_: None), suppress(EOFError, OSError):
+        while True:
+            kind, request = receive(reader)
+            if kind == Kind.LOAD:
+                outcome = Context().run(_load, *unpack(request))
+                forwarder.take_over()
+            else:
+                outcome = Context().run(_call, *unpack(request))
+            for stream in (sys.stdout, sys.stderr):
+                with suppress(AttributeError, OSError, ValueError):  # it is missing or closed
+                    stream.flush()
+            if os.getpid() != pid:  # the function has forked, and returned twice
+                return
+            tell(*outcome)
+
+
+def _load(path: list[str], argv: list[str], settings: dict[str, bytes] | None, modules: Modules) -> _Outcome:
+    sys.path[:] = path
+    sys.argv[:] = argv
+    is_importing.set()
+    what = "set Django up"
+    try:
+        if settings is not None:
+            values = {}
+            for name, packed in settings.items():
+                with suppress(Exception):  # the module of the settings has it
+                    values[name] = unpack(packed)
+            django.set_up(values)
+        for name, (file, package) in modules.items():
+            what = f"import {file}"
+            load_module(name, file, package)
+    except BaseException as error:  # noqa: BLE001  # the node raises it
+        return _refusal(f"a worker process cannot {what}", error)
+    finally:
+        is_importing.clear()
+    return Kind.RETURNED, pack(None)
+
+
+def _call(call: bytes, step_key: str, levels: dict[str, int] | None) -> _Outcome:
+    if levels is not None:
+        set_levels(levels)
+    worker_step_key.set(step_key)
+    try:
+        function, args, keywords = unpack(call)
+    except Exception as error:  # noqa: BLE001
+        return _refusal("a worker process cannot rebuild the function or an argument", error)
+    django.close_stale_connections()
+    try:
+        result = function(*args, **keywords)
+        if inspect.isawaitable(result):
+            result = asyncio.run(_awaited(result))
+    except BaseException as error:  # noqa: BLE001
+        return Kind.RAISED, pack(pack_error(error))
+    finally:
+        django.close_stale_connections()
+    try:
+        return Kind.RETURNED, pack(result)
+    except Exception as error:  # noqa: BLE001
+        return _refusal("the function has run, but its result cannot leave the worker process", error)
+
+
+async def _awaited(result: Awaitable[object]) -> object:
+    async with django.AsyncStep():
+        return await result
+
+
+def _refusal(problem: str, error: BaseException) -> _Outcome:
+    return Kind.REFUSED, pack((problem, pack_error(error)))
