@@ -25,6 +25,9 @@ if TYPE_CHECKING:  # tells type checkers what loads on first use
     from orbit_lite._actors.workflows.handle import WorkflowRun as WorkflowRun
     from orbit_lite._client.blocking import BlockingClient as BlockingClient
     from orbit_lite._client.client import OrbitClient as OrbitClient
+    from orbit_lite._jobs.blocking import BlockingRun as BlockingRun
+    from orbit_lite._jobs.group import Jobs as Jobs
+    from orbit_lite._jobs.job import Job as Job
     from orbit_lite.actors import ActorContext as ActorContext
     from orbit_lite.actors import ActorRef as ActorRef
     from orbit_lite.actors import actor as actor
@@ -135,6 +138,9 @@ _lazy.offer(
         "orbit_lite._actors.workflows.handle": "WorkflowRun",
         "orbit_lite._client.blocking": "BlockingClient",
         "orbit_lite._client.client": "OrbitClient",
+        "orbit_lite._jobs.blocking": "BlockingRun",
+        "orbit_lite._jobs.group": "Jobs",
+        "orbit_lite._jobs.job": "Job",
         "orbit_lite.actors": "ActorContext ActorRef actor blocking read_only",
         "orbit_lite.converters": (
             "AddressableLeaseConverter AddressableReferenceConverter AppendEntriesRequestConverter "

@@ -80,7 +80,7 @@ def modules(package: str) -> dict[str, bool]:
     """Return a package and all modules in it whose paths have no leading underscore, and whether each is a package."""
     found = {package: True}
     for module in pkgutil.iter_modules(importlib.import_module(package).__path__, f"{package}."):
-        if "._" not in module.name:
+        if "._" not in module.name and module.name != "orbit_lite.django":  # it loads only with Django 6
             found |= modules(module.name) if module.ispkg else {module.name: False}
     return found
 

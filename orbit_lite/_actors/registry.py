@@ -7,7 +7,7 @@ here. Names that peers send are looked up in a table and never in the class.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from types import FunctionType
@@ -207,6 +207,19 @@ def _functions(cls: type) -> Iterator[tuple[str, FunctionType]]:
                     yield name, value
 
 
+class ActorGroup:
+    """The base of `Jobs`. Whatever hosts an actor class also takes a group, and then hosts each of its classes."""
+
+    def _classes(self) -> list[type]:
+        """Return at least one class. Raises ConfigurationError."""
+        raise NotImplementedError
+
+
+def classes_in(entries: Iterable[type | ActorGroup]) -> list[type]:
+    """Return these classes, and those of these groups. Raises ConfigurationError."""
+    return [cls for entry in entries for cls in (entry._classes() if isinstance(entry, ActorGroup) else [entry])]
+
+
 class ActorRegistry:
     """The actor types of one node. on_register: gets each new class and `given`, and raises to refuse them."""
 
@@ -216,12 +229,14 @@ class ActorRegistry:
         self._workflows = WorkflowCatalog()
 
     @old_calls.register
-    def register(self, cls: type, /, **given: Any) -> ActorType:
+    def register(self, cls: type | ActorGroup, /, **given: Any) -> ActorType:
         """Add a class that `@actor` decorates. given: constructor arguments. A second call has no effect.
 
-        Raises ConfigurationError for any other class, and for a second class of the same name.
+        It also takes a group of `Jobs`, and then returns the type of the last job. Raises ConfigurationError for any
+        other class, and for a second class of the same name.
         """
-        return self._add(cls, given, self._on_register)
+        added = [self._add(member, given, self._on_register) for member in classes_in([cls])]
+        return added[-1]
 
     def _register_here(self, cls: type, given: Mapping[str, Any]) -> None:
         """Add a class that every shard registers for itself, so `on_register` does not get it."""

@@ -2,7 +2,8 @@
 
 from typing import Any
 
-_LEFT_OUT = ("orbit_lite._pyinstaller", "orbit_lite.testing")
+#: PyInstaller's own hook for Django collects the applications in INSTALLED_APPS.
+_LEFT_OUT = ("orbit_lite._pyinstaller", "orbit_lite.django", "orbit_lite.testing")
 
 
 def hook(api: Any) -> None:

@@ -15,7 +15,11 @@ _LIBRARY_FOLDERS = (sysconfig.get_path("stdlib") + os.sep, str(Path(__file__).pa
 #: Which of their modules are loaded depends on what the process has done so far.
 _IGNORED_PACKAGES = ("orbit_lite", "orbit_proto", "__mp_main__")
 
-_digests_by_class: WeakKeyDictionary[type, str] = WeakKeyDictionary()
+#: The attribute of a generated class that has its group. The classes of a group and a package share one digest.
+LOADED_WITH = "__orbit_loaded_with__"
+
+#: By class or group, and then by package.
+_program_digests: WeakKeyDictionary[object, dict[str, str]] = WeakKeyDictionary()
 _digests_by_file: dict[tuple[str, object], str] = {}
 
 
@@ -65,15 +69,16 @@ def program_digest(cls: type) -> str:
     They cover the names and contents of the application's modules that are loaded at the first call for that class.
     The class's own package counts also if it is installed. Folders, times and line ends do not count.
     """
-    if cls not in _digests_by_class:
-        own_package = cls.__module__.partition(".")[0]
+    digests = _program_digests.setdefault(getattr(cls, LOADED_WITH, cls), {})
+    own_package = cls.__module__.partition(".")[0]
+    if own_package not in digests:
         lines = []
         for module in loaded_modules():
             package = module.name.partition(".")[0]
             if package not in _IGNORED_PACKAGES and (package == own_package or is_own_file(module.file)):
                 lines.append(f"{module.name} {_file_digest(module)}")
-        _digests_by_class[cls] = _digest(ascii(sorted(lines)).encode())
-    return _digests_by_class[cls]
+        digests[own_package] = _digest(ascii(sorted(lines)).encode())
+    return digests[own_package]
 
 
 def next_program(digest: str) -> str:

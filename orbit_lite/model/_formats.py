@@ -26,8 +26,8 @@ RELEASED: Mapping[str, Mapping[str, int]] = {
 RECEIPTS_TAG = "orbit-lite.receipts"
 #: The version of the rows of steps, and the tag of a member that replays them. 3: the slots of calls in queues, and
 #: cleanup that is found by its structure, for which release 0.3.0 would pause a run; and the rows of failures and
-#: traces, which it would never delete.
-STEPS_VERSION = 3
+#: traces, which it would never delete. 4: delayed runs, which release 0.4.0 could start early.
+STEPS_VERSION = 4
 STEPS_TAG = "orbit-lite.steps"
 
 

@@ -21,6 +21,7 @@ from contextlib import (
 from types import ModuleType
 from typing import Any, TypeAlias
 
+from orbit_lite._actors.registry import ActorGroup, classes_in
 from orbit_lite._part import Part
 from orbit_lite.actors import ActorRegistry, actor_type_of
 from orbit_lite.errors import ConfigurationError, quote
@@ -34,10 +35,13 @@ SetupFunction: TypeAlias = Callable[[ActorRegistry], object]
 
 
 def load_actors(module: str) -> list[type]:
-    """Import a module and return the classes in it that `@actor` decorates. Raises ConfigurationError."""
-    classes = [value for value in vars(import_actors(module)).values() if actor_type_of(value) is not None]
+    """Import a module and return its actor classes, and those of its groups of jobs. Raises ConfigurationError."""
+    values = list(vars(import_actors(module)).values())
+    classes = classes_in(value for value in values if issubclass(type(value), ActorGroup) or actor_type_of(value))
     if not classes:
-        raise ConfigurationError(f"actor module {module!r} has no actor: decorate a class with @actor(NAME)")
+        raise ConfigurationError(
+            f"actor module {module!r} has no actor: decorate a class with @actor(NAME), or define a group of Jobs"
+        )
     return classes
 
 
@@ -135,7 +139,9 @@ class Setup:
 
 def _function_of(entry: str) -> Callable[..., Any]:
     module, _, name = entry.partition(":")
-    function: Callable[..., Any] | None = getattr(import_actors(module), name, None)
+    function: Callable[..., Any] | ActorGroup | None = getattr(import_actors(module), name, None)
+    if isinstance(function, ActorGroup):
+        return lambda registry: registry.register(function)
     if not callable(function) or isinstance(function, type):
         raise ConfigurationError(
             f"actor module {quote(module)!r} has no function {quote(name)!r}: write `def setup(registry)` there and "

@@ -15,6 +15,7 @@ from orbit_lite._actors.tracing import traced
 from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._admin.status.diagnosis import judge_attempt
+from orbit_lite._jobs.local_nodes import Address
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import Homes, NodeId, NodeView, Records
@@ -117,12 +118,14 @@ class Hosting:
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
         runs = actors._workflows.engine.telemetry = Telemetry(config.trace_ratio)
 
-        def all_have(tag: str) -> bool:
-            return all(tag in view.node.capabilities.tags for view in members() if view.reachable)
+        def all_have(tag: str, other_than: str | None = None) -> bool:
+            values = (view.node.capabilities.tags.get(tag) for view in members() if view.reachable)
+            return all(value not in (None, other_than) for value in values)
 
         steps = allowed_version("steps", STEPS_VERSION, config.compatible_with)
         actors._workflows.engine.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)
         actors._workflows.engine.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)
+        actors._workflows.engine.has_delays = lambda: steps > 3 and all_have(STEPS_TAG, other_than="3")
         actors._workflows.engine.lister.is_upgraded = actors._workflows.engine.is_upgraded
         #: The parts that run actors, in the order in which they start.
         self.parts = [
@@ -170,6 +173,7 @@ class GrpcHosting(Hosting):
             )
         self._pool = pool
         self._protection = protection
+        self.actors._workflows.engine.address = self._address
         self._server: Server | None = None
         allow, transactions = protection.allow, self.actors.transactions
         self.actors._queries.forward = partial(ask_host, directory.members, pool)
@@ -223,6 +227,11 @@ class GrpcHosting(Hosting):
             one.reachable and IDS_TAG not in one.node.capabilities.tags for one in self._members()
         )
         return name, "" if is_early else rights
+
+    def _address(self) -> Address:
+        url = next((view.node.url for view in self._members() if view.is_self), "")
+        credentials = self._protection.credentials
+        return Address(url, self._config.cluster_id, None if credentials is None else credentials.files)
 
     async def _ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
         channel = self._pool.channel(await self.routes.resolve_node(node_id), retry=False)

@@ -22,6 +22,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from orbit_lite import _compat
+from orbit_lite._actors.registry import ActorGroup
 from orbit_lite._actors.transactions.driver import LocalRun
 from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._admin.data.repair import RepairService
@@ -38,6 +39,7 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._admin.status.service import NodeAdminService
 from orbit_lite._admin.visibility import Visibility
 from orbit_lite._compat import old_calls
+from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._runtime.host import need_threads
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem
@@ -85,7 +87,7 @@ __all__ = ["NodeState", "OrbitNode"]
 
 _log = logging.getLogger(__name__)
 
-_ActorClass = TypeVar("_ActorClass", bound=type)
+_ActorClass = TypeVar("_ActorClass", bound=type | ActorGroup)
 
 #: Most seconds for the drain of a node outside consensus: its calls may wait for something that never comes.
 _STRANDED_DRAIN = 3.0
@@ -127,12 +129,12 @@ class OrbitNode(LocalNode, ActorAccess):
         self,
         config: NodeConfig | None = None,
         *,
-        actors: Iterable[type | SetupFunction] = (),
+        actors: Iterable[type | ActorGroup | SetupFunction] = (),
         machines: StateMachines | None = None,
         authenticate: Authenticate | None = None,
         **overrides: Any,
     ) -> None:
-        """actors: classes to host, as `register` takes them, and setup functions, as `serve --actors` takes them.
+        """actors: classes and groups of jobs to host, and setup functions, as `serve --actors` takes them.
 
         machines: by name, the state machines that the cluster replicates besides its directory, with `raft=True`.
         authenticate: returns the identity of a client that presents a token, or None; it must not block.
@@ -146,7 +148,7 @@ class OrbitNode(LocalNode, ActorAccess):
         #: The number of event loops that run the node's actors, and the object that runs all but this one.
         self.shards = shard_count(config.shards)
         actors = list(actors)
-        setups = [entry for entry in actors if is_setup(entry)]
+        setups = [cast(SetupFunction, entry) for entry in actors if is_setup(entry)]
         if self.shards > 1:
             from orbit_lite.node.shards.supervisor import Supervisor  # noqa: PLC0415  (most nodes need none)
 
@@ -456,6 +458,7 @@ class OrbitNode(LocalNode, ActorAccess):
         """Accept calls and report that the node is ready: all other parts have started."""
         self._is_open = True
         self.actors.let_in()
+        local_nodes.add(self.actors, self.registry.__contains__)
         if self.config.security.allow:
             self._examiner.log_unmatched_rules()
         self._health.start(_service_names(self._parts.services))
@@ -515,6 +518,7 @@ class OrbitNode(LocalNode, ActorAccess):
     async def _close(self) -> None:
         was_active = self.state in (NodeState.ACTIVE, NodeState.DRAINING)
         self.state = NodeState.STOPPED
+        local_nodes.discard(self.actors)
         self.actors._shared.threads.pause_steps()
         if self._draining is not None:
             self._draining.cancel()

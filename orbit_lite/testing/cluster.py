@@ -23,10 +23,12 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from orbit_lite._actors.queries.query import Asked
+from orbit_lite._actors.registry import ActorGroup, classes_in
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.threads import has_working_threads
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream
 from orbit_lite._client.blocking import BlockingClient, blocking_client
+from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorSystem, render_arguments
 from orbit_lite.background import start_thread
@@ -44,7 +46,7 @@ from orbit_lite.testing.simulation.actors.network import Network
 
 __all__ = ["MemoryCluster"]
 
-_ActorClass = TypeVar("_ActorClass", bound=type)
+_ActorClass = TypeVar("_ActorClass", bound=type | ActorGroup)
 _Result = TypeVar("_Result")
 
 #: In virtual seconds: the time limit of a test, that of a call, and the pause between attempts.
@@ -54,10 +56,10 @@ _LONGEST, _PATIENCE, _PAUSE = 24 * 3600.0, 30.0, 0.1
 class MemoryCluster(ActorAccess):
     """Nodes n1, n2, … with durable actors. The test is an external client that uses `actor` and `transact`.
 
-    actors: classes that every node hosts. seed: determines all delays, so runs are reproducible.
+    actors: classes and jobs that every node hosts. seed: determines all delays, so runs are reproducible.
     """
 
-    def __init__(self, nodes: int = 3, *, actors: Iterable[type] = (), seed: int = 0) -> None:
+    def __init__(self, nodes: int = 3, *, actors: Iterable[type | ActorGroup] = (), seed: int = 0) -> None:
         self._world = World(seed)
         self._cluster = cluster = Cluster(self._world, nodes)
         self._client = _Client(cluster.network, cluster.nodes, self._ensure_started)
@@ -89,13 +91,18 @@ class MemoryCluster(ActorAccess):
             raise ConfigurationError("`play` can be called only once on a MemoryCluster: create a new cluster")
         self._has_played = self._is_playing = True
         self._waited, self._threads = 0.0, NewThreads()  # real seconds since the last jump
+        self._take_launches()
         with repeatable(self._world):
             try:
                 return self._watch(self._client.process.create_task(work, name="test"))
             finally:
                 self._clean_up()
 
+    def _take_launches(self) -> None:
+        local_nodes.add(self._client, self._cluster.registry.__contains__, self.blocking)
+
     def _clean_up(self) -> None:
+        local_nodes.discard(self._client)
         self._is_playing = False
         self._world.clean_up()
         for member in self._cluster.members:
@@ -148,6 +155,7 @@ class MemoryCluster(ActorAccess):
     def _on_demand(self) -> Iterator[None]:
         """Let the first call start the nodes in real time, unless `play` has begun. Stop them in the end."""
         self._may_start = True
+        self._take_launches()
         try:
             yield
         finally:
@@ -186,10 +194,10 @@ class MemoryCluster(ActorAccess):
         with self._lock:
             self._cluster.kill(self._member(name))
 
-    def restart(self, name: str, *, actors: Iterable[type] = ()) -> None:
+    def restart(self, name: str, *, actors: Iterable[type | ActorGroup] = ()) -> None:
         """Restart a node, killing it first if it is running. actors: classes, as for `MemoryNode.restart`."""
         with self._lock:
-            self._cluster.deploy(self._member(name).node_id, actors)
+            self._cluster.deploy(self._member(name).node_id, classes_in(actors))
 
     def isolate(self, name: str) -> None:
         """Cut a node off from the others, but not from the test."""

@@ -21,8 +21,10 @@ from functools import partial, partialmethod
 from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
+from orbit_lite._actors.registry import ActorGroup, classes_in
 from orbit_lite._actors.subscriptions.subscription import Attempt
 from orbit_lite._client.blocking import BlockingClient, blocking_client
+from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._runtime.loop_hooks import before_close
 from orbit_lite._store.machine import RecordsMachine
 from orbit_lite.actors import ActorAccess, ActorCaller, ActorRegistry, ActorSystem, actor_type_of
@@ -45,7 +47,7 @@ from orbit_lite.testing.clock import run
 
 __all__ = ["MemoryNode"]
 
-_Entry = TypeVar("_Entry", bound=type | SetupFunction)
+_Entry = TypeVar("_Entry", bound=type | ActorGroup | SetupFunction)
 _Result = TypeVar("_Result")
 
 _ID = NodeId("memory")
@@ -95,11 +97,11 @@ class _Caller:
 class MemoryNode(ActorAccess):
     """Hosts actors with the parts of an `OrbitNode`, but without its ports. Use it as `async with`.
 
-    actors: classes to host, as `register` takes them, and setup functions, which run at each start. The node's clock
-    starts at the current time and follows the event loop's.
+    actors: classes and groups of jobs to host, and setup functions, which run at each start. The node's clock starts at
+    the current time and follows the event loop's. While the node is open, the launches of jobs go to it.
     """
 
-    def __init__(self, *, actors: Iterable[type | SetupFunction] = ()) -> None:
+    def __init__(self, *, actors: Iterable[type | ActorGroup | SetupFunction] = ()) -> None:
         self._registry = ActorRegistry()
         self._machine = RecordsMachine()
         self._incarnations = itertools.count(1)
@@ -132,7 +134,7 @@ class MemoryNode(ActorAccess):
             given: constructor arguments, as in `register(Account, mailer=mailer)`.
         """
         if is_setup(cls):
-            self._add_setup(cls, given)
+            self._add_setup(cast(SetupFunction, cls), given)
             return cls
         self._registry.register(cast(type, cls), **given)
         if self._wiring is not None:
@@ -183,6 +185,9 @@ class MemoryNode(ActorAccess):
             self._blocking = blocking_client(self, partial(OnLoop, self._running_loop))
         return self._blocking
 
+    def _take_launches(self) -> None:
+        local_nodes.add(self._way(), lambda name: name in self._registry, self.blocking)
+
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         return self._loop if self._loop is not None and self._loop.is_running() else None
 
@@ -190,9 +195,11 @@ class MemoryNode(ActorAccess):
     def _on_demand(self) -> Iterator[None]:
         """Let the first call start the node in its event loop, unless `play` has. Stop it in the end."""
         self._may_start = True
+        self._take_launches()
         try:
             yield
         finally:
+            local_nodes.discard(self._way())
             is_ours, self._may_start = self._may_start, False
             if self._starting is not None and (loop := self._loop) is not None:
                 if loop.is_running():
@@ -233,7 +240,7 @@ class MemoryNode(ActorAccess):
 
         return run(scene())
 
-    async def restart(self, *, actors: Iterable[type | SetupFunction] = ()) -> None:
+    async def restart(self, *, actors: Iterable[type | ActorGroup | SetupFunction] = ()) -> None:
         """Stop all actors and restart the node. Only saved state survives.
 
         Args:
@@ -241,8 +248,8 @@ class MemoryNode(ActorAccess):
                 Setup functions replace all earlier ones, and their classes replace those of the same types.
         """
         actors = list(actors)
-        functions = [entry for entry in actors if is_setup(entry)]
-        classes = [cast(type, entry) for entry in actors if not is_setup(entry)]
+        functions = [cast(SetupFunction, entry) for entry in actors if is_setup(entry)]
+        classes = classes_in(cast(type, entry) for entry in actors if not is_setup(entry))
         await self._start_on_demand()  # first, since the setup functions add to the registry
         registry = deployed(self._registry, classes, has_new_setup=bool(functions))
         async with self._restarting:
@@ -287,10 +294,12 @@ class MemoryNode(ActorAccess):
         self._may_start = False
         self._enter_loop()
         await self._start()
+        self._take_launches()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        local_nodes.discard(self._way())
         await self._stop()
         self._machine.close()

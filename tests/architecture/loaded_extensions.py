@@ -19,8 +19,8 @@ from pathlib import Path
 import orbit_lite
 
 STANDARD_LIBRARY = Path(os.__file__).resolve().parent
-#: They need Hypothesis or cryptography, which have compiled parts, and are loaded only where somebody asks for them.
-OPTIONAL = ("orbit_lite.testing", "orbit_lite.security._signing.pyca")
+#: They need Django, Hypothesis or cryptography, and are loaded only where somebody asks for them.
+OPTIONAL = ("orbit_lite.django.", "orbit_lite.testing", "orbit_lite.security._signing.pyca")
 
 
 def main() -> int:

@@ -45,6 +45,7 @@ OPEN = {
     "_admin.Diagnosable": "what users pass to `DiagnosisService`",
     "_admin.Health": "what a user's `Subject` returns",
     "_admin.Source": "what users pass to `ActivityService`",
+    "_jobs._Decorator": "a function with overloads, which `Callable` cannot express",
     "directory.Ask": "functions with an optional argument, which `Callable` cannot express",
     "grpcio.HandlerCallDetails": "what programs pass to interceptors; it is a protocol in grpcio, too",
     "rpc.CardinalityLike": "grpclib's `Cardinality`",

@@ -25,7 +25,7 @@ def typed_names(package):
 PACKAGES = ["orbit_lite.errors"] + [
     f"orbit_lite.{module.name}"
     for module in pkgutil.iter_modules(orbit_lite.__path__)
-    if module.ispkg and module.name not in ("_compat", "testing")  # the latter needs the extra of the same name
+    if module.ispkg and module.name not in ("_compat", "django", "testing")  # the last two need other libraries
 ]
 
 
@@ -51,7 +51,7 @@ def test_every_package_lists_its_public_names_and_has_them(package: str) -> None
     assert len(module.__all__) == len(set(module.__all__))
 
 
-@pytest.mark.parametrize("package", ["orbit_lite", "orbit_lite.testing", *PACKAGES[1:]])
+@pytest.mark.parametrize("package", ["orbit_lite", "orbit_lite.django", "orbit_lite.testing", *PACKAGES[1:]])
 def test_type_checkers_see_the_same_names_from_the_same_homes(package) -> None:
     tree = ast.parse(Path(importlib.import_module(package).__file__).read_text(encoding="utf-8"))
     calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call) and ast.unparse(node.func) == "_lazy.offer"]

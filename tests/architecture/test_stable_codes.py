@@ -21,7 +21,7 @@ def kinds() -> list[type[OrbitError]]:
     """Every class of error in the package."""
     for module in pkgutil.walk_packages(orbit_lite.__path__, "orbit_lite."):
         if not module.name.startswith(
-            ("orbit_lite.testing.", "orbit_lite.security._signing.pyca", "orbit_lite.__main__")
+            ("orbit_lite.django.", "orbit_lite.testing.", "orbit_lite.security._signing.pyca", "orbit_lite.__main__")
         ):
             importlib.import_module(module.name)
     return [kind for kind in below(OrbitError) if kind.__module__.startswith("orbit_lite.")]

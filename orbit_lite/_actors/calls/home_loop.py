@@ -38,6 +38,11 @@ class HomeLoop:
     def _leave_to_parent(self) -> None:
         self._own = None
 
+    @property
+    def is_in_this_process(self) -> bool:
+        """False in a forked child."""
+        return self._own is not None
+
     def is_elsewhere(self) -> bool:
         """Return whether the caller runs in another loop."""
         return getattr(self._own, THREAD_ID, None) != get_ident() and asyncio.get_running_loop() is not self._loop

@@ -112,9 +112,14 @@ def serve_node(
     run(node.serve_forever(reload, on_ready=ready))
 
 
+def is_in_memory(config: NodeConfig) -> bool:
+    """Return whether a node is alone, and a restart would lose its state."""
+    return not (config.raft or config.data_dir or config.state or config.seed_nodes or config.directory)
+
+
 def _with_disk(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with a folder, if the node is alone and a restart would lose its state."""
-    if config.raft or config.data_dir or config.state or config.seed_nodes or config.directory:
+    """Return the configuration with a folder, if the node needs one to keep its state."""
+    if not is_in_memory(config):
         return config
     folder = Path(f"reload-{config.port}.orbit")
     print(f"the state of actors is kept in {folder}: delete it to start afresh", file=sys.stderr)

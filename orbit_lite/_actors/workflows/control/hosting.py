@@ -79,8 +79,9 @@ def note_programs(catalog: Catalog, declared: WorkflowCatalog) -> None:
 
     def note() -> None:
         for name, hosted in catalog.types.items():
-            has_workflows = any(is_workflow(method.function) for method in hosted.methods.values())
-            if has_workflows and name not in declared.programs:
+            if name in declared.programs:
+                continue
+            if any(is_workflow(method.function) for method in hosted.methods.values()):
                 declared.programs[name] = program_digest(hosted.cls)
 
     catalog.watchers[note] = None

@@ -1,0 +1,190 @@
+"""Makes the actor class of a job. Its one workflow has the function's parameters, and calls it in one step."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from functools import WRAPPER_ASSIGNMENTS, cached_property, update_wrapper
+from typing import Any, Final, TypedDict, cast
+
+from orbit_lite._actors.queues.declaring import Queue
+from orbit_lite._actors.registry import ActorType, actor, actor_type_of
+from orbit_lite._actors.workflows.declaring import workflow
+from orbit_lite._actors.workflows.keywords import check_step_options
+from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
+from orbit_lite._jobs.local_nodes import Address, local_nodes
+from orbit_lite._runtime.program import LOADED_WITH
+from orbit_lite._values.methods import Method
+from orbit_lite.config import Duration, limit_of, seconds_of
+from orbit_lite.errors import ConfigurationError, OrbitError, quote
+from orbit_lite.model import KeyKind
+from orbit_lite.model._limits import LONGEST_NAME
+
+#: The names of the workflow and of its step. Runs have saved both.
+_WORKFLOW: Final = "run"
+_STEP: Final = "job"
+_RUN_OPTIONS: Final = ("queue", "every", "zone", "keep")
+_STEP_OPTIONS: Final = ("retries", "retry_if", "backoff", "timeout")
+#: What a wrapper takes from the job's function: its annotations and its module, on any version of Python.
+_ALL_BUT_NAMES: Final = tuple(name for name in WRAPPER_ASSIGNMENTS if name not in ("__name__", "__qualname__"))
+
+
+class JobOptions(TypedDict, total=False):
+    """See `Jobs.job`."""
+
+    name: str
+    subprocess: bool
+    queue: Queue | None
+    every: Duration | None
+    zone: str | None
+    keep: Duration
+    retries: int
+    retry_if: Callable[[Exception], object] | None
+    backoff: Duration
+    timeout: Duration | None
+
+
+def check_name(name: object, what: str) -> str:
+    """Return the name of a job or a group. Raises ConfigurationError."""
+    if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or ":" in name or not name.isprintable():
+        rule = f"has 1 to {LONGEST_NAME} printable characters, and no ':'"
+        raise ConfigurationError(f"the name of {what} {rule}: got {quote(repr(name))}")
+    return name
+
+
+class JobDefinition:
+    """A declared job. Raises ConfigurationError.
+
+    Attributes:
+        name: that of its actor type: the group's name and its own.
+    """
+
+    def __init__(
+        self,
+        group: object,
+        group_name: str,
+        function: Callable[..., Any],
+        options: Mapping[str, Any],
+        errors: Sequence[type[Exception]],
+    ) -> None:
+        _check_function(function)
+        own_name = check_name(options.get("name", function.__name__), "a job")
+        self.name = check_name(f"{group_name}.{own_name}", "a job with its group")
+        self.function = function
+        self.errors = errors
+        self.has_queue = options.get("queue") is not None
+        self._group = group
+        self._step_options = {name: options[name] for name in _STEP_OPTIONS if name in options}
+        self._is_in_subprocess = bool(options.get("subprocess"))
+        try:
+            _check_options(options)
+            self._declare = workflow(**{name: options[name] for name in _RUN_OPTIONS if name in options})
+        except OrbitError as error:
+            raise ConfigurationError(f"job {self.name}: {error.message}") from error
+
+    @cached_property
+    def cls(self) -> type:
+        """The actor class. It is made on first use, when all names in the function's annotations exist."""
+        members = {
+            _WORKFLOW: self._workflow(),
+            "__module__": self.function.__module__,
+            "__qualname__": f"{self.function.__qualname__}._definition.cls",  # by which other shards find it
+            LOADED_WITH: self._group,
+        }
+        return actor(self.name, key=KeyKind.STRING, errors=self.errors)(type(self.function.__name__, (), members))
+
+    @cached_property
+    def method(self) -> Method:
+        """The class's workflow, as callers see it. Raises ConfigurationError for an annotation that cannot travel."""
+        return cast(ActorType, actor_type_of(self.cls)).methods[_WORKFLOW].typed()
+
+    def hosted_class(self) -> type:
+        """Return the class for a node. Raises ConfigurationError for a job that no caller could launch."""
+        _ = self.method
+        return self.cls
+
+    def _workflow(self) -> Any:
+        function = self.function
+        perform = self._step_function()
+
+        async def run(instance: Any, /, *args: Any, **keywords: Any) -> Any:
+            context = instance.context
+            call = _Call(function, args, keywords)
+            if self._is_in_subprocess and context._cell is not None:  # `actors check` has no node
+                call.node = context._way()._workflows.engine.address() or Address("", "", None)
+            return await context.step(_STEP, perform, call, **self._step_options)
+
+        signature = inspect.signature(function)
+        instance = inspect.Parameter("_job_actor", inspect.Parameter.POSITIONAL_ONLY)
+        _annotate_like(run, function)
+        vars(run)["__signature__"] = signature.replace(parameters=[instance, *signature.parameters.values()])
+        declared = self._declare(run)
+        vars(run)["__wrapped__"] = function  # for the names in annotations. `@workflow` would have refused a `def`.
+        return declared
+
+    def _step_function(self) -> Callable[[_Call], Any]:
+        """Return a function with the job's return annotation, which says how the step saves its result."""
+
+        def on_thread(call: _Call) -> Any:
+            return call.make()
+
+        async def on_loop(call: _Call) -> Any:
+            return await call.make()
+
+        perform: Callable[[_Call], Any]
+        if self._is_in_subprocess:
+            from orbit_lite._actors.stalls.subprocesses import in_subprocess  # noqa: PLC0415  # it loads the engine
+
+            perform = in_subprocess(_InWorker(self.function.__qualname__))
+        else:
+            perform = on_loop if inspect.iscoroutinefunction(self.function) else on_thread
+        _annotate_like(perform, self.function)
+        perform.__name__ = _STEP  # so it stays the same step, wherever a deploy lets it run
+        perform.__qualname__ = _STEP
+        return perform
+
+
+class _Call:
+    """The step's argument. The engine does not look into it, so it is the same step after a change of parameters."""
+
+    def __init__(self, function: Callable[..., Any], args: Sequence[Any], keywords: Mapping[str, Any]) -> None:
+        self._function = function
+        self._arguments = args, keywords
+        #: Where a worker process finds its node.
+        self.node: Address | None = None
+
+    def make(self) -> Any:
+        """Call the function. Each attempt gets its own copy of the arguments."""
+        args, keywords = deep_copy(self._arguments, {})
+        return self._function(*args, **keywords)
+
+
+class _InWorker:
+    """Makes a call in a worker process, whose launches then go to its node. name: for messages."""
+
+    def __init__(self, name: str) -> None:
+        self.__qualname__ = name
+
+    def __call__(self, call: _Call) -> Any:
+        local_nodes.parent = call.node
+        return call.make()
+
+
+def _annotate_like(wrapper: Callable[..., Any], function: Callable[..., Any]) -> None:
+    update_wrapper(wrapper, function, assigned=_ALL_BUT_NAMES, updated=())
+    del vars(wrapper)["__wrapped__"]
+
+
+def _check_function(function: Any) -> None:
+    inner = inspect.unwrap(function)
+    if not inspect.isfunction(inner) or inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
+        raise ConfigurationError(f"a job is a `def` or an `async def` without `yield`: got {quote(repr(function))}")
+
+
+def _check_options(options: Mapping[str, Any]) -> None:
+    """Refuse at the import what the step would refuse only in each run."""
+    for name in options:
+        if name not in JobOptions.__annotations__:
+            raise ConfigurationError(f"there is no option `{name}`, only {', '.join(JobOptions.__annotations__)}")
+    check_step_options(_STEP, options.get("retries", 0), limit_of(options.get("timeout")), options.get("retry_if"))
+    seconds_of(options.get("backoff", 0), "backoff")

@@ -1,0 +1,151 @@
+"""`Job`: what `@jobs.job` makes of a function, and by which programs launch and find its runs."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Coroutine, Sequence
+from copy import copy
+from datetime import datetime
+from typing import Any, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast
+from uuid import UUID
+
+from orbit_lite._actors import workflows
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.queues.declaring import place_of
+from orbit_lite._actors.reference import ActorContext
+from orbit_lite._actors.runs.links import Placement
+from orbit_lite._actors.scheduled.schedule import arguments_for
+from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.declaring import workflow_caller
+from orbit_lite._actors.workflows.guards import current_workflow
+from orbit_lite._actors.workflows.handle import Target, WorkflowRun
+from orbit_lite._actors.workflows.launching import Launch, start_options
+from orbit_lite._actors.workflows.messages import parse_run_id
+from orbit_lite._jobs.blocking import BlockingRun
+from orbit_lite._jobs.definition import JobDefinition
+from orbit_lite._jobs.routes import Router, refuse_blocking
+from orbit_lite.config import Duration
+from orbit_lite.model import AddressableReference
+
+__all__ = ["Job"]
+
+_Parameters = ParamSpec("_Parameters")
+_Result = TypeVar("_Result")
+
+
+class LaunchOptions(TypedDict, total=False):
+    """See `Job.using`."""
+
+    id: str | UUID | int | None
+    rerun: bool
+    after: Duration | datetime | None
+    priority: int | None
+    queue_key: str | UUID | int | None
+
+
+class Job(Generic[_Parameters, _Result]):
+    """A function that nodes run in the background. `@jobs.job` returns it.
+
+    A job is not callable, because a direct call in a workflow would be repeated by each replay.
+
+    Attributes:
+        name: the group's name and its own, as in "shop.send". Commands take it as an actor type.
+        function: the plain function, which you can call here and now.
+    """
+
+    def __init__(self, definition: JobDefinition, router: Router) -> None:
+        self.name = definition.name
+        self.function: Callable[_Parameters, Any] = definition.function
+        self._definition = definition
+        self._router = router
+        self._options = LaunchOptions()
+        self._id: str | None = None
+        self._placement = Placement()
+
+    def using(self, **options: Unpack[LaunchOptions]) -> Job[_Parameters, _Result]:
+        """Return a copy of the job whose launches have these options. Raises OrbitError for a wrong option.
+
+        Args:
+            id: the run's name among the runs of this job. If that run exists, it is returned, and nothing starts.
+            rerun: start another run if the run of that id has ended. So an id has at most one open run.
+            after: a duration, or a datetime with a time zone. The run begins no earlier, and holds no slot until then.
+            priority: in the job's queue, a run with a higher priority starts first.
+            queue_key: the customer, tenant or other group to which the per-key limits of the job's queue apply.
+        """
+        for name in options:
+            if name not in LaunchOptions.__annotations__:
+                raise Misuse(f"`using` has no option `{name}`, only {', '.join(LaunchOptions.__annotations__)}")
+        options = self._options | options
+        place = cast(Placement, place_of(options.get("queue_key"), options.get("priority")))
+        if place and not self._definition.has_queue:
+            raise Misuse(f"`{next(iter(place))}=` needs a queue, and {self.name} has none: see @jobs.job(queue=…)")
+        run_id = options.get("id")
+        job = copy(self)
+        job._options = options
+        job._id = None if run_id is None else parse_run_id(run_id)
+        job._placement = place | start_options(run_id, after=options.get("after"), rerun=options.get("rerun", False))
+        return job
+
+    async def launch(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> WorkflowRun[_Result]:
+        """Start a run, and return its handle once a node has saved it. Raises OrbitError, as for wrong arguments.
+
+        In a workflow, this is a step that starts an independent run. In a transaction, it is a part of that.
+        """
+        context = _workflow_context()
+        start = self._start(self._caller(context), args, keywords)
+        if context is not None:
+            return await workflows.primitives.launch_job(context, start, [self._id, *args], keywords)
+        return WorkflowRun(start.target, await start.save())
+
+    def launch_sync(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> BlockingRun[_Result]:
+        """`launch` for synchronous code."""
+        refuse_blocking()
+        route = self._router.route_to(self.name)
+        start = self._start(route.caller, args, keywords)
+        return BlockingRun(WorkflowRun(start.target, route.wait(start.save)), route)
+
+    def run(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> Coroutine[Any, Any, _Result]:
+        """Start a run, and return its result. In a workflow the run is a child, and is cancelled with its parent."""
+        context = _workflow_context()
+        if context is None:
+            return self._launch_and_wait(*args, **keywords)
+        if self._id is not None:
+            raise Misuse(f"a child gets its id from its step: `launch` {self.name} to choose the id")
+        return workflows.primitives.child_job(context, self._target(context._way(), None), args, keywords)
+
+    def get_run(self, id: str | UUID | int) -> WorkflowRun[_Result]:
+        """Return the handle of the run with this id. This calls no node."""
+        run_id = parse_run_id(id)
+        return WorkflowRun(self._target(self._caller(_workflow_context()), run_id), run_id)
+
+    def get_run_sync(self, id: str | UUID | int) -> BlockingRun[_Result]:
+        """`get_run` for synchronous code."""
+        return BlockingRun(self.get_run(id), self._router.route_to(self.name))
+
+    async def _launch_and_wait(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> _Result:
+        run = await self.launch(*args, **keywords)
+        return await run.result()
+
+    def _caller(self, context: ActorContext | None) -> ActorCaller:
+        return self._router.route_to(self.name).caller if context is None else context._way()
+
+    def _target(self, caller: ActorCaller, run_id: str | None) -> Target:
+        definition = self._definition
+        reference = AddressableReference.of(self.name, run_id)
+        placement = self._placement or None
+        return Target(caller, reference, definition.method, definition.errors, placement=placement, is_job=True)
+
+    def _start(self, caller: ActorCaller, args: Sequence[object], keywords: dict[str, Any]) -> Launch:
+        run_id = self._id or secrets.token_hex(16)
+        target = self._target(caller, run_id)
+        return Launch(target, run_id, arguments_for(target.method, args, keywords))
+
+    def __repr__(self) -> str:
+        return f"<Job {self.name}>"
+
+
+def _workflow_context() -> ActorContext | None:
+    """Return the context of the workflow whose own code is running; None elsewhere, as in a step."""
+    if workflow_caller.get() is None:
+        return None
+    return cast(ActorContext, cast(Any, current_workflow.get()).host.instance.context)

@@ -1,0 +1,75 @@
+"""The nodes that run in this process. Launches of jobs go to them before they look for another cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._runtime.loop_hooks import reset_after_fork
+
+if TYPE_CHECKING:
+    from orbit_lite._client.blocking import BlockingClient
+    from orbit_lite.security.credentials import CredentialFiles
+
+
+class Address(NamedTuple):
+    """How another process of this machine reaches a node.
+
+    Attributes:
+        url: empty for a node in memory.
+        files: the node's certificate, if it has one.
+    """
+
+    url: str
+    cluster_id: str
+    files: CredentialFiles | None
+
+
+class Entry(NamedTuple):
+    """What a launch needs of a node.
+
+    Attributes:
+        hosts: returns whether the node hosts an actor type.
+        blocking: returns the client of a test's node in memory; None for a real node.
+    """
+
+    caller: ActorCaller
+    hosts: Callable[[str], bool]
+    blocking: Callable[[], BlockingClient] | None
+
+
+class LocalNodes:
+    """Any thread may use it. In a forked child it is empty."""
+
+    def __init__(self) -> None:
+        self._entries: dict[ActorCaller, Entry] = {}
+        #: In a worker process that runs a job, the worker's node.
+        self.parent: Address | None = None
+        reset_after_fork[self] = LocalNodes._clear
+
+    def _clear(self) -> None:
+        self._entries.clear()
+
+    def add(
+        self, caller: ActorCaller, hosts: Callable[[str], bool], blocking: Callable[[], BlockingClient] | None = None
+    ) -> None:
+        """Let a node take launches; see `Entry`."""
+        self._entries[caller] = Entry(caller, hosts, blocking)
+
+    def discard(self, caller: ActorCaller) -> None:
+        """Forget a node, if it is known."""
+        self._entries.pop(caller, None)
+
+    def find(self, actor_type: str) -> Entry | None:
+        """Return the newest node that hosts a type, or else the newest node in memory."""
+        in_memory = None
+        for entry in reversed(self._entries.copy().values()):
+            if entry.hosts(actor_type):
+                return entry
+            if in_memory is None and entry.blocking is not None:
+                in_memory = entry
+        return in_memory
+
+
+local_nodes = LocalNodes()

@@ -1,0 +1,88 @@
+"""Chooses the node or client through which a job is launched. The first of these that exists counts:
+
+1. that of the transaction around the running code;
+2. the node whose method, step or job is running, also if that job has a worker process;
+3. a node in this process that hosts the job;
+4. a node in memory, so that no test reaches a real cluster;
+5. a client that finds its cluster as `BlockingClient()` does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from functools import cache, cached_property
+from typing import Any, NamedTuple, TypeVar, cast
+
+from orbit_lite._actors.call import current_call
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.turns.scope import current_scope
+from orbit_lite._client.blocking import BlockingClient
+from orbit_lite._jobs.local_nodes import Address, local_nodes
+from orbit_lite.errors import ConfigurationError
+from orbit_lite.rpc.client._loop_thread import refuse_coroutines
+
+_Result = TypeVar("_Result")
+
+
+class Route(NamedTuple):
+    """A way to a cluster.
+
+    Attributes:
+        blocking: the client for synchronous code; None if the caller takes calls from any event loop.
+    """
+
+    caller: ActorCaller
+    blocking: BlockingClient | None = None
+
+    @classmethod
+    def through(cls, client: BlockingClient) -> Route:
+        """Return the route of a client."""
+        return cls(client._client._way(), client)
+
+    def wait(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> _Result:
+        """Return the result of `await begin()` to synchronous code."""
+        refuse_blocking()
+        if self.blocking is not None:
+            return self.blocking.run(lambda _: begin())
+        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:  # the thread's own loop stays as it is
+            return runner.run(begin())
+
+
+def refuse_blocking() -> None:
+    """Raise ConfigurationError in a coroutine."""
+    refuse_coroutines("await the asynchronous method, such as `launch` in place of `launch_sync`")
+
+
+@cache
+def _client_of(node: Address) -> BlockingClient:
+    from orbit_lite.security.credentials import ClusterCredentials  # noqa: PLC0415  # only workers need it
+
+    if not node.url:
+        raise ConfigurationError("a job in a subprocess cannot reach a node in memory: test this with an OrbitNode")
+    credentials = None if node.files is None else ClusterCredentials(node.files, node.cluster_id)
+    return BlockingClient(node.url, ssl=credentials, proxy=False)
+
+
+class Router:
+    """Finds routes, and has the client for those that leave the process."""
+
+    @cached_property
+    def _client(self) -> BlockingClient:
+        return BlockingClient()
+
+    def route_to(self, actor_type: str) -> Route:
+        """Return the route of the running code to the actors of a type."""
+        scope = current_scope.get()
+        if scope is not None and not scope.is_released:
+            return Route(cast(ActorCaller, scope.run.owner))
+        call = current_call.get()
+        home = None if call is None else getattr(call.owner, "_home", None)
+        if call is not None and home is not None and home.is_in_this_process:
+            return Route(cast(ActorCaller, call.owner))
+        if local_nodes.parent is not None:
+            return Route.through(_client_of(local_nodes.parent))
+        node = local_nodes.find(actor_type)
+        if node is None:
+            return Route.through(self._client)
+        return Route(node.caller) if node.blocking is None else Route.through(node.blocking())

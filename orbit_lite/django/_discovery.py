@@ -1,0 +1,35 @@
+"""Finds the tasks that a project declares. No name that comes over the network is ever imported."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from hashlib import sha256
+from importlib import import_module
+
+from django.conf import settings
+from django.tasks import Task
+from django.utils.module_loading import autodiscover_modules
+
+from orbit_lite._runtime.program import variables_of
+
+
+def declared_tasks() -> list[Task]:
+    """Import each application's `tasks` and the URLconf, and return the tasks of all loaded modules."""
+    autodiscover_modules("tasks")
+    urlconf = getattr(settings, "ROOT_URLCONF", None)
+    if isinstance(urlconf, str):
+        import_module(urlconf)
+    return list({task.module_path: task for task in _loaded_tasks()}.values())
+
+
+def _loaded_tasks() -> Iterator[Task]:
+    for module in sys.modules.copy().values():
+        for value in variables_of(module).copy().values():
+            if issubclass(type(value), Task):  # `isinstance` would evaluate Django's lazy objects
+                yield value
+
+
+def mark_of(task: Task) -> str:
+    """Return how the ids of a task's results begin. Its path would not fit, since Django allows 63 characters."""
+    return sha256(task.module_path.encode()).hexdigest()[:16]

@@ -1,0 +1,1 @@
+"""Django looks for an application's commands here."""

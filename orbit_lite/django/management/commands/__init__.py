@@ -1,0 +1,1 @@
+"""The commands that `orbit_lite.django` adds to `manage.py`."""

@@ -1,0 +1,202 @@
+"""The tests that run inside the project; see `test_backend.py`."""
+
+import asyncio
+import time
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+from django.tasks import default_task_backend, signals, task
+from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
+from django.test import override_settings
+from django.utils import timezone
+
+from orbit_lite import AddressableNotFound, WorkflowCancelled
+from orbit_lite.django import Backend, setup
+from orbit_lite.testing import virtual_time
+from store import tasks
+
+TIMES = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
+
+
+@pytest.fixture
+def node(orbit_node):
+    orbit_node.register(setup)
+    return orbit_node
+
+
+def facts(result):
+    """Return all of a result that two backends can agree on."""
+    times = [getattr(result, name) for name in TIMES]
+    return {
+        "task": result.task.using(backend="default"),
+        "status": result.status,
+        "arguments": (result.args, result.kwargs),
+        "value": result.return_value if result.status == "SUCCESSFUL" else None,
+        "errors": [(error.exception_class, error.traceback.splitlines()[-1]) for error in result.errors],
+        "attempts": result.attempts,
+        "times": [moment and abs(timezone.now() - moment) < timedelta(minutes=5) for moment in times],
+    }
+
+
+@pytest.fixture
+def heard():
+    """By the id of a result and the name of a signal, the facts that each sending had."""
+    names = {getattr(signals, name): name for name in ("task_enqueued", "task_started", "task_finished")}
+    sendings = {}
+
+    def receive(signal, sender, task_result, **_):
+        assert sender is type(task_result.task.get_backend())
+        sendings.setdefault(task_result.id, {}).setdefault(names[signal], []).append(facts(task_result))
+
+    for signal in names:
+        signal.connect(receive)
+    yield sendings
+    for signal in names:
+        signal.disconnect(receive)
+
+
+def finished(result):
+    while not result.is_finished:
+        time.sleep(0.01)
+        result.refresh()
+    return result
+
+
+async def after(seconds, result):
+    await asyncio.sleep(seconds)
+    await result.arefresh()
+    return result
+
+
+async def steer(node, action, result):
+    """Do what `orbit-lite workflows` does."""
+    await node.actor(result.task.module_path, result.id).invoke(f"run${action}", result.id)
+
+
+@pytest.mark.parametrize(
+    ("work", "args", "kwargs"),
+    [
+        (tasks.add, [2], {"second": 3}),
+        (tasks.add, [], {"third": 3}),
+        (tasks.echo, [(1, 2.5), b"tea", "zwölf\n", None], {"id": {"a": [True]}, "after": "1d"}),
+        (tasks.echo.using(priority=-100, queue_name="default"), [], {}),
+        (tasks.nap, [0], {}),
+        (tasks.sell, [], {}),
+        (tasks.sell_async, [], {}),
+        (tasks.leave, [], {}),
+        (tasks.no_json, [], {}),
+        (tasks.look.using(priority=3), ["tea"], {}),
+        (tasks.stubborn_async, [1], {}),
+    ],
+)
+def test_results_and_signals_are_those_of_the_immediate_backend(node, heard, work, args, kwargs):
+    ours = finished(work.enqueue(*args, **kwargs))
+    theirs = work.using(backend="immediate").enqueue(*args, **kwargs)
+    assert facts(ours) == facts(work.get_result(ours.id)) == facts(theirs)
+    assert heard[ours.id] == heard[theirs.id]
+    assert len(heard[ours.id]) == 3
+    assert len(ours.id) < 64
+
+
+def test_times_are_naive_without_use_tz(node):
+    with override_settings(USE_TZ=False, TIME_ZONE="Asia/Tokyo"):
+        result = finished(tasks.add.using(run_after=timezone.now()).enqueue(1))
+        assert facts(result)["times"] == [True] * 4
+
+
+def test_a_traceback_names_the_line_of_the_task(node):
+    assert 'raise SoldOut("no tea")' in finished(tasks.sell.enqueue()).errors[0].traceback
+
+
+def test_a_task_enqueues_a_task(node):
+    result_id = finished(tasks.forward.enqueue(4)).return_value
+    assert finished(tasks.add.get_result(result_id)).return_value == [5]
+
+
+def test_wrong_ids_and_arguments(node):
+    known = tasks.add.enqueue(1).id
+    for unknown in ("", "tea", None, 7, known[:-8] + "0" * 8, "0" * 8 + known[8:]):
+        with pytest.raises(TaskResultDoesNotExist):
+            default_task_backend.get_result(unknown)
+    with pytest.raises(TaskResultMismatch):
+        tasks.sell.get_result(known)
+    with pytest.raises(TypeError):
+        tasks.add.enqueue(object())
+
+
+def test_a_node_runs_only_the_tasks_that_its_modules_declare(node):
+    with pytest.raises(AddressableNotFound, match=r"tasks\.py"):
+        task(facts).enqueue(1)
+
+
+def test_a_receiver_that_raises_fails_no_task(node):
+    def refuse(**_):
+        raise RuntimeError
+
+    signals.task_started.connect(refuse)
+    signals.task_finished.connect(refuse)
+    try:
+        assert finished(tasks.add.enqueue(1)).return_value == [2]
+    finally:
+        signals.task_started.disconnect(refuse)
+        signals.task_finished.disconnect(refuse)
+
+
+@virtual_time
+async def test_queues_priorities_and_run_after(node):
+    nap = tasks.nap.using(queue_name="slow mail")
+    due = datetime.fromtimestamp(time.time() + 600, UTC)
+    late = await nap.using(run_after=due, priority=100).aenqueue(1)
+    first = await after(5, await nap.aenqueue(60))
+    low = await nap.aenqueue(1)
+    high = await after(5, await nap.using(priority=1).aenqueue(1))
+    elsewhere = await after(5, await tasks.nap.aenqueue(1))
+    assert [result.status for result in (first, high, elsewhere)] == ["RUNNING", "READY", "SUCCESSFUL"]
+    assert (first.worker_ids, high.worker_ids) == (["(default:memory)"], [])
+    await node.restart()
+    starts = [(await after(300, result)).started_at for result in (first, high, low, late)]
+    assert starts == sorted(starts)
+    assert late.started_at >= due == (await nap.aget_result(late.id)).task.run_after
+
+
+@pytest.mark.parametrize("work", [tasks.stubborn, tasks.stubborn_async])
+@pytest.mark.parametrize(("needed", "status", "errors"), [(3, "SUCCESSFUL", 2), (4, "FAILED", 3)])
+@virtual_time
+async def test_retries(node, heard, work, *, needed, status, errors):
+    result = await after(60, await work.using(backend="patient").aenqueue(needed))
+    assert (result.status, result.attempts, len(result.errors)) == ("READY", 1, 1)
+    await after(20_000, result)
+    assert (result.status, result.worker_ids, len(result.errors)) == (status, ["(default:memory)"] * 3, errors)
+    assert result.started_at < result.last_attempted_at <= result.finished_at
+    assert [sent["attempts"] for sent in heard[result.id]["task_started"]] == [1, 2, 3]
+    assert [sent["status"] for sent in heard[result.id]["task_finished"]] == [status]
+    with pytest.raises(TaskResultDoesNotExist):
+        await after(90_000, result)
+
+
+@virtual_time
+async def test_an_operator_retries_and_cancels(node):
+    failed = await after(10, await tasks.stubborn.aenqueue(2))
+    running = await after(10, await tasks.nap.aenqueue(1_000))
+    await steer(node, "retry", failed)
+    await steer(node, "cancel", running)
+    assert ((await after(10, failed)).return_value, failed.attempts) == (1, 2)
+    assert ((await after(10, running)).status, running.errors[0].exception_class) == ("FAILED", WorkflowCancelled)
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        {"QUEUES": []},
+        {"QUEUES": ["a$b"]},
+        {"OPTIONS": {"RETRIES": 1}},
+        {"OPTIONS": {"retries": 10}},
+        {"OPTIONS": {"keep": "long"}},
+        {"OPTIONS": {"concurrency": 0}},
+        {"OPTIONS": {"concurrency": {"mail": 1}}},
+    ],
+)
+def test_a_wrong_entry_is_refused(entry):
+    with pytest.raises(ImproperlyConfigured, match=r"TASKS\['other'\]"):
+        Backend("other", entry)

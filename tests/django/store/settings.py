@@ -1,0 +1,9 @@
+SECRET_KEY = "test"
+INSTALLED_APPS = ["orbit_lite.django", "store"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+QUEUES = ["default", "slow mail"]
+TASKS = {
+    "default": {"BACKEND": "orbit_lite.django.Backend", "QUEUES": QUEUES, "OPTIONS": {"concurrency": {"slow mail": 1}}},
+    "patient": {"BACKEND": "orbit_lite.django.Backend", "OPTIONS": {"retries": 2, "backoff": "1h", "keep": "1d"}},
+    "immediate": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend", "QUEUES": QUEUES},
+}

@@ -1,0 +1,69 @@
+import asyncio
+import sys
+
+from django.db import connection
+from django.tasks import task
+
+
+class SoldOut(Exception):
+    pass
+
+
+@task
+def add(first, second=1):
+    with connection.cursor() as cursor:
+        cursor.execute("select %s + %s", [first, second])
+        return cursor.fetchone()
+
+
+@task(priority=7, queue_name="slow mail")
+def echo(*args, **kwargs):
+    return args, kwargs
+
+
+@task
+async def nap(seconds):
+    await asyncio.sleep(seconds)
+
+
+@task
+def sell():
+    raise SoldOut("no tea")
+
+
+@task
+async def sell_async():
+    raise SoldOut("no cups")
+
+
+@task
+def leave():
+    sys.exit(3)
+
+
+@task
+def no_json():
+    return object()
+
+
+@task(takes_context=True)
+def look(context, word):
+    result = context.task_result
+    return [word, context.attempt, str(result.status), result.args, result.task.priority]
+
+
+@task(takes_context=True)
+def stubborn(context, attempts):
+    if context.attempt < attempts:
+        raise SoldOut(context.attempt)
+    return len(context.task_result.errors)
+
+
+@task(takes_context=True)
+async def stubborn_async(context, attempts):
+    return stubborn.func(context, attempts)
+
+
+@task
+def forward(number):
+    return add.enqueue(number).id
