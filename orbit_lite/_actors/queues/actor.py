@@ -144,7 +144,7 @@ class QueueActor:
     locals()[WORKFLOW] = _serve  # that name is no identifier
 
     async def _load(self) -> None:
-        self._line = Line(Table(Spaces(self._turns)))
+        self._line = Line(Table(Spaces(self._turns.activation, self._turns)))
         await self._line.load()
         self._has_old_runs = bool(self._line.summary.depth or self._line.holders)
 

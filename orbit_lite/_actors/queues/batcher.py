@@ -57,12 +57,14 @@ class Batcher:
     Attributes:
         is_held: returns whether a restore has paused the work that it has brought back. The node replaces it.
         ask_if_held: takes the place of `is_held` in a shard that must ask shard 0.
+        long_queues: the queues whose last answer was that their runs wait for long.
     """
 
     def __init__(self, invoke: Invoke, find_queue: Callable[[str], Queue | None]) -> None:
         self.invoke = invoke
         self.is_held: Callable[[], bool] = lambda: False
         self.ask_if_held: Callable[[], Awaitable[bool]] | None = None
+        self.long_queues: set[str] = set()
         self._find_queue = find_queue
         self._tasks = Tasks()
         self._is_closed = False
@@ -104,6 +106,10 @@ class Batcher:
                 text = render_notifications(pending.notification for pending in batch)
                 reply = Reply(*await self.invoke(actor, WORKFLOW, [QueueOperation.NOTIFY.value, limits, text]))
                 del backlog[: len(batch)]
+                if reply.is_wait_long:
+                    self.long_queues.add(queue)
+                else:
+                    self.long_queues.discard(queue)
                 for pending in batch:
                     pending.settle(reply.wait_of(pending.notification.ticket))
         finally:

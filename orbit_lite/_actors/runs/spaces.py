@@ -29,12 +29,15 @@ from orbit_lite._actors.runs.failures import Failure, run_failure_key, step_fail
 from orbit_lite._actors.runs.links import CLAIM
 from orbit_lite._actors.runs.rows import CANCEL, CHILD, RunRow, Signal, StepRow
 from orbit_lite._actors.runs.states import ENDED, StepKind
+from orbit_lite._actors.turns.activation import Activation
+from orbit_lite._actors.turns.buffer import WriteBuffer
 from orbit_lite._actors.turns.declared import Declared, key_of_position, list_header, positions_in
 from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._store.keys import after
 from orbit_lite.errors import InvocationFailed
-from orbit_lite.model._rows import PAGE_ITEMS, SpaceChange
+from orbit_lite.model import Records
+from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceChange
 
 RUNS: Final = "workflow runs"
 OPEN: Final = "workflow open"
@@ -54,6 +57,8 @@ _IN_USE: Final = b"1"
 _FLOOR: Final = b"\0"
 #: A signal counts as one more row for so many characters of its value, so that its copies fit into a turn.
 _CHARACTERS_PER_ROW: Final = 4_000
+#: Bytes up to which the row of a queued run stays in memory until its grant.
+_MAX_KEPT_ROW: Final = 4_000
 
 
 class ReceivedSignal(NamedTuple):
@@ -99,17 +104,40 @@ class _Space:
         pass
 
 
-class Spaces:
-    """Reads and writes the library's own spaces of an actor, for the running turn."""
+class _InactiveAccess(Access):
+    """Reads the rows of an actor that is not active."""
 
-    def __init__(self, turns: Turns) -> None:
-        self._turns = turns
-        self._buffer = turns.activation.buffer
+    __slots__ = ("_activation", "_records")
+
+    def __init__(self, declared: Declared, rows: WorkingRows, activation: Activation, records: Records) -> None:
+        super().__init__(declared, rows, None)
+        self._activation = activation
+        self._records = records
+
+    async def _read(self, kind: type[GetRows | ScanRows], *arguments: Any) -> RowPage:
+        question = kind(self._activation.actor, self._activation.epoch, self.declared.space, *arguments)
+        return cast(RowPage, (await self._records.read([question]))[0])
+
+
+class Spaces:
+    """Reads and writes the library's own spaces of an actor.
+
+    Args:
+        source: the turns of an active actor, for which it works in the running turn; else the records.
+    """
+
+    def __init__(self, activation: Activation, source: Turns | Records) -> None:
+        self._activation = activation
+        self._source = source
+        self._buffer = activation.buffer
         self._rows = WorkingRows(self._buffer)
 
     def reader(self, space: str) -> Access:
         """Return the rows of a space, as the turn sees them."""
-        return Access(cast(Declared, _Space(space)), self._rows, self._turns)
+        declared = cast(Declared, _Space(space))
+        if isinstance(self._source, Turns):
+            return Access(declared, self._rows, self._source)
+        return _InactiveAccess(declared, self._rows, self._activation, self._source)
 
     def write(self, space: str, rows: Mapping[bytes, bytes | None], header: bytes | None = None) -> None:
         """Write rows, and delete those that are None. Raises InvocationFailed if the turn has no room for them."""
@@ -128,11 +156,18 @@ class Spaces:
 
 def open_runs(turns: Turns) -> int:
     """Return how many runs of the actor have not ended."""
-    return int(turns.activation.buffer.header(RUNS) or 0)
+    return _count_open(turns.activation.buffer)
+
+
+def _count_open(buffer: WriteBuffer) -> int:
+    return int(buffer.header(RUNS) or 0)
 
 
 class RunRows(Spaces):
     """The runs, steps and signals of an actor."""
+
+    #: The record's version at the last `accepted_run`, and the run's id and row.
+    _last_accepted: tuple[int, str, bytes] | None = None
 
     # ------------------------------------------------------------ runs
 
@@ -163,12 +198,23 @@ class RunRows(Spaces):
         with self._buffer.lock:
             data = self._buffer.view(RUNS, with_pending=False).get(run_id.encode())
             has_traces = self._buffer.header(TRACES)
-        return RunRow.read(data) if isinstance(data, bytes) and not has_traces else None
+        if not isinstance(data, bytes) or has_traces:
+            return None
+        if len(data) <= _MAX_KEPT_ROW:
+            self._last_accepted = self._activation.version, run_id, data
+        return RunRow.read(data)
+
+    async def run_to_change(self, run_id: str) -> RunRow | None:
+        """Like `run`, but spare the store if nothing has changed since `accepted_run`. The commit checks that."""
+        kept, self._last_accepted = self._last_accepted, None
+        if kept is not None and kept[:2] == (self._activation.version, run_id) and not self._buffer.has_pending:
+            return RunRow.read(kept[2])
+        return await self.run(run_id)
 
     def add(self, run: RunRow) -> None:
         """Save a run that is new, or is open again. The signals from now on reach it."""
         run.since = self.inbox.stop
-        self.write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (open_runs(self._turns) + 1))
+        self.write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (_count_open(self._buffer) + 1))
         self.write(OPEN, {run.id.encode(): f"{run.uid} {run.since}".encode()})
         if run.key:
             self.write(KEYS, {key_row(run.key): run.id.encode()})
@@ -180,7 +226,7 @@ class RunRows(Spaces):
     def save(self, run: RunRow) -> None:
         """Save a change of an open run, which may be its end."""
         has_ended = run.status in ENDED
-        still_open = open_runs(self._turns)
+        still_open = _count_open(self._buffer)
         if has_ended:
             still_open -= 1
         self.write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % still_open)

@@ -10,8 +10,13 @@ from __future__ import annotations
 import asyncio
 import math
 import re
+from collections.abc import Mapping
 
-from orbit_lite._store.answers import NOTE
+from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._store.answers import METHOD_OF, NOTE
+from orbit_lite._values.methods import Method
+from orbit_lite.model.records import delivery_of
 
 #: The id of one of our callers' calls, or of a call that it has caused.
 _NUMBERED = re.compile(r"([\w-]{12})-([0-9]{1,18})(?:\.|\Z)").match
@@ -25,6 +30,11 @@ def is_chosen(call_id: str) -> bool:
     return bool(call_id) and not (_NUMBERED(call_id) or call_id[0] in "@=" or _NESTED(call_id))
 
 
+def mark_of_call(call_id: str) -> str | None:
+    """Return the id under which the method of a call is saved, if its caller has chosen its key or id."""
+    return METHOD_OF + call_id if is_chosen(call_id) else key_mark(call_id)
+
+
 class Repeats:
     """What one activation knows of the ids that its actor has answered."""
 
@@ -35,6 +45,15 @@ class Repeats:
         self._highest: dict[str, float] = {}  # by caller
         self._floors: dict[str, float] = {}  # the same without the recent ids
         self._forgotten: asyncio.Future[None] | None = None  # the last commit of the ids that are not recent
+
+    @classmethod
+    def of_new_actor(cls, call_id: str) -> Repeats:
+        """Return the knowledge that the actor has never answered a call's caller."""
+        repeats = cls()
+        note = repeats.missing_note(call_id)
+        if note:
+            repeats.learn(note, None)
+        return repeats
 
     def is_new(self, call_id: str) -> bool:
         """Return whether a call that claims to be a first attempt surely has no answer."""
@@ -63,6 +82,22 @@ class Repeats:
         self._highest[caller] = self._floors[caller] = (
             int(answer) if answer and answer.isdigit() else math.inf if answer else -1
         )
+
+    def to_save(
+        self, call: ActorCall, answer: str, methods: Mapping[str, Method]
+    ) -> tuple[Mapping[str, str], Mapping[str, str]]:
+        """Remember a call's answer. Return the `answers` and the `repeated` of the change that saves it."""
+        if not call.id:
+            return {}, {}
+        answers = {call.id: answer}
+        notes = self.add(call.id)
+        form = getattr(methods.get(call.method), "result", None)
+        mark = None if notes else mark_of_call(call.id)
+        if mark or (form is not None and delivery_of(call.id) is None):
+            notes[mark or METHOD_OF + call.id] = f'"{call.method}"{"" if form is None else form.stamp()}'
+        if call.attempt and not mark:  # with one, each attempt asks the records, so no activation need inherit it
+            return notes, answers
+        return answers | notes, {}
 
     def add(self, call_id: str) -> dict[str, str]:
         """Remember a call that gets an answer. Return what to save beside that."""

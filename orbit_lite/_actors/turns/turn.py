@@ -20,7 +20,7 @@ from typing import Any
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.idempotency import is_from_key, key_mark, read_mark
 from orbit_lite._actors.turns.phases import FAIL, KEEP, RETURN
-from orbit_lite._actors.turns.repeats import Repeats, is_chosen
+from orbit_lite._actors.turns.repeats import Repeats, is_chosen, mark_of_call
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._actors.turns.writers import Guards, Turn, Turns, current_turn
 from orbit_lite._store.answers import METHOD_OF, Failure, failure_in
@@ -184,7 +184,7 @@ class DurableTurn:
 
     def keep_failure(self, call: ActorCall, error: BaseException) -> None:
         """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
-        if not (_is_always_kept(call) and self.turns.commits.is_alive) or (call.is_reading and _mark_of(call.id)):
+        if not (_is_always_kept(call) and self.turns.commits.is_alive) or (call.is_reading and mark_of_call(call.id)):
             return
         if call.has_met_outage:  # a repetition must run again, and so may a delayed attempt
             if isinstance(error, InvocationFailed):
@@ -381,20 +381,7 @@ class DurableTurn:
         """Return what the actor's calls did since the last change, with the answer of this one."""
         if call is None or not call.id:
             return self._activation.change()
-        answers = {call.id: answer}
-        notes = self._repeats.add(call.id)
-        form = getattr(self._methods.get(call.method), "result", None)
-        mark = None if notes else _mark_of(call.id)
-        if mark or (form is not None and delivery_of(call.id) is None):
-            notes[mark or METHOD_OF + call.id] = f'"{call.method}"{"" if form is None else form.stamp()}'
-        if call.attempt and not mark:  # with one, each attempt asks the records, so no activation need inherit it
-            return self._activation.change(notes, answers)
-        return self._activation.change(answers | notes)
-
-
-def _mark_of(call_id: str) -> str | None:
-    """Return the id under which the method of a call is saved, if its caller has chosen its key or id."""
-    return METHOD_OF + call_id if is_chosen(call_id) else key_mark(call_id)
+        return self._activation.change(*self._repeats.to_save(call, answer, self._methods))
 
 
 def _is_always_kept(call: ActorCall) -> bool:

@@ -1,7 +1,7 @@
 """What the runs of one active actor share. The execution of a run and its control both work through these parts.
 
 engine      what the runs of all actors of an event loop share
-host        turns, commits and scheduled calls of the actor
+host        turns, commits and scheduled calls of the actor; `writer` has what needs no activation
 inbox       sends signals
 children    the calls between a parent and its children
 queueing    a run's side of its queue, with `reports` to the queue and the `lending` of slots

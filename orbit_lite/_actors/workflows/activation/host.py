@@ -31,15 +31,15 @@ from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.activation.contention import Contention
 from orbit_lite._actors.workflows.activation.effects import WrittenEffects
 from orbit_lite._actors.workflows.activation.engine import Engine
+from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
-from orbit_lite._values.arguments import json_copy, render_arguments
+from orbit_lite._values.arguments import json_copy
 from orbit_lite.background import Tasks
 from orbit_lite.errors import InvocationFailed, OverloadedError, quote
 from orbit_lite.fast import FAST
-from orbit_lite.model import AddressableReference, Json, LaterCall
+from orbit_lite.model import Json, LaterCall
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.model.records import COMPUTED
 
 #: Milliseconds until the recovery of a running run, at least. It is due after half of the time that the run has run.
 _MIN_RECOVERY_DELAY: Final = 2_000
@@ -57,18 +57,14 @@ _FULL_MAILBOX_PAUSE: Final = 0.05
 Work = Callable[[ActorCall], Awaitable[Json]]
 
 
-class RunHost:
+class RunHost(RunWriter):
     """One activation of an actor, as its runs use it."""
 
     def __init__(self, engine: Engine, cell: Cell, turns: Turns) -> None:
-        self.engine = engine
+        super().__init__(engine, cell.actor_type, turns.activation, turns.records, RunRows(turns.activation, turns))
         self.cell = cell
-        self.reference = cell.reference
         self.loop = cell.loop
         self.turns = turns
-        self.records = turns.records
-        self.now = turns.records.now
-        self.rows = RunRows(turns)
         self.written_effects = WrittenEffects(turns)
         self.contention = Contention(cell.reference, engine.contended)
         #: They end with the activation.
@@ -198,42 +194,12 @@ class RunHost:
 
     # ------------------------------------------------------------ scheduled calls, in a turn
 
-    def schedule(self, name: str, due: int, *arguments: Json, to: AddressableReference | None = None) -> None:
-        """Schedule a call of WORKFLOW; see `messages`. It replaces the call of the same name."""
-        self.record(LaterCall(name, to or self.reference, WORKFLOW, render_arguments(arguments), due))
-
-    def record(self, call: LaterCall) -> None:
-        """Schedule any call."""
+    def record(self, call: LaterCall | str) -> None:
+        """See `RunWriter`."""
         if self.is_writing_without_turn:
             self.turns.activation.record(call)
         else:
             self.turns.schedule(call)
-
-    def unschedule(self, name: str) -> None:
-        """Cancel the scheduled call of this name, if there is one."""
-        if self.is_writing_without_turn:
-            self.turns.activation.record(name)
-        else:
-            self.turns.schedule(name)
-
-    def schedule_wake(self, run_id: str, due: int) -> None:
-        """Have a run woken at a time, or never if that is 0."""
-        if due:
-            self.schedule(run_call_name(run_id), due, "wake", run_id)
-        else:
-            self.unschedule(run_call_name(run_id))
-
-    def schedule_look(self, run_id: str, due: int) -> None:
-        """Like `schedule_wake`, for a time that the library has chosen. It moves if the clock is set back."""
-        self.record(self._look(run_id, due))
-
-    def _look(self, run_id: str, due: int) -> LaterCall:
-        arguments = render_arguments(["wake", run_id]) + COMPUTED
-        return LaterCall(run_call_name(run_id), self.reference, WORKFLOW, arguments, due)
-
-    def schedule_expiry(self, run_id: str, due: int) -> None:
-        """Have an ended run deleted."""
-        self.schedule(run_call_name(run_id), due, "expire", run_id)
 
     def schedule_recovery(self, run_id: str, since: int, *, is_in_backlog: bool = False) -> None:
         """Have a running run go on, if its execution is lost. since: when it began to run."""
@@ -259,7 +225,7 @@ class RunHost:
     def hand_over(self, run_id: str) -> None:
         """Have a run woken at once, wherever the actor lives next. The actor's last commit saves that."""
         with suppress(InvocationFailed):  # the commit has too many calls, so the run waits for its recovery
-            self.turns.activation.record(self._look(run_id, self.now()))
+            self.turns.activation.record(self.wake(run_id, self.now(), is_computed=True))
 
     def close(self) -> None:
         """Give no more turns."""

@@ -20,6 +20,7 @@ from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.inbox import Inbox
 from orbit_lite._actors.workflows.activation.lending import lender_in, nearest_ticket, next_ancestor
 from orbit_lite._actors.workflows.activation.reports import REPORT_TIMEOUT, Reports, workflow_of
+from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite.config import seconds_of
 from orbit_lite.errors import InvocationFailed, ParseError, quote
 from orbit_lite.model._actor_text import actor_to_text
@@ -40,6 +41,37 @@ def _start_time(placement: Placement, now: int) -> int:
     if type(at) is not int:
         raise ParseError(f"the time of a start is in whole milliseconds: got {quote(repr(at))}")
     return check_time(at)
+
+
+async def give_ticket(host: RunWriter, run: RunRow, queue: str, placement: Placement | None, *, is_new: bool) -> Ticket:
+    """Make a run queued, and return its new ticket; see `Queueing.enter`. Raises OrbitError."""
+    earlier = run.ticket
+    run.ticket = None
+    checked = place_of(placement.get("queue_key"), placement.get("priority")) if placement else {}
+    lender = await nearest_ticket(host.records, run, queue)
+    model = earlier or lender
+    ticket_id = f"{host.now():012x}{host.engine.batcher.next_serial() % 2**32:08x}{run.uid}"
+    if earlier is not None and earlier.id and earlier.queue != queue and run.status is RunState.QUEUED:
+        ticket_id = earlier.id  # a run that a deploy moves keeps its place
+    ticket = Ticket(
+        queue=queue,
+        id=ticket_id,
+        actor=actor_to_text(host.reference),
+        run=run.id,
+        key=checked.get("queue_key", "" if model is None else model.key),
+        priority=checked.get("priority", 0 if model is None else model.priority),
+        lender="" if lender is None else lender_in(lender),
+        is_new=is_new,
+    )
+    run.advance(RunEvent.ENQUEUE)
+    run.ticket = ticket
+    return ticket
+
+
+def schedule_check(host: RunWriter, ticket: Ticket, unsent: int = 0) -> None:
+    """Have a queued run woken, in case its report gets no answer. unsent: the actor's reports that go first."""
+    ahead = unsent + host.engine.batcher.unanswered(ticket.queue)
+    host.schedule_look(ticket.run, host.now() + REPORT_TIMEOUT + _TIMEOUT_PER_REPORT * ahead)
 
 
 class Queueing:
@@ -67,30 +99,11 @@ class Queueing:
             placement: what it lacks comes from the run's earlier ticket, or else from that of its lender.
             is_new: the run has never begun.
         """
-        host = self._host
-        earlier = run.ticket
-        run.ticket = None
         queue = self.queue_name(run)
         if queue is None:
+            run.ticket = None
             return False
-        checked = place_of(placement.get("queue_key"), placement.get("priority")) if placement else {}
-        lender = await nearest_ticket(host.records, run, queue)
-        model = earlier or lender
-        ticket_id = f"{host.now():012x}{host.engine.batcher.next_serial() % 2**32:08x}{run.uid}"
-        if earlier is not None and earlier.id and earlier.queue != queue and run.status is RunState.QUEUED:
-            ticket_id = earlier.id  # a run that a deploy moves keeps its place
-        ticket = Ticket(
-            queue=queue,
-            id=ticket_id,
-            actor=actor_to_text(host.reference),
-            run=run.id,
-            key=checked.get("queue_key", "" if model is None else model.key),
-            priority=checked.get("priority", 0 if model is None else model.priority),
-            lender="" if lender is None else lender_in(lender),
-            is_new=is_new,
-        )
-        run.advance(RunEvent.ENQUEUE)
-        run.ticket = ticket
+        ticket = await give_ticket(self._host, run, queue, placement, is_new=is_new)
         self.schedule_check(ticket)
         self.reports.add(ticket)
         return True
@@ -111,9 +124,7 @@ class Queueing:
 
     def schedule_check(self, ticket: Ticket) -> None:
         """Have a queued run woken, in case its report gets no answer."""
-        host = self._host
-        ahead = len(self.reports) + host.engine.batcher.unanswered(ticket.queue)
-        host.schedule_look(ticket.run, host.now() + REPORT_TIMEOUT + _TIMEOUT_PER_REPORT * ahead)
+        schedule_check(self._host, ticket, len(self.reports))
 
     def leave(self, run: RunRow, ticket: Ticket) -> None:
         """Let a run clean up without a slot, since a cancellation must not wait for a slot."""

@@ -20,6 +20,7 @@ from orbit_lite._actors.runs.links import CLAIM, Ticket
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import RunState
 from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._values.methods import Method
 
 #: Milliseconds after which a run that has neither begun nor got its mark is reported again.
@@ -31,6 +32,15 @@ _MIN_MARK_DELAY: Final = 60_000
 def workflow_of(host: RunHost, run: RunRow) -> Method | None:
     """Return the workflow of a run or a claim, unless the actor's class has lost it."""
     return host.cell.actor_type.methods.get(run.method.removesuffix(CLAIM))
+
+
+def mark_due(host: RunWriter, workflow: Method, ticket: Ticket, wait: Wait) -> int:
+    """Return the time of the mark that a run gets after its queue's answer; 0 if it gets none."""
+    if wait is not Wait.LONG and (wait is not Wait.SHORT or host.now() - ticket.since < REPORT_TIMEOUT):
+        return 0
+    if host.engine.has_receipts():
+        return mark_time(workflow)
+    return host.now() + max(host.now() - ticket.since, _MIN_MARK_DELAY)
 
 
 @dataclass(eq=False, slots=True)
@@ -98,14 +108,9 @@ class Reports:
         marks: dict[Ticket, int] = {}
         for ticket, (answer, workflow) in answers.items():
             wait = await answer
-            age = host.now() - ticket.since
-            is_long = wait is Wait.LONG or (wait is Wait.SHORT and age >= REPORT_TIMEOUT)
-            if workflow is None or not is_long:
-                continue
-            if host.engine.has_receipts():
-                marks[ticket] = mark_time(workflow)
-            else:
-                marks[ticket] = host.now() + max(age, _MIN_MARK_DELAY)
+            due = 0 if workflow is None else mark_due(host, workflow, ticket, wait)
+            if due:
+                marks[ticket] = due
 
         def write_marks() -> None:
             for ticket, due in marks.items():

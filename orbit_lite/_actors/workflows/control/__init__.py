@@ -1,6 +1,8 @@
 """Starts runs and steers them from outside their code: for callers, operators, parents, queues and schedules.
 
+loading         imports all others once a node needs them
 hosting         the workflows of a node: what their calls do before and after their turns
+cold            serves the calls that need no activation
 actor_runs      assembles the parts for one active actor
 operations      serves each request of `workflows.messages`, by one of the following
 starting        creates runs

@@ -21,6 +21,7 @@ from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._actors.workflows import messages
 from orbit_lite._actors.workflows.activation.children import check_children, stop_children
 from orbit_lite._actors.workflows.activation.services import Services
+from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
 from orbit_lite._actors.workflows.control.retrying import EXPIRY_MARGIN
 from orbit_lite._actors.workflows.control.schedules import take_proposal
@@ -253,21 +254,11 @@ class Operations:
         elif run.status is RunState.PAUSED:  # this call may have taken the place of its mark
             self._host.record(mark_of(self._host.reference, run))
         elif run.status in ENDED:
-            await self._expire(run)
+            if await expire(self._host, run, has_state=not isinstance(self._host.turns.state.value, NoState)):
+                del self._host.cell.instance.state
         else:
             is_lost = is_recovery and run.status is RunState.RUNNING
             self._executions.wake(run_id, origin=Origin.LOST if is_lost else Origin.WOKEN)
-
-    async def _expire(self, run: RunRow) -> None:
-        """Delete some rows of an ended run whose time is up, and the actor with the last rows that it has."""
-        host = self._host
-        if run.due > host.now() + EXPIRY_MARGIN or not await host.rows.purge(run):
-            host.schedule_expiry(run.id, run.due)
-            return
-        if run.status is RunState.FAILED:
-            host.unschedule(FAILED_RUN + run.id)
-        if isinstance(host.turns.state.value, NoState) and await host.rows.is_all_gone():
-            del host.cell.instance.state
 
     async def _call_once(self, outer: ActorCall, once: messages.CallOnce) -> Json:
         """Run a method under an idempotency key, inside the turn of the call that has brought it."""
@@ -295,6 +286,16 @@ class Operations:
             told = serving.told(cell, call, error) or error
             outer.refused = told
             raise told from error.__cause__
+
+
+async def expire(host: RunWriter, run: RunRow, *, has_state: bool) -> bool:
+    """Delete some rows of an ended run whose time is up. Return whether the actor goes, too, with its last rows."""
+    if run.due > host.now() + EXPIRY_MARGIN or not await host.rows.purge(run):
+        host.schedule_expiry(run.id, run.due)
+        return False
+    if run.status is RunState.FAILED:
+        host.unschedule(FAILED_RUN + run.id)
+    return not has_state and await host.rows.is_all_gone()
 
 
 def expect_run(actor: AddressableReference, run: RunRow | None, request: RunRequest, method: str | None) -> RunRow:

@@ -6,7 +6,6 @@ from hashlib import sha256
 
 from orbit_lite._actors.calls.parameters import bind
 from orbit_lite._actors.idempotency import key_mark
-from orbit_lite._actors.queues.declaring import queue_of
 from orbit_lite._actors.runs.links import Parent, Placement
 from orbit_lite._actors.runs.marks import MARK_TIMES, mark_of
 from orbit_lite._actors.runs.reading import saved_run, saved_trace
@@ -15,6 +14,7 @@ from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.scheduled.schedule import write_arguments
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.execution.executions import Executions
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
@@ -22,7 +22,7 @@ from orbit_lite._actors.workflows.replay.sizes import check_size
 from orbit_lite._values.arguments import names_of, parse_arguments, render_named
 from orbit_lite._values.changes.stamps import BLANK, INPUT
 from orbit_lite.errors import IdempotencyKeyReused, InvocationFailed, Status, quote
-from orbit_lite.model import ANSWERS_KEPT
+from orbit_lite.model import ANSWERS_KEPT, Records
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model.records import FAILED_RUN
 
@@ -39,6 +39,69 @@ def check_method(run: RunRow, method: str) -> None:
     """Raise InvocationFailed if a run is of another workflow."""
     if method != run.method:
         raise InvocationFailed(f"run {quote(run.id)!r} is one of `{run.method}`", code=Status.ALREADY_EXISTS)
+
+
+async def new_run(
+    host: RunWriter,
+    method: str,
+    run_id: str | None,
+    arguments: str,
+    *,
+    parent: Parent | None = None,
+    key: str,
+    salt: str,
+) -> RunRow:
+    """Check a launch, and return its run, which is not saved yet; see `Starter.start`. Raises OrbitError.
+
+    Args:
+        salt: differs from that of the actor's other runs of this millisecond.
+    """
+    workflow = host.actor_type.method(method)
+    if not is_workflow(workflow.function) or not isinstance(arguments, str):
+        raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
+    values = parse_arguments(check_size(arguments, "the arguments of a run"))
+    binding = bind(workflow, names_of(values), len(values))
+    if parent is not None:  # its start is repeated. Any other run is saved, and pauses until newer code comes.
+        binding.check()
+    typed_values = binding.method.take(values)
+    stamps = binding.method.stamps(values)
+    if parent is None and stamps and binding.unplaced is None:  # save the defaults of the fields that are left out
+        arguments = check_size(write_arguments(binding, typed_values), "the arguments of a run")
+        stamps = binding.method.stamps(parse_arguments(arguments))
+    elif "\n" in arguments or binding.names != names_of(values):  # a row has its texts on one line each
+        arguments = render_named(values, binding.names)
+
+    now = host.now()
+    digest = short_digest(actor_to_text(host.reference), run_id, salt, now)
+    run = RunRow(run_id or digest, method, digest[:16], arguments, created=now, began=now, parent=parent)
+    run.launcher = await host.engine.launchers.of_new_run(parent)
+    run.key = key if key_mark(key) else ""
+    run.stamps = stamps
+    run.defaults = defaults_of(binding)
+    run.has_order = True
+    if parent is not None:
+        run.stamps = [BLANK if stamp == INPUT else stamp for stamp in run.stamps]
+
+    if host.engine.telemetry.is_tracing:
+        host.engine.telemetry.note_start(host.reference, run, await _trace_of(host.records, parent))
+    return run
+
+
+def add_new_run(host: RunWriter, run: RunRow) -> None:
+    """Write the rows of a new run."""
+    host.rows.add(run)
+    if run.trace and host.engine.is_upgraded():  # an earlier release would never delete it
+        host.rows.save_trace(run)
+
+
+async def _trace_of(records: Records, parent: Parent | None) -> str:
+    """Return the trace of a run's parent. The call that starts a child has no place for it."""
+    if parent is None:
+        return ""
+    actor = actor_from_text(parent.actor)
+    await records.read([], is_fresh=True)
+    run = await saved_run(records, actor, parent.run)
+    return "" if run is None else await saved_trace(records, actor, run)
 
 
 class Starter:
@@ -66,11 +129,8 @@ class Starter:
             key: the id of the call that starts the run. It counts only if it is a `keyed_id`.
         """
         host = self._host
-        launcher = await host.engine.launchers.of_new_run(parent)
-        if not key_mark(key):
-            key = ""
         superseded = None
-        run = await self._run_of_key(key) if key else None
+        run = await self._run_of_key(key) if key_mark(key) else None
         if run is None and run_id is not None:
             run = await host.rows.run(run_id)
             if run is not None and run.status in ENDED and placement and placement.get("rerun"):
@@ -82,50 +142,19 @@ class Starter:
             host.engine.telemetry.note_repeated_start(host.reference, run)
             return run
 
-        workflow = host.cell.actor_type.method(method)
-        if not is_workflow(workflow.function) or not isinstance(arguments, str):
-            raise InvocationFailed.because(f"`{method}` is no workflow, or its arguments are no text")
-        values = parse_arguments(check_size(arguments, "the arguments of a run"))
-        binding = bind(workflow, names_of(values), len(values))
-        if parent is not None:  # its start is repeated. Any other run is saved, and pauses until newer code comes.
-            binding.check()
-        typed_values = binding.method.take(values)
-        stamps = binding.method.stamps(values)
-        if parent is None and stamps and binding.unplaced is None:  # save the defaults of the fields that are left out
-            arguments = check_size(write_arguments(binding, typed_values), "the arguments of a run")
-            stamps = binding.method.stamps(parse_arguments(arguments))
-        elif "\n" in arguments or binding.names != names_of(values):  # a row has its texts on one line each
-            arguments = render_named(values, binding.names)
-
-        now = host.now()
-        digest = short_digest(actor_to_text(host.reference), run_id, host.turns.activation.new_name(), now)
-        run = RunRow(run_id or digest, method, digest[:16], arguments, created=now, began=now, parent=parent)
-        run.launcher = launcher
-        run.key = key
-        run.stamps = stamps
-        run.defaults = defaults_of(binding)
-        run.has_order = True
-        if parent is not None:
-            run.stamps = [BLANK if stamp == INPUT else stamp for stamp in run.stamps]
-            run.within = placement.get("within", "") if placement else ""
-
-        if host.engine.telemetry.is_tracing:
-            host.engine.telemetry.note_start(host.reference, run, await self._trace_of(parent))
+        run = await new_run(host, method, run_id, arguments, parent=parent, key=key, salt=host.activation.new_name())
+        if parent is not None and placement:
+            run.within = placement.get("within", "")
 
         is_delayed = placement is not None and self._queueing.delay(run, placement)
         if superseded is not None:
             await self._set_aside(superseded)
-        if is_delayed:
-            host.rows.add(run)
-        elif queue_of(workflow):
-            await self._queueing.enter(run, placement, is_new=True)
-            host.rows.add(run)
+        if is_delayed or await self._queueing.enter(run, placement, is_new=True):
+            add_new_run(host, run)
         else:
-            host.schedule_recovery(run.id, now)  # first, because it refuses code that may not change the actor
-            host.rows.add(run)
+            host.schedule_recovery(run.id, run.began)  # first, because it refuses code that may not change the actor
+            add_new_run(host, run)
             self._executions.begin_new(run)
-        if run.trace and host.engine.is_upgraded():  # an earlier release would never delete it
-            host.rows.save_trace(run)
         return run
 
     async def _set_aside(self, run: RunRow) -> None:
@@ -139,16 +168,6 @@ class Starter:
             host.record(mark_of(host.reference, run))
         if run.has_claims:
             self._queueing.drop_claims_soon(run)
-
-    async def _trace_of(self, parent: Parent | None) -> str:
-        """Return the trace of a run's parent. The call that starts a child has no place for it."""
-        if parent is None:
-            return ""
-        records = self._host.records
-        actor = actor_from_text(parent.actor)
-        await records.read([], is_fresh=True)
-        run = await saved_run(records, actor, parent.run)
-        return "" if run is None else await saved_trace(records, actor, run)
 
     async def _run_of_key(self, key: str) -> RunRow | None:
         """Return the run for which an idempotency key still counts. Raises IdempotencyKeyReused."""

@@ -1,0 +1,60 @@
+"""What changes the runs of an actor, with or without an activation: its rows, and its scheduled calls."""
+
+from __future__ import annotations
+
+from orbit_lite._actors.definition import ActorDefinition
+from orbit_lite._actors.runs.marks import run_call_name
+from orbit_lite._actors.runs.spaces import RunRows
+from orbit_lite._actors.turns.activation import Activation
+from orbit_lite._actors.workflows.activation.engine import Engine
+from orbit_lite._values.arguments import render_arguments
+from orbit_lite.model import AddressableReference, Json, LaterCall, Records
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import COMPUTED
+
+
+class RunWriter:
+    """Collects changes in `activation`. Its owner commits them: a turn for a `RunHost`, or else `control.cold`."""
+
+    def __init__(
+        self, engine: Engine, actor_type: ActorDefinition, activation: Activation, records: Records, rows: RunRows
+    ) -> None:
+        self.engine = engine
+        self.actor_type = actor_type
+        self.activation = activation
+        self.reference = activation.actor
+        self.records = records
+        self.now = records.now
+        self.rows = rows
+
+    def record(self, call: LaterCall | str) -> None:
+        """Schedule any call, or cancel the call of this name."""
+        self.activation.record(call)
+
+    def unschedule(self, name: str) -> None:
+        """Cancel the scheduled call of this name, if there is one."""
+        self.record(name)
+
+    def schedule(self, name: str, due: int, *arguments: Json, to: AddressableReference | None = None) -> None:
+        """Schedule a call of WORKFLOW; see `messages`. It replaces the call of the same name."""
+        self.record(LaterCall(name, to or self.reference, WORKFLOW, render_arguments(arguments), due))
+
+    def schedule_wake(self, run_id: str, due: int) -> None:
+        """Have a run woken at a time, or never if that is 0."""
+        if due:
+            self.record(self.wake(run_id, due))
+        else:
+            self.unschedule(run_call_name(run_id))
+
+    def schedule_look(self, run_id: str, due: int) -> None:
+        """Like `schedule_wake`, for a time that the library has chosen. It moves if the clock is set back."""
+        self.record(self.wake(run_id, due, is_computed=True))
+
+    def wake(self, run_id: str, due: int, *, is_computed: bool = False) -> LaterCall:
+        """Return the scheduled call that wakes a run."""
+        arguments = render_arguments(["wake", run_id]) + (COMPUTED if is_computed else "")
+        return LaterCall(run_call_name(run_id), self.reference, WORKFLOW, arguments, due)
+
+    def schedule_expiry(self, run_id: str, due: int) -> None:
+        """Have an ended run deleted."""
+        self.schedule(run_call_name(run_id), due, "expire", run_id)
