@@ -131,10 +131,15 @@ TABLES = {
         for case in queued_jobs.CASES
         for metric, heading in queued_jobs.METRICS.items()
     ),
-    "tasks": tuple(
-        _against(f"{ours} ÷ {theirs}: {text}", tasks.SCENARIO, ours, theirs, metric)
-        for ours, theirs in tasks.PAIRS
-        for metric, text in (("cpu_ms", "CPU"), ("calls_per_s", "rate"))
+    "tasks": (
+        *(
+            _against(f"{ours} ÷ {theirs}: {text}", tasks.SCENARIO, ours, theirs, metric)
+            for ours, theirs in tasks.PAIRS
+            for metric, text in (("cpu_ms", "CPU"), ("calls_per_s", "rate"))
+        ),
+        _against(
+            f"{tasks.FULL_START} ÷ {tasks.EMPTY_START}", tasks.SCENARIO, tasks.FULL_START, tasks.EMPTY_START, "start_ms"
+        ),
     ),
     "failover": (
         *(Figure(f"{case}, s", "failover", case, "s") for case in FAULTS),

@@ -21,7 +21,7 @@ from benchmarks.actors.tasks_work import EFFECTS, LINE_BYTES, celery_task, procr
 from benchmarks.processes import SideFailed
 from benchmarks.relays import HOST
 from benchmarks.side import serve
-from orbit_lite import ActorContext, OrbitClient, Queue, actor, workflow
+from orbit_lite import ActorContext, Jobs, OrbitClient, Queue, actor, workflow
 from orbit_lite.testing._ports import reserve
 from orbit_lite.testing.postgres import LocalPostgres
 
@@ -42,6 +42,17 @@ class Task:
     @workflow(queue=Queue("tasks", concurrency=tasks.CONCURRENCY))
     async def run(self, number: int, text: str) -> int:
         return await self.context.step("work", work, number, text)
+
+
+jobs = Jobs("bench")
+job = jobs.job(queue=Queue("tasks", concurrency=tasks.CONCURRENCY))(work)
+
+#: The module for the start of a node: its beginning, and each of its jobs.
+_GROUP = "from orbit_lite import Jobs, Queue\njobs = Jobs('many')\n"
+_JOB = """
+@jobs.job(queue=Queue("queue {queue}"), retries=3)
+def job_{number}(ids: list[int], *, lang: str = "en") -> int: ...
+"""
 
 
 def cpu_of_family(pid: int) -> float:
@@ -86,6 +97,16 @@ class Side:
     async def start(self, case: str) -> None:
         self._enqueue = await SYSTEMS[case](self)
 
+    async def time_start(self, job_count: int) -> dict[str, float]:
+        """Start another node with so many jobs, and return the time until it serves."""
+        async with AsyncExitStack() as stack:
+            side = Side(stack)
+            source = _GROUP + "".join(_JOB.format(number=number, queue=number % 10) for number in range(job_count))
+            (side._folder / "many.py").write_text(source, encoding="utf-8")
+            began = time.perf_counter()
+            await start_node(side, module="many" if job_count else "")
+            return {"start_ms": (time.perf_counter() - began) * 1e3}
+
     async def burst(self, count: int) -> dict[str, float]:
         """Run so many tasks, and check that each has run once."""
         numbers = iter(range(self._enqueued, self._enqueued + count))
@@ -105,23 +126,30 @@ class Side:
         return {"calls_per_s": count / seconds, "cpu_ms": cpu / count * 1e3}
 
 
-async def start_node(side: Side, *, on_postgres: bool) -> OrbitClient:
-    """Start a node with this module's actors, and return its client."""
+async def start_node(side: Side, *, on_postgres: bool = False, module: str = "benchmarks.actors.tasks_side") -> str:
+    """Start a node with the actors of a module, if any, and return its URL."""
     port = side.free_port()
     flags = f"--no-config --insecure --json --bind {HOST} --grpc-port {port} --http-port off"
-    flags += " --actors benchmarks.actors.tasks_side"
+    if module:
+        flags += f" --actors {module}"
     if on_postgres:
         url = side.stack.enter_context(LocalPostgres()).url
         flags += f" --state {url} --directory {url}"
     else:
         flags += " --data-dir node"
     await side.spawn(sys.executable, "-m", "orbit_lite", "serve", *flags.split(), ready=b'"event": "ready"')
-    return await side.stack.enter_async_context(OrbitClient(f"http://{HOST}:{port}"))
+    return f"http://{HOST}:{port}"
 
 
 async def start_runs(side: Side, *, on_postgres: bool) -> Enqueue:
-    client = await start_node(side, on_postgres=on_postgres)
+    client = await side.stack.enter_async_context(OrbitClient(await start_node(side, on_postgres=on_postgres)))
     return lambda number, text: client.launch(client.actor(Task, number).run, number, text)
+
+
+async def start_jobs(side: Side) -> Enqueue:
+    os.environ.pop("ORBIT_CLUSTER_FILE", None)
+    os.environ["ORBIT_ENDPOINT"] = await start_node(side)
+    return job.launch
 
 
 async def start_celery(side: Side) -> Enqueue:
@@ -147,6 +175,7 @@ async def start_procrastinate(side: Side) -> Enqueue:
 SYSTEMS: dict[str, Callable[[Side], Awaitable[Enqueue]]] = {
     tasks.ONE_NODE: partial(start_runs, on_postgres=False),
     tasks.ON_POSTGRES: partial(start_runs, on_postgres=True),
+    tasks.JOB: start_jobs,
     tasks.CELERY: start_celery,
     tasks.PROCRASTINATE: start_procrastinate,
 }
@@ -155,7 +184,7 @@ SYSTEMS: dict[str, Callable[[Side], Awaitable[Enqueue]]] = {
 async def main() -> None:
     async with AsyncExitStack() as stack:
         side = Side(stack)
-        await serve({"start": side.start, "burst": side.burst})
+        await serve({"start": side.start, "burst": side.burst, "time_start": side.time_start})
 
 
 if __name__ == "__main__":
