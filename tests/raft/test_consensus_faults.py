@@ -549,14 +549,14 @@ async def test_a_follower_catches_up_with_a_snapshot_while_more_is_written_than_
     writers = [asyncio.create_task(write()) for _ in range(4)]
     lab.network.heal()
     await follower.read(60)
-    assert 1 <= follower.metrics.snapshots_restored <= 2
+    assert follower.metrics.snapshots_restored == 1
     before = leader.core.snapshot
     await asyncio.sleep(2)
     for writer in writers:
         writer.cancel()
     assert leader.core.snapshot != before, "it takes none any more"
     assert leader.core.last_index - leader.core.first_index < 3 * CONFIG.snapshot_entries, "it keeps its whole log"
-    assert follower.metrics.snapshots_restored <= 2
+    assert follower.metrics.snapshots_restored == 1
     await lab.check()
 
 

@@ -397,8 +397,12 @@ def is_sending_snapshot(raft: RaftState) -> bool:
 
 
 def needed_by_followers(raft: RaftState) -> list[int]:
-    """Return the next entry of each follower that catches up after a snapshot: without it, it needs another one."""
-    return [progress.match_index + 1 for progress in _catching_up(raft) if progress.has_snapshot]
+    """Return the next entry of each follower that catches up after a snapshot, or whose entries wait for more.
+
+    Without that entry, it would need a snapshot although it keeps up.
+    """
+    followers = _catching_up(raft)
+    return [progress.match_index + 1 for progress in followers if progress.has_snapshot or progress.send_due < math.inf]
 
 
 def _catching_up(raft: RaftState) -> list[Progress]:
