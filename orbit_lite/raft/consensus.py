@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -15,7 +16,7 @@ from orbit_lite import _compat
 from orbit_lite._compat import old_calls
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError, OrbitError, ParseError
-from orbit_lite.model import AppendEntriesRequest, LiteCommand, NodeId, RaftCommand
+from orbit_lite.model import AppendEntriesRequest, LiteCommand, LiteKind, NodeId, RaftCommand
 from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.raft._members.peers import Peers
 from orbit_lite.raft.core.errors import NotLeader
@@ -31,8 +32,8 @@ from orbit_lite.raft.opening import open_core
 from orbit_lite.raft.operations import Operations
 from orbit_lite.raft.pieces import StatePiece
 from orbit_lite.raft.ports import BoundTransport, LiteRaftTransport, LogStore, RaftTransport, StateMachines
-from orbit_lite.raft.requests import Requests, check_size
-from orbit_lite.raft.sessions import FirstSeen
+from orbit_lite.raft.requests import Requests, check_size, check_types
+from orbit_lite.raft.sessions import FirstSeen, OwnSessions
 from orbit_lite.raft.store_thread import StoreThread
 from orbit_lite.raft.transfer import StateSource
 from orbit_lite.raft.trust import Introduction
@@ -88,6 +89,9 @@ class RaftConsensus:
         self._machines = Machines(machines or {}, max_sessions=self.config.max_sessions)
         self._observers = Observers()
         self._first_seen = FirstSeen(_CLIENTS * self.config.max_sessions)
+        self._own_sessions = OwnSessions(str(node_id), random.SystemRandom().getrandbits(40))
+        #: Machines whose commands get no session by default, since they or their callers recognise repetitions.
+        self._sessionless = {LiteKind.DIRECTORY, *self._machines.large}
         self._is_stopped = False
         self._thread: StoreThread | None = None
         self._driver: Driver | None = None
@@ -302,10 +306,13 @@ class RaftConsensus:
         leader. The first command of a state machine, or of a new version, waits until every member has confirmed that
         it has that machine.
 
+        The command is retried through a change of leader, and is applied once. That of a `LargeStateMachine` is retried
+        only while it has certainly not reached the log.
+
         Args:
-            client: the caller's name. With `client` and `seq`, the command is retried until its outcome is known, and
-                is applied only once. Without them, it is retried only while it has certainly not reached the log.
-            seq: a number that grows with each new command of that client.
+            client: the caller's name. With `client` and `seq`, you can also repeat the call itself, as after a crash.
+            seq: a number that grows with each new command of that client. A number that was used before returns the
+                earlier result, and applies nothing.
             since: the `applied_index` that any node had before the client's first command. Pass it to retry safely
                 through another node. By default it is this node's index from when it first heard of the client.
             version: the `command_version` that a machine needs for this command.
@@ -320,12 +327,15 @@ class RaftConsensus:
             SessionForgotten: the cluster no longer remembers this client.
             StoreFailed: this node's disk has failed.
             ParseError: the command is too large.
+            TypeError: the command is not bytes.
         """
         timeout = limit_of(timeout)
         if data is None or not isinstance(machine, str):
             machine, data = cast(tuple[str, bytes], _compat.load("raft").proposal(machine, data, kind))
         if client and seq < 1:
             raise ConfigurationError(f"seq={seq}: the proposals of a session count from 1")
+        check_types(data, client, seq, since or 0)
+        data = bytes(data)  # the log keeps it, so it must not change
         check_size(data, client, self.config.max_entry_bytes)
         driver = self._running()
         if client:
@@ -342,7 +352,9 @@ class RaftConsensus:
                 if (name := version_name(machine, version)) not in self._machines.kinds:
                     raise ConfigurationError(f"{self.node_id}: state machine {machine!r} has no version {version}")
                 await requests.introduce(name, deadline)
-            return await requests.propose(command, deadline)
+            if client or machine in self._sessionless or is_shared_with_first_release(self.store):
+                return await requests.propose(command, deadline)
+            return await requests.propose_once(machine, data, self._own_sessions, deadline)
         except OrbitError:
             self.metrics.proposals_failed += bool(data) or version == 1  # else it only asked for a version
             raise

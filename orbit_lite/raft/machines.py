@@ -198,6 +198,11 @@ class Machines:
         """Kinds of entries that this node tells others it can apply."""
         return _OWN | (self._machines.keys() - self._withheld)
 
+    @property
+    def sessions(self) -> Sessions:
+        """The client sessions, as of `index`."""
+        return self._sessions
+
     def check_end(self, last_index: int) -> None:
         """Raise ClusterMismatch when a machine's own state has more entries than the log: it belongs to another log."""
         for name, machine in self.large.items():

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from numbers import Integral
 from typing import TypeVar
 
 from orbit_lite.errors import Executed, OrbitError, ParseError, quote
 from orbit_lite.model import LiteCommand, LiteKind
-from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped, ProposalLost
+from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped, ProposalLost, SessionForgotten
 from orbit_lite.raft.core.messages import Role
 from orbit_lite.raft.driver import Driver
 from orbit_lite.raft.proposals import Overdue, Proposal
+from orbit_lite.raft.sessions import OwnSessions
 
 __all__ = ["PAUSE", "Requests", "check_size"]
 
@@ -22,6 +24,19 @@ PAUSE = 0.05
 #: Longest name of a client, in bytes. It is in each of the client's entries, and in every snapshot.
 _CLIENT_BYTES = 1024
 _BUILT_IN = frozenset(LiteKind)
+
+
+def check_types(data: object, client: object, seq: object, since: object) -> None:
+    """Raise TypeError or ParseError for a command that no log can store: the leader would fail while it writes it."""
+    if not isinstance(data, (bytes, bytearray, memoryview)):
+        raise TypeError(f"a command must be bytes, not {type(data).__name__}: encode it first")
+    if not isinstance(client, str):
+        raise TypeError(f"client must be a str, not {type(client).__name__}")
+    for name, number in ("seq", seq), ("since", since):
+        if not isinstance(number, (int, Integral)) or isinstance(number, bool):
+            raise TypeError(f"{name} must be an int, not {type(number).__name__}")
+        if not 0 <= int(number) < 1 << 64:
+            raise ParseError(f"{name}={number}: must be from 0 to 2**64 - 1")
 
 
 def check_size(data: bytes, client: str, limit: int) -> None:
@@ -42,6 +57,7 @@ class Requests:
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._core = driver.core
+        self._was_retried_unsure = False  # whether `propose` has repeated a command that may have been applied
 
     async def pause(self, deadline: float) -> bool:
         """Wait before a retry. Return False at once when no time is left for one."""
@@ -82,6 +98,21 @@ class Requests:
                     if is_unsure and is_refused:
                         raise ProposalLost(f"an earlier attempt may have been made; the last one: {error}") from error
                     raise
+                self._was_retried_unsure = is_unsure
+
+    async def propose_once(self, kind: str, data: bytes, sessions: OwnSessions, deadline: float) -> bytes:
+        """Return the result of a command that names no client. One of the node's own sessions makes it count once."""
+        while True:
+            session = sessions.with_room()
+            seq, since = session.begin(self._driver.replica.machines.sessions, self._core.commit)
+            try:
+                return await self.propose(LiteCommand(kind, session.name, seq, data, since), deadline)
+            except SessionForgotten as error:
+                if self._was_retried_unsure:
+                    raise ProposalLost("an earlier attempt may have been made, and its session is forgotten") from error
+                # Its only entry was refused, as when this node lagged behind the table. So it may get a new number.
+            finally:
+                session.end(seq)
 
     async def introduce(self, kind: str, deadline: float) -> None:
         """Commit an empty entry for a machine, unless it has had one. Two such entries do no harm, so it is retried."""

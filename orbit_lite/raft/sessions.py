@@ -20,6 +20,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from hashlib import blake2b
 
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.raft.core.errors import SessionForgotten
@@ -86,6 +87,11 @@ class Sessions:
             session.floor = min(session.results)
             del session.results[session.floor]
         return result
+
+    def latest(self, client: str) -> int:
+        """Return the number of the client's proposal that was applied last, or 0."""
+        session = self._sessions.get(client)
+        return 0 if session is None else next(reversed(session.results), 0)
 
     def _new(self, client: str, seq: int, since: int) -> _Session:
         if since < self._forgotten:
@@ -155,3 +161,61 @@ class FirstSeen:
         if len(self._indices) > self._limit:
             del self._indices[next(iter(self._indices))]
         return index
+
+
+class OwnSession:
+    """A session in which a node numbers the proposals that name no client.
+
+    Its name outlives the process, so that restarts do not fill the table. Earlier processes may have used numbers that
+    this node has not applied yet. So it leaves a huge gap of random size after the last such number that it knows.
+    """
+
+    def __init__(self, name: str, gap: int) -> None:
+        self.name = name
+        self._gap = gap
+        self._seq = 0
+        self._begun = 0  # the count of proposals so far
+        self._pending: dict[int, tuple[int, int]] = {}  # by number: `_begun` and the commit index at its beginning
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the table would still remember the oldest pending proposal after one more."""
+        for begun, _ in self._pending.values():
+            return self._begun - begun < WINDOW
+        return True
+
+    def begin(self, table: Sessions, commit: int) -> tuple[int, int]:
+        """Return `seq` and `since` for a new proposal; `end` it later. commit: the node's commit index.
+
+        `since` is that of the oldest pending proposal. With a later index, the new proposal could found a forgotten
+        session anew, in which a retry of the oldest would be applied a second time.
+        """
+        latest = table.latest(self.name)
+        if latest > self._seq or not self._begun:
+            self._seq = latest + self._gap
+        self._seq += 1
+        self._pending[self._seq] = self._begun, commit
+        self._begun += 1
+        _, since = next(iter(self._pending.values()))
+        return self._seq, max(since, 1)
+
+    def end(self, seq: int) -> None:
+        """Note that a proposal will not be retried any more."""
+        del self._pending[seq]
+
+
+class OwnSessions:
+    """As many sessions as a node's concurrent proposals need. gap: a random number of 40 bits."""
+
+    def __init__(self, node: str, gap: int) -> None:
+        self._prefix = "~" + blake2b(node.encode(), digest_size=8).hexdigest()
+        self._gap = gap
+        self._sessions: list[OwnSession] = []
+
+    def with_room(self) -> OwnSession:
+        """Return a session that can take one more proposal."""
+        for session in self._sessions:
+            if session.has_room:
+                return session
+        self._sessions.append(OwnSession(f"{self._prefix}.{len(self._sessions)}", self._gap))
+        return self._sessions[-1]

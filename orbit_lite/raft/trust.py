@@ -84,7 +84,8 @@ class Introduction:
 
     store: see `store_name`. founding: see `check_founding`. position: its term and the durable end of its log, or None.
     members: its configuration's members, with the store of each, empty where unknown. kinds: the kinds of entries that
-    it can apply. lacks: why it does not have the whole state yet; empty once it does.
+    it can apply. lacks: why it does not have the whole state yet; empty once it does. addresses: where it reaches the
+    members that have no address in the configuration.
     """
 
     cluster_id: str
@@ -95,6 +96,7 @@ class Introduction:
     members: Mapping[str, str] = field(default_factory=dict)
     kinds: frozenset[str] = frozenset(LiteKind)  # earlier versions send none, and know these
     lacks: str = ""
+    addresses: Mapping[str, str] = field(default_factory=dict)
 
 
 # ---------------------------------------------------------------- stores and their lives

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -466,3 +467,53 @@ async def test_a_store_of_another_cluster_is_refused() -> None:
     second = RaftConsensus(name, [name], CONFIG, store=store, machines={"data": Ledger()}, cluster_id="two")
     with pytest.raises(ClusterMismatch, match="'one'"):
         await second.start(Transport({}))
+
+
+# ---------------------------------------------------------------- commands that name no client
+
+
+class LosesAnswers(Transport):
+    """The leader takes each forwarded command, but its first answer about the command is lost."""
+
+    def __init__(self, nodes):
+        super().__init__(nodes)
+        self.seen = set()
+
+    async def forward_proposal(self, target, commands):
+        answer = await super().forward_proposal(target, commands)
+        if not self.seen.issuperset(command.data for command in commands):
+            self.seen.update(command.data for command in commands)
+            raise NetworkError("the answer was lost", executed=Executed.MAYBE)
+        return answer
+
+
+async def test_plain_commands_count_once_through_lost_answers_and_a_change_of_leader(cluster):
+    cluster.transport = LosesAnswers
+    nodes = await cluster.start()
+    leader = await cluster.leader()
+    await leader.propose("data", b"first")
+    follower = next(node for node in nodes if node is not leader)
+    commands = [b"%d" % number for number in range(300)]  # more than one session remembers
+    proposals = asyncio.gather(*(follower.propose("data", command) for command in commands))
+    while len(cluster.ledgers[leader.node_id].lines) < 2:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    await cluster.kill(leader)
+    results = await proposals
+    lines = await agreed(cluster)
+    assert len(lines) == 1 + len(commands)
+    assert [lines[int(result) - 1] for result in results] == commands
+
+
+async def test_a_restarted_node_goes_on_in_its_session_and_loses_no_plain_command(cluster):
+    for life in range(4):
+        (node,) = await cluster.start(1)
+        for number in range(1, 141):
+            assert int(await node.propose("data", b"x")) == 140 * life + number
+        assert len(node._machines.sessions) == 1
+        await cluster.kill(node)
+
+
+async def test_plain_commands_succeed_when_nodes_push_each_other_out_of_the_table(cluster):
+    nodes = await cluster.start(config=replace(CONFIG, max_sessions=1, snapshot_entries=10_000))
+    results = await asyncio.gather(*(node.propose("data", b"x") for node in nodes * 5))
+    assert sorted(map(int, results)) == list(range(1, 16))

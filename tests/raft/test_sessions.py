@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from orbit_lite.errors import Executed, ParseError
 from orbit_lite.raft import SessionForgotten
-from orbit_lite.raft.sessions import WINDOW, FirstSeen, Sessions
+from orbit_lite.raft.sessions import WINDOW, FirstSeen, OwnSessions, Sessions
 
 
 def apply(
@@ -232,3 +232,18 @@ def test_a_long_name_survives_a_snapshot() -> None:
     apply(sessions, name, 1, giving(b"done"))
     other.load(sessions.dump())
     assert apply(other, name, 1, never) == b"done"
+
+
+def test_a_new_proposal_does_not_revive_a_forgotten_session_while_an_older_proposal_may_be_retried():
+    table = Sessions(1)
+    own = OwnSessions("n1", gap=1000).with_room()
+    older, since = own.begin(table, commit=1)
+    table.apply(own.name, older, lambda: b"older", index=2, since=since)
+    table.apply("another client", 1, lambda: b"", index=3, since=2)
+    newer, since = own.begin(table, commit=3)
+    with pytest.raises(SessionForgotten):
+        table.apply(own.name, newer, lambda: b"newer", index=4, since=since)
+    own.end(older)
+    own.end(newer)
+    newest, since = own.begin(table, commit=4)
+    assert table.apply(own.name, newest, lambda: b"newest", index=5, since=since) == b"newest"

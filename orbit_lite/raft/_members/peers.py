@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import KW_ONLY, dataclass
+from itertools import count
 from typing import Any
 
+from orbit_lite.backoff import Backoff
 from orbit_lite.errors import NodeNotFound, OrbitError
 from orbit_lite.model import LiteKind, NodeId
 from orbit_lite.raft._members.vouching import Vouching
@@ -17,6 +19,9 @@ from orbit_lite.raft.ports import AskingTransport, LiteRaftTransport, LogStore, 
 from orbit_lite.raft.trust import Introduction, check_founding, check_peer, is_news, store_name, without_future
 
 __all__ = ["Peers"]
+
+#: Delays between the rounds in which a node asks for the addresses that it lacks.
+_SEARCH = Backoff(0.2, 30.0)
 
 
 @dataclass(eq=False, repr=False)
@@ -38,6 +43,7 @@ class Peers:
         self._asking = self.transport if isinstance(self.transport, AskingTransport) else None
         self._configuration: Configuration | None = None
         self._vouching = Vouching(self.cluster_id)
+        self._search: asyncio.Task[None] | None = None
         self._meetings: dict[NodeId, asyncio.Task[OrbitError | None]] = {}
         self._surveys: dict[str, asyncio.Task[OrbitError | None]] = {}  # by kind, for the current members
 
@@ -63,6 +69,34 @@ class Peers:
         for member in configuration.members:
             if member.address != old.get(member.node_id):
                 self.spawn(self.locate(member.node_id, member.address))
+        if self._asking is not None and self._unlocated() and (self._search is None or self._search.done()):
+            self._search = self.spawn(self._search_addresses(self._asking))
+
+    def _unlisted(self) -> dict[NodeId, str]:
+        """Return the other members that have no address in the log, as founders do, with the transport's or ""."""
+        addresses = getattr(self.transport, "addresses", None)
+        if not callable(addresses):
+            return {}
+        known = addresses()
+        unlisted = (member.node_id for member in self.core.configuration.members if not member.address)
+        return {node_id: known.get(node_id, "") for node_id in unlisted if node_id != self._node_id}
+
+    def _unlocated(self) -> list[NodeId]:
+        return [node_id for node_id, address in self._unlisted().items() if not address]
+
+    async def _search_addresses(self, transport: AskingTransport) -> None:
+        """Ask the known nodes for the addresses that this node lacks, until it has them all.
+
+        An answer never replaces an address, and whoever listens at a new one must still identify itself.
+        """
+        for rounds in count(1):
+            for said in await transport.ask_around():
+                if (said.cluster_id, said.founding) == (self.cluster_id, self.core.configuration.founding):
+                    for node_id in self._unlocated():
+                        await self.locate(node_id, said.addresses.get(str(node_id), ""))
+            if not self._unlocated():
+                return
+            await asyncio.sleep(_SEARCH.after(rounds, 0.5))
 
     # ------------------------------------------------------------ who counts
 
@@ -74,7 +108,9 @@ class Peers:
         if (name := str(self._node_id)) in members:
             members[name] = mine
         position = core.term, core.log.durable
-        return Introduction(self.cluster_id, name, mine, core.configuration.founding, position, members, self.kinds)
+        addresses = {str(node_id): address for node_id, address in self._unlisted().items() if address}
+        founding = core.configuration.founding
+        return Introduction(self.cluster_id, name, mine, founding, position, members, self.kinds, addresses=addresses)
 
     def admit(self, node_id: NodeId, store: str) -> None:
         """Return if this node trusts the other one. Otherwise ask the members about it, and raise ClusterMismatch."""

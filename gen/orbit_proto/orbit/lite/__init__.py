@@ -2953,6 +2953,7 @@ class IdentifyResponse(_orbit.Message):
     kinds: the kinds of entries that the node can apply, its state machines included. Nodes of earlier versions send none;
     they know "config", "data", "directory" and "noop".
     lacks: why the node does not have the cluster's whole state yet; empty once it does. Until then it gets no vote.
+    addresses: where the node reaches the members that have no address in the configuration.
     """
 
     node_id: str = _orbit.field(1, 'string')
@@ -2964,6 +2965,7 @@ class IdentifyResponse(_orbit.Message):
     members: dict[str, str] = _orbit.field(7, 'map', map_types=('string', 'string'))
     kinds: list[str] = _orbit.field(8, 'string')
     lacks: str = _orbit.field(9, 'string')
+    addresses: dict[str, str] = _orbit.field(10, 'map', map_types=('string', 'string'))
 
 
 @_orbit.message('orbit.lite.JoinRequest')

@@ -1,0 +1,64 @@
+"""Raft as a library, over gRPC and on disk, as its guide sets it up."""
+
+import asyncio
+from contextlib import AsyncExitStack
+
+import pytest
+
+from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus, start_raft_server
+from orbit_lite.errors import ParseError
+from orbit_lite.storage import SqliteLogStore
+from tests.raft.test_consensus import Ledger
+
+FOUNDERS = [NodeId(f"n{number}") for number in (1, 2, 3)]
+
+
+@pytest.fixture
+async def start(tmp_path):
+    async with AsyncExitStack() as cleanup:
+
+        async def start_node(node_id, founders, peers):
+            transport = GrpcRaftTransport(node_id, peers)
+            cleanup.push_async_callback(transport.close)
+            store = cleanup.enter_context(SqliteLogStore.open(tmp_path / f"{node_id.key}.raft"))
+            machines = {"data": Ledger()}
+            node = RaftConsensus(node_id, founders, RaftConfig(), store=store, machines=machines, join=not founders)
+            await node.start(transport)
+            cleanup.push_async_callback(node.stop)
+            server = await cleanup.enter_async_context(await start_raft_server(node, "127.0.0.1:0"))
+            node.transport = transport
+            node.url = f"http://{server.address}"
+            return node
+
+        yield start_node
+
+
+@pytest.mark.parametrize("peer_leads", [True, False])
+async def test_a_node_that_joins_by_one_peer_learns_all_addresses(start, peer_leads):
+    nodes = [await start(node_id, FOUNDERS, {}) for node_id in FOUNDERS]
+    urls = {node.node_id: node.url for node in nodes}
+    for node in nodes:
+        for node_id, url in urls.items():
+            await node.transport.update_node_address(node_id, url)
+    await nodes[0].propose("data", b"first")
+    leader = next(node for node in nodes if node.is_leader())
+    peer = next(node for node in nodes if (node is leader) == peer_leads)
+
+    new = await start(NodeId("n4"), [], {peer.node_id: peer.url})
+    await leader.add_node(new.node_id, new.url)
+    async with asyncio.timeout(30):
+        while new.transport.addresses() != urls:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    await peer.stop()
+    assert await new.propose("data", b"second") == b"2"
+
+
+async def test_a_command_of_a_wrong_type_fails_only_its_caller(start):
+    node = await start(FOUNDERS[0], FOUNDERS[:1], {})
+    for data in ("text", 5, [1], {}):
+        with pytest.raises(TypeError, match="must be bytes"):
+            await node.propose("data", data)
+    for session in ({"client": b"a"}, {"seq": 1.5}, {"seq": True}, {"since": 2.5}, {"seq": 1 << 64}):
+        with pytest.raises((TypeError, ParseError), match=next(iter(session))):
+            await node.propose("data", b"x", **{"client": "a", "seq": 1, **session})
+    assert [await node.propose("data", kind(b"x")) for kind in (bytearray, memoryview)] == [b"1", b"2"]
