@@ -25,6 +25,7 @@ class AsText:
     """A handler or invoker like the given one, whose method returns text.
 
     The method's annotation tells what it returns: `JsonText` or `Json`. Else results are text until one is no JSON.
+    None says nothing about later results, and neither does any result of a method that is annotated with `str`.
     """
 
     def __init__(self, given: Any, method: str) -> None:
@@ -46,7 +47,7 @@ class AsText:
             if _is_json(result) and not (annotation.endswith("Json") or "dict[" in annotation):
                 return result
             warn_about(method, f"A value as the result of {self._method}", "return its JSON text: json.dumps(value)")
-            self._gives_values = True
+            self._gives_values = result is not None and annotation not in ("str", str(str))
         return render_json(result, "the result")
 
 

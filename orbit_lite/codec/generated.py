@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import dataclasses
 import importlib
+import inspect
 import warnings
 from abc import ABC
-from collections.abc import AsyncIterable, Callable, Collection, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, dataclass_transform
+from collections.abc import AsyncIterable, Callable, Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self, TypeVar, dataclass_transform
 
 import betterproto
 
@@ -86,7 +87,7 @@ def field(number: int, kind: str, *, empty: Any = UNSET, **options: Any) -> Any:
 
 
 def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int] = {}) -> Callable[[type[T]], type[T]]:
-    """Tell an enum its names in the .proto file, and let it work with pickle and pydantic.
+    """Tell an enum its names in the .proto file, and let it work with pickle, pydantic and Hypothesis.
 
     The methods are added here and not by a base class, so that the modules of earlier releases get them too.
 
@@ -109,9 +110,19 @@ def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int
         for attribute, value in additions.items():
             type.__setattr__(cls, attribute, value)  # its metaclass refuses assignments
         type(cls).__getitem__ = _member_named  # betterproto makes a metaclass for each enum
+        # It is no `enum.Enum`. Hypothesis samples from other classes only if they are registered as ordered, and
+        # builds their instances by their signature.
+        Sequence.register(type(cls))
+        type(cls).__signature__ = property(_signature)
         return cls
 
     return declare
+
+
+def _signature(cls: Any) -> inspect.Signature:
+    """Return the signature of a call of the enum, which takes the number of a member."""
+    numbers = Literal[tuple(cls._value_map_)]  # type: ignore[valid-type]
+    return inspect.Signature([inspect.Parameter("value", inspect.Parameter.POSITIONAL_OR_KEYWORD, annotation=numbers)])
 
 
 def _member_named(cls: Any, name: str) -> Any:

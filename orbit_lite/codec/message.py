@@ -42,13 +42,14 @@ from orbit_lite.codec.plan import (
     raw_state,
 )
 from orbit_lite.codec.scalars import SCALARS
-from orbit_lite.codec.values import extra_nanoseconds
+from orbit_lite.codec.values import NanoDatetime, NanoTimedelta, extra_nanoseconds
 
 if TYPE_CHECKING:
     from orbit_lite.codec._json.dicts import DictReader
 
 __all__ = ["Message"]
 
+T = TypeVar("T")
 M = TypeVar("M", bound="Message")
 
 _REPEATED = Label.REPEATED  # Python 3.11 is slow to find a member in its enum
@@ -349,6 +350,25 @@ def _with_state(message: M, state: Mapping[str, Any]) -> M:
     if "_unknown_fields" in state:  # the decoder extends a bytearray in place
         raw_state(made)["_unknown_fields"] = bytes(state["_unknown_fields"])
     return made
+
+
+def plain_times(value: T) -> T:
+    """Return a time without its nanoseconds, or a copy of a message, list, tuple or dict that has only such times.
+
+    Each time in the result is exactly a `datetime` or a `timedelta`. All other values are returned as they are.
+    """
+    plain: Any = value
+    if isinstance(value, NanoDatetime | NanoTimedelta):
+        plain = value._plain()
+    elif isinstance(value, betterproto.Message):
+        plain = _with_state(value, plain_times(raw_state(value)))
+    elif isinstance(value, dict):
+        plain = {key: plain_times(item) for key, item in value.items()}
+    elif isinstance(value, list):
+        plain = [plain_times(item) for item in value]
+    elif type(value) is tuple:
+        plain = tuple(map(plain_times, value))
+    return cast(T, plain)
 
 
 def _nanoseconds_in(value: Any) -> object:

@@ -11,6 +11,7 @@ Source: https://protobuf.dev/reference/protobuf/google.protobuf/.
 
 from __future__ import annotations
 
+import sys
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import TYPE_CHECKING, Any, Self, SupportsIndex
 
@@ -24,6 +25,16 @@ _SECONDS_A_DAY = 86_400
 _64_BITS = 0xFFFF_FFFF_FFFF_FFFF
 
 
+def _adapt_for_sqlite(time: NanoDatetime | NanoTimedelta, protocol: object) -> object:
+    """Return what sqlite3 stores for the plain time, or None. It looks for adapters only by the exact class."""
+    sqlite3 = sys.modules.get("sqlite3")
+    if sqlite3 is None or protocol is not sqlite3.PrepareProtocol:
+        return None
+    plain = time._plain()
+    adapter = sqlite3.adapters.get((type(plain), protocol))
+    return None if adapter is None else adapter(plain)
+
+
 class NanoDatetime(datetime):
     """A Timestamp with digits below the microsecond.
 
@@ -32,6 +43,7 @@ class NanoDatetime(datetime):
     """
 
     _nanosecond = 0
+    __conform__ = _adapt_for_sqlite
 
     @property
     def nanosecond(self) -> int:
@@ -81,6 +93,7 @@ class NanoTimedelta(timedelta):
     """
 
     _nanoseconds = 0
+    __conform__ = _adapt_for_sqlite
 
     @property
     def nanoseconds(self) -> int:
@@ -95,6 +108,9 @@ class NanoTimedelta(timedelta):
         duration = cls(microseconds=sign * microseconds)
         duration._nanoseconds = sign * rest
         return duration
+
+    def _plain(self) -> timedelta:
+        return timedelta(self.days, self.seconds, self.microseconds)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return (*super().__reduce__()[:2], vars(self))

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import betterproto
 
 from orbit_lite.errors import Status, quote
+from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.grpc.reflection import v1, v1alpha
 
@@ -28,19 +29,27 @@ NAMES = ("grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerR
 
 
 def reflection_services(
-    served: Iterable[str], *, descriptors: Iterable[bytes] = ()
+    served: Iterable[Servable | str], *, descriptors: Iterable[bytes] = ()
 ) -> list[v1.ServerReflectionBase | v1alpha.ServerReflectionBase]:
     """Return both versions of the reflection service, for a server that also serves these services.
 
-    served: full names. descriptors: serialized FileDescriptorSets of services beyond orbit-lite's own, as
-    `protoc --include_imports --descriptor_set_out` writes them. Raises DecodeError and DescriptorError for bad ones.
+    Raises DecodeError and DescriptorError for bad descriptors.
+
+    Args:
+        served: the services that the `Server` gets, or their full names.
+        descriptors: serialized FileDescriptorSets of services beyond orbit-lite's own, as
+            `protoc --include_imports --descriptor_set_out` writes them.
     """
     given = tuple(descriptors)
     pool = cache(lambda: _read_pool(given))  # on first use: most nodes are never asked for descriptors
     if given:
         pool()  # refuses bad ones now
-    services = sorted({*served, *NAMES})
+    services = sorted(set(NAMES).union(*map(_names_of, served)))
     return [_ReflectionV1(v1, pool, services), _ReflectionV1Alpha(v1alpha, pool, services)]
+
+
+def _names_of(service: Servable | str) -> set[str]:
+    return {service} if isinstance(service, str) else {path.split("/")[1] for path in service.__mapping__()}
 
 
 def shipped_descriptors() -> bytes:

@@ -176,6 +176,21 @@ async def test_a_handler_may_return_values_and_a_call_without_timeout_gets_them(
     await stream.close()
 
 
+class TextHandler(Handler):
+    async def handle(self, request, **options) -> str:
+        return await super().handle(request, **options)
+
+
+@pytest.mark.parametrize(
+    ("handler", "slip", "text"), [(Handler, None, "null"), (TextHandler, None, "null"), (TextHandler, "a", '"a"')]
+)
+async def test_one_slip_of_a_handler_changes_no_later_reply(connect, deprecated, handler, slip, text):
+    stream = InvocationStream(await connect(handler("[5]", slip, "[5]")))
+    with deprecated("return its JSON text"):
+        assert [await stream.invoke(request(), timeout=30) for _ in range(3)] == ["[5]", text, "[5]"]
+    await stream.close()
+
+
 async def test_a_handler_that_returns_text_is_left_alone(connect):
     stream = InvocationStream(await connect(Handler('"hello"', "12")))
     assert [await stream.invoke(request(), timeout=30) for _ in range(2)] == ['"hello"', "12"]

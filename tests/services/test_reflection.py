@@ -13,7 +13,7 @@ import pytest
 from orbit_lite.codec import DecodeError
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.errors import Status
-from orbit_lite.services import GrpcHealthService, reflection_services
+from orbit_lite.services import GrpcHealthService, HealthState, reflection_services
 from orbit_lite.services.reflection import shipped_descriptors
 from orbit_proto.grpc.reflection import v1, v1alpha
 
@@ -180,3 +180,11 @@ async def test_grpcios_reflection_client_reads_the_whole_catalogue(serve: Any) -
     assert services == LISTED
     assert methods == ["OpenStream", "GetConnectionInfo"]
     assert fields[:2] == ["node", "cluster_id"]
+
+
+async def test_it_takes_services_as_well_as_their_names(connect, proto):
+    channel = await connect(*reflection_services([GrpcHealthService(HealthState()), "orbit.shared.ConnectionService"]))
+    answers = proto.ServerReflectionStub(channel).server_reflection_info(
+        [proto.ServerReflectionRequest(list_services="")]
+    )
+    assert [service.name async for answer in answers for service in answer.list_services_response.service] == LISTED

@@ -14,6 +14,7 @@ from __future__ import annotations
 import betterproto.lib.google.protobuf as pb
 
 from orbit_lite.codec.generated import NullableMessage, field
+from orbit_lite.codec.message import plain_times
 from orbit_lite.codec.values import NanoDatetime, NanoTimedelta
 from orbit_lite.codec.well_known._bases import PlainDict, PlainJson, well_known
 from orbit_lite.codec.well_known.default import Any as _DefaultAny
@@ -55,6 +56,7 @@ __all__ = [
     "UInt32Value",
     "UInt64Value",
     "Value",
+    "plain_times",
 ]
 
 
