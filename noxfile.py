@@ -26,13 +26,18 @@ UNAVAILABLE = 3  # exit status of scripts/pypy.py and scripts/wine.py where thei
 WINDOWS_PYTHON = "3.12"  # the version that runs under Wine
 NO_TESTS = 5  # exit status of pytest when it collects none
 #: Markers with a session of their own.
-OWN = "bench or compat or crash or released or upgrade"
-#: The tests of `./scripts/test`. The session `exhaustive` runs all others, except those of OWN.
-QUICK = "smoke or (quick and not slow)"
+OWN = "bench or compat or crash or released or toolchain or upgrade"
+#: The tests of `./scripts/test`. The sessions `short` and `exhaustive` run all others, except those of OWN.
+QUICK = "smoke or (quick and not (slow or server))"
 #: pytest's arguments for them.
 QUICK_TESTS = ("--files-with=quick,smoke", "-m", f"({QUICK}) and not ({OWN})")
 #: The tests that take about a second at most, and need no other program.
-SHORT = f"(smoke or not slow) and not ({OWN})"
+SHORT = f"(smoke or not (slow or server)) and not ({OWN})"
+#: The tests that `.ci/run` runs in the sessions `tests` and `short`.
+GATE = f"gate or ((smoke or not slow) and not ({OWN}))"
+#: `.ci/run` repeats the short tests of these paths on PyPy, and on the newest CPython.
+SHORT_ON_PYPY = ("tests/converters", "tests/raft", "tests/rpc/client/test_pool.py", "tests/rpc/server/test_serving.py")
+SHORT_ON_NEWEST = ("tests/values", "tests/actors/workflows/replay")
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
@@ -44,6 +49,8 @@ LIBRARIES = ROOT / "tests" / "grpcio" / "libraries"
 LIBRARY_FOLDERS = sorted(path.parent.name for path in LIBRARIES.glob("*/requirements.in"))
 #: The release of grpcio that is their oracle.
 GRPCIO = "1.86.1"
+#: The programs that build peers in other languages.
+TOOLCHAINS = {"cargo": "tonic", "go": "grpc-go", "mvn": "grpc-java"}
 RUNNING = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 nox.needs_version = ">=2026.10"
@@ -56,8 +63,8 @@ nox.options.error_on_missing_interpreters = False
 os.environ.setdefault("UV_CONSTRAINT", LOCK.as_uri())
 # The seed of all draws in tests, see tests/conftest.py. Only `explore` and `fuzz` take a fresh one.
 os.environ.setdefault("PYTHONHASHSEED", "0")
-# What scripts/test runs, side by side. .ci/run names the others that a change must pass.
-nox.options.sessions = [f"tests-{RUNNING}", "types", "lint"]
+# What scripts/test runs. .ci/run names the others that a change must pass.
+nox.options.sessions = ["lint", "types", f"tests-{RUNNING}"]
 
 
 def groups(*names: str) -> tuple[str, ...]:
@@ -98,12 +105,29 @@ def tests(session: nox.Session) -> None:
 
 
 @nox.session
+def short(session: nox.Session) -> None:
+    """Run the cheap tests that `tests` leaves out, also with servers, and the expensive tests marked `gate`."""
+    session.install(".[testing,generate]", *groups("test", "peers", "types", "releases"))
+    install_grpc_js(session)
+    run_in_workers(session, "-m", f"({GATE}) and not (({QUICK}) and not ({OWN}))", *session.posargs)
+
+
+@nox.session
 def exhaustive(session: nox.Session) -> None:
-    """Run the tests that `tests` leaves out: all variants, all pages, other implementations, etcd and PostgreSQL."""
+    """Run the expensive tests: all variants, all pages, real kills and browsers."""
     session.install(".[testing,generate]", *groups("test", "peers", "types"))
     install_grpc_js(session)
-    workers = str((os.cpu_count() or 1) + 1)  # the slow tests mostly wait
-    run_in_workers(session, "-m", f"not ({QUICK}) and not ({OWN})", *session.posargs, workers=workers)
+    run_in_workers(session, "-m", f"not ({GATE}) and not ({OWN})", *session.posargs)
+
+
+@nox.session(python=PYTHONS[-1])
+def newest_short(session: nox.Session) -> None:
+    """Run the short tests of values, of replays and of Django's tasks on the newest CPython."""
+    session.install(".[testing]", *groups("test", "peers"))
+    session.env["ORBIT_FIRST_PYTHON"] = sys.executable
+    session.env["HYPOTHESIS_PROFILE"] = "quick"
+    run_in_workers(session, "-m", SHORT, *SHORT_ON_NEWEST)
+    session.run("pytest", "--files-with=django6", "-m", "django6 and not slow")
 
 
 @nox.session(python=PYTHONS[-1])
@@ -117,10 +141,10 @@ def newest(session: nox.Session) -> None:
     if session.posargs:
         run_in_workers(session, *session.posargs)
         return
-    session.env["HYPOTHESIS_PROFILE"] = "quick"  # `tests` and `exhaustive` have had all examples
+    session.env["HYPOTHESIS_PROFILE"] = "quick"  # `tests` and `short` have had all examples
     may_differ = f"(newest or pypy) and not same_everywhere and ({SHORT})"
-    chosen = f"(({QUICK}) or ({may_differ}) or subclassed) and not ({OWN})"
-    run_in_workers(session, "--files-with=quick,smoke,newest,pypy,subclassed", "-m", chosen)
+    chosen = f"(({QUICK}) or ({may_differ}) or subclassed or django6) and not ({OWN})"
+    run_in_workers(session, "--files-with=quick,smoke,newest,pypy,subclassed,django6", "-m", chosen)
     eager = ("--eager-tasks", "--files-with=eager", "-m", f"eager and ({SHORT}) and not hypothesis")
     session.run("pytest", "-n", "auto", *eager)
 
@@ -137,12 +161,12 @@ def draw_seed(session: nox.Session) -> None:
     session.env["PYTHONHASHSEED"] = str(secrets.randbelow(2**32))
 
 
-def run_in_workers(session: nox.Session, *arguments: str, workers: str = "auto") -> None:
+def run_in_workers(session: nox.Session, *arguments: str) -> None:
     if not session.posargs:
         # Import the test files once and collect nothing. Else all workers rewrite the same assertions at the same time.
         nothing = ("-o", "python_functions=", "-o", "python_classes=")
         session.run("pytest", "--collect-only", *nothing, *arguments, silent=True, success_codes=[0, NO_TESTS])
-    session.run("pytest", "-n", workers, "--dist", "worksteal", *arguments)
+    session.run("pytest", "-n", "auto", "--dist", "worksteal", *arguments)
 
 
 @nox.session(python=False)
@@ -152,6 +176,12 @@ def pypy(session: nox.Session) -> None:
     # PyPy takes long to rewrite assertions, so a failure shows the local variables instead.
     chosen += ["--assert=plain", "--showlocals"]
     run_on_pypy(session, PYPY_JIT, session.posargs or chosen)
+
+
+@nox.session(python=False)
+def pypy_short(session: nox.Session) -> None:
+    """Run the short tests of converters, Raft, the pool and the server on PyPy."""
+    run_on_pypy(session, PYPY_JIT, ["-m", SHORT, "--assert=plain", "--showlocals", *SHORT_ON_PYPY])
 
 
 @nox.session(python=False)
@@ -237,7 +267,7 @@ def uvloop(session: nox.Session) -> None:
     if sys.implementation.name != "cpython" or os.name == "nt":
         session.skip("uvloop does not run here")
     session.install(".[testing]", *groups("test"))
-    markers = f"uvloop and asyncio and not (no_uvloop or slow or {OWN})"
+    markers = f"uvloop and asyncio and not (no_uvloop or slow or server or {OWN})"
     chosen = session.posargs or ["--files-with=uvloop", "-m", markers]
     # The signal of pytest-timeout does not end a test that hangs in uvloop.
     session.run("pytest", "--uvloop", "--timeout-method=thread", "-n", "auto", "--dist", "worksteal", *chosen)
@@ -339,14 +369,14 @@ def frozen(session: nox.Session) -> None:
 def released(session: nox.Session) -> None:
     """Check that the programs of every release still work, and that every new public name has a page."""
     session.install(".[testing,generate]", *groups("test", "peers"))
-    session.run("pytest", "-n", "2", "--files-with=compat,released", "-m", "compat or released", *session.posargs)
+    run_in_workers(session, "--files-with=compat,released", "-m", "compat or released", *session.posargs)
 
 
 @nox.session
 def upgrade(session: nox.Session) -> None:
     """Roll clusters of every release up and back under load, and finish its programs' runs. Needs git's history."""
     session.install(".[testing]", *groups("test", "peers", "releases"))
-    session.run("pytest", "--files-with=upgrade", "-m", "upgrade", *session.posargs)
+    session.run("pytest", "--files-with=upgrade", "-m", "upgrade and not gate", *session.posargs)
 
 
 @nox.session
@@ -386,10 +416,13 @@ def docs(session: nox.Session) -> None:
 
 @nox.session
 def interop(session: nox.Session) -> None:
-    """Run only the tests with other implementations, including grpc-js if npm is installed."""
-    session.install(".[testing]", *groups("test", "peers"))
+    """Run the tests with other implementations: grpcio, grpc-js, tonic, grpc-go and grpc-java."""
+    session.install(".[testing,generate]", *groups("test", "peers"))
     install_grpc_js(session)
-    session.run("pytest", "-m", "interop", *session.posargs)
+    for program, peer in TOOLCHAINS.items():
+        if shutil.which(program) is None:
+            session.warn(f"{program} is not installed: no {peer}")
+    session.run("pytest", "-m", "interop or toolchain", *session.posargs)
 
 
 def install_grpc_js(session: nox.Session) -> None:

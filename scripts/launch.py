@@ -45,8 +45,7 @@ def test(arguments: list[str]) -> NoReturn:
     # Tests start many processes. Each would compile all modules anew where the machine forbids to keep the result.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.chdir(ROOT)
-    # Most sessions use one processor, and tests often wait. Each session prints its output when it ends.
-    become([str(programs / "python"), "-m", "nox", *(arguments or ["--allow-parallel", "--parallel", "3"])])
+    become([str(programs / "python"), "-m", "nox", *arguments])
 
 
 def prepare(folder: Path, requirements: list[str]) -> Path:

@@ -65,7 +65,7 @@ _TESTS = Path(__file__).parent
 #: The markers that noxfile.py gives to `--files-with`.
 _SESSION_MARKERS = {
     *("quick", "smoke", "bench", "compat", "released", "upgrade"),
-    *("pypy", "newest", "subclassed", "plain", "eager", "uvloop", "systems"),
+    *("pypy", "newest", "subclassed", "plain", "eager", "uvloop", "systems", "django6"),
 }
 
 _FUZZ_UNTIL = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "inf"))
@@ -121,15 +121,15 @@ def _named_markers(path: Path) -> frozenset[str]:
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Give each folder the `pytestmark` of its conftest.py. Count tests with PostgreSQL or a real peer as slow."""
+    """Give each folder the `pytestmark` of its conftest.py. Mark the tests that need a server or a real peer."""
     for folder in {node for item in items for node in item.listchain() if isinstance(node, pytest.Directory)}:
         conftest = config.pluginmanager.get_plugin(str(folder.path / "conftest.py"))
         markers = getattr(conftest, "pytestmark", [])
         for marker in markers if isinstance(markers, list) else [markers]:
             folder.add_marker(marker)
     for item in items:
-        if item.get_closest_marker("interop") or "postgres" in getattr(item, "fixturenames", ()):
-            item.add_marker("slow")
+        if item.get_closest_marker("interop") or {"postgres", "etcd_url"} & set(getattr(item, "fixturenames", ())):
+            item.add_marker("server")
         _check_markers_are_named(item)
 
 
@@ -173,6 +173,17 @@ def _restore_log_levels() -> Iterator[None]:
     for logger, level in levels.items():
         if logger.level != level:
             logger.setLevel(level)
+
+
+@pytest.fixture(autouse=True)
+def _idle_time(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Give the tests marked `idle_time` their clock. uvloop's clock cannot be replaced."""
+    with ExitStack() as stack:
+        if request.node.get_closest_marker("idle_time") and not request.config.option.uvloop:
+            from tests.idle_time import idle_time
+
+            stack.enter_context(idle_time())
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

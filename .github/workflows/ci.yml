@@ -1,22 +1,26 @@
-# Provides the machines. All checks for Linux are in .ci/run, so that they are the same everywhere.
+# Provides the machines. All checks for Linux are in .ci/run and .ci/full, so that they are the same everywhere.
 name: CI
 
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 75
+    timeout-minutes: 35
     steps:
       - uses: actions/checkout@v5
         with:
@@ -31,6 +35,26 @@ jobs:
         with:
           init-shell: none
       - run: .ci/run
+
+  # At night, for a release, and on demand. The runner's image has Rust, Go, Java and Maven.
+  full:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: |
+            pypy3.11
+            3.11
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/full
 
   # The two commands of the README, as a newcomer types them.
   macos:

@@ -14,7 +14,7 @@ from orbit_lite.etcd import Compacted, Delete, Etcd, Get, Key, KeyValue, LeaseEx
 from orbit_lite.rpc.context import deadline_scope
 from orbit_lite.rpc.deadline import Deadline
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.server
 
 
 @pytest.mark.smoke

@@ -21,7 +21,7 @@ from orbit_lite.etcd.credentials import TOKEN_TTL, lifetime
 from orbit_lite.rpc import PermissionDenied
 from orbit_lite.testing.etcd import LocalEtcd
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 def ask(server: LocalEtcd, path: str, body: object = None) -> str:

@@ -23,7 +23,7 @@ from orbit_lite.etcd.methods import PUT
 from orbit_lite.rpc import Server, Unavailable
 from orbit_lite.testing.etcd import LocalEtcd
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.server, pytest.mark.slow]
 
 
 async def put(etcd: Etcd, key: str) -> None:

@@ -12,7 +12,7 @@ from orbit_lite.errors import NetworkError, OrbitError
 from orbit_lite.etcd import Compacted, Delete, Etcd, Put
 from orbit_lite.testing.etcd import LocalEtcd
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.server
 
 
 async def test_a_watch_reports_the_changes_of_its_keys_after_it_was_entered(etcd: Etcd) -> None:

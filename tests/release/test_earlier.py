@@ -150,7 +150,7 @@ def format_of(folder):
         return database.execute("PRAGMA user_version").fetchall()[0][0]
 
 
-@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_killed", [False, pytest.param(True, marks=[pytest.mark.slow, pytest.mark.gate])])
 @pytest.mark.parametrize("commit", LATER)
 async def test_the_file_of_a_release_gains_rows_and_loses_nothing(commit, is_killed, files_of):
     folder = files_of(commit) / "bank"
@@ -180,6 +180,7 @@ async def test_actors_go_on_in_the_postgresql_schema_of_a_release(commit, postgr
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("commit", LATER)
 async def test_a_node_finds_the_member_and_the_owners_that_a_release_wrote_into_etcd(commit, etcd_url):
     keys = json.loads((EARLIER / commit / "etcd.json").read_text(encoding="utf-8"))

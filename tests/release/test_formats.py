@@ -96,6 +96,7 @@ def formats(files):
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     (today := tmp_path / "today").mkdir()
     run(None, today, "writing", "bank")
@@ -115,6 +116,7 @@ def test_the_postgresql_schema_is_that_of_the_last_release(postgres, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.skipif(find_etcd() is None, reason="etcd is not installed")
 async def test_the_keys_in_etcd_are_those_of_the_last_release(tmp_path):
     def keys(folder):
@@ -181,6 +183,7 @@ def test_a_newer_state_of_a_machine_is_named_as_such(machine):
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 async def test_a_node_does_not_register_beside_a_member_with_a_newer_format_in_etcd(etcd_url):
     async with Etcd(etcd_url) as etcd:
         await etcd.put("/orbit-lite/default/members/default:newer", '{"format": 2}', lease=await etcd.grant(600))

@@ -28,6 +28,7 @@ def output_of(command, variables, folder=None):
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_generated_package_of_a_release_writes_what_it_wrote_there(code_of, commit):
     variables = environment(None)
@@ -37,6 +38,7 @@ def test_the_generated_package_of_a_release_writes_what_it_wrote_there(code_of, 
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 def test_a_module_of_0_3_0_takes_both_kinds_of_struct_and_pickles_its_enums(code_of, tmp_path):
     generate = python("orbit_lite", "generate", "--descriptor-set", str(FEATURES), "-o", "made")
     output_of(generate, environment(code_of("0403b967")), tmp_path)

@@ -175,6 +175,7 @@ async def test_a_lone_node_goes_on(commit, files):
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("source", ["shop", "shop.backup", "shop.backups"])
 async def test_a_cluster_goes_on_from_its_folder_or_a_backup_and_clients_keep_their_files(source, commit, files):
     folder = files / source
@@ -189,6 +190,7 @@ async def test_a_cluster_goes_on_from_its_folder_or_a_backup_and_clients_keep_th
 
 
 @pytest.mark.slow
+@pytest.mark.gate
 async def test_an_export_goes_on_in_a_new_cluster(commit, files):
     async with shop_node(commit, has_schedules=False, data_dir=files / "new") as node:
         await command("actors", "import", str(files / "shop.jsonl"), "--endpoint", node.url)

@@ -13,11 +13,12 @@ from unittest import mock
 
 import pytest
 
-pytestmark = pytest.mark.timeout(300)  # a test starts pytest up to six times
+pytestmark = pytest.mark.timeout(300)  # a test starts pytest for each session
 
 ROOT = Path(__file__).parents[2]
-#: The sessions that .ci/run must call, besides `tests`, for each test to run once.
-IN_CI = ("exhaustive", "released", "upgrade")
+#: The sessions that .ci/run and .ci/full must call, besides `tests`, for each test to run once.
+IN_GATE = ("short", "released")
+IN_FULL = ("exhaustive", "upgrade")
 #: Their tests take too long for every change.
 ON_DEMAND = ("bench", "crash")
 
@@ -70,23 +71,27 @@ def pytest_arguments(function):
 def test_each_test_belongs_to_exactly_one_session(sessions, project):
     own = ("", "bench", "compat", "crash", "released", "upgrade")
     names = []
-    for markers in product(("", "quick"), ("", "smoke"), ("", "slow", "interop"), own):
+    kinds = (("", "quick"), ("", "smoke"), ("", "slow"), ("", "interop"))
+    for markers in (*product(*kinds, own), *product(*kinds, ("", "upgrade"), ("gate",))):
         names.append("test_" + "_".join(markers))
         write_test(project / "tests" / f"{names[-1]}.py", *markers)
 
     runs = Counter()
-    for name in ("tests", *IN_CI, *ON_DEMAND):
+    for name in ("tests", *IN_GATE, *IN_FULL, *ON_DEMAND):
         runs.update(chosen_files(project, *pytest_arguments(sessions[name])))
 
     assert runs == dict.fromkeys(names, 1)
 
 
 def test_ci_calls_those_sessions(sessions):
-    script = (ROOT / ".ci" / "run").read_text(encoding="utf-8").replace("\\\n", "")
-    default, named = re.findall(r"^[^#\n]*\./scripts/test (.*)</dev/null", script, re.MULTILINE)
-    assert default == ""
+    gate, full = ((ROOT / ".ci" / name).read_text(encoding="utf-8") for name in ("run", "full"))
+    assert re.findall(r"^[^#\n]*\./scripts/test (.*)</dev/null", gate, re.MULTILINE) == [""]
     assert f"tests-{sessions['RUNNING']}" in sessions["nox"].options.sessions
-    assert set(IN_CI) <= set(named.split())
+    in_gate = set(re.search(r"^sessions (.*)", gate, re.MULTILINE)[1].split())
+    in_full = set(re.search(r"^parts=\((.*)\)", full, re.MULTILINE)[1].split())
+    assert {*IN_GATE} <= in_gate <= sessions.keys()
+    assert {*IN_FULL, "interop"} <= in_full <= sessions.keys()
+    assert in_gate.isdisjoint(in_full)
 
 
 @pytest.mark.usefixtures("sessions")

@@ -149,10 +149,10 @@ async def shard_of(journal: Journal, ends: AsyncExitStack) -> Records:
     return RemoteRecords(links[1], reports_commits=True)
 
 
-_SLOW = [pytest.param(kind, marks=pytest.mark.slow) for kind in ("fallback", "postgres")]
+_OTHERS = [pytest.param("fallback", marks=pytest.mark.slow), pytest.param("postgres", marks=pytest.mark.server)]
 
 
-@pytest.fixture(params=["memory", "file", "raft", "shard", *_SLOW])
+@pytest.fixture(params=["memory", "file", "raft", "shard", *_OTHERS])
 def kind(request: pytest.FixtureRequest) -> Any:
     return request.getfixturevalue("connect") if request.param == "postgres" else request.param
 

@@ -99,7 +99,8 @@ def test_each_step_takes_effect_once_while_simulated_nodes_fail(shop, seed, tmp_
     cluster.play(scene())
 
 
-@pytest.mark.crash
+@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("store", ["raft", "postgres shards"])
 async def test_each_step_takes_effect_once_after_kill_9(shop, store, state, tmp_path):

@@ -15,7 +15,7 @@ from orbit_lite.node import NodeConfig
 from orbit_lite.node.cluster._directory_server import connected_store
 from tests.store.postgres.test_pooler import pooling
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.server
 
 
 @pytest.fixture(params=["etcd", "PostgreSQL", "PgBouncer"])
