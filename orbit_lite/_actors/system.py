@@ -379,6 +379,19 @@ class ActorSystem(Dispatcher):
                 _log.error("%s was cut off and does not end, while its actor may run elsewhere", cell.mailbox.current)
         return len(lost)
 
+    async def _finish_steps(self, timeout: float, has_successors: bool) -> ActorsDrained:
+        """Before `drain`, begin no more steps, and give the running steps `timeout` seconds. Calls are still served.
+
+        has_successors: other nodes take over the actors whose runs would have to wait meanwhile.
+        """
+        self._workflows.begin_no_steps()
+        self._shared.threads.dismiss_steps()
+        move = partial(ActorSystem.move, self) if has_successors else None  # those of this shard
+        finished, cut = await self._workflows.finish_steps(timeout, move)
+        if cut:
+            _log.warning("the steps of %d runs are cut off after a drain of %.1f s, and will run again", cut, timeout)
+        return ActorsDrained(finished, cut)
+
     async def drain(self, timeout: float) -> ActorsDrained:
         """Refuse new calls, give in-flight calls `timeout` seconds, cut off the rest, and deactivate all actors.
 
@@ -398,6 +411,8 @@ class ActorSystem(Dispatcher):
         await self._quiet(timeout)
         self._workflows.engine.effects.close()
         cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
+        if self._transactions is not None:
+            self._transactions.cut_off()
         deadline = self._loop.time() + self.config.deactivation_timeout
         if cut:
             _log.warning("%d actor calls cut off after a drain of %g s", cut, timeout)
@@ -421,15 +436,20 @@ class ActorSystem(Dispatcher):
         self._workflows.drain()
         self._shared.threads.dismiss_steps()
         await self._workflows.engine.batcher.close()
+        deadline = self._loop.time() + timeout
         await self._in_flight.quiet(min(timeout, STREAM_GRACE))
-        if timeout <= STREAM_GRACE:
-            return
+        if timeout > STREAM_GRACE:
+            self._cut_streams()
+            await self._in_flight.quiet(timeout - STREAM_GRACE)
+        if self._transactions is not None:
+            await self._transactions.quiet(deadline - self._loop.time())
+
+    def _cut_streams(self) -> None:
         for call in self._in_flight:
             actor_type = self.registry.get(call.reference.addressable_type)
             method = None if actor_type is None else actor_type.methods.get(call.method)
             if method is not None and method.gives_many and call.caller is None:  # else it is part of another call
                 self._streams_cut += call.cut("the node is shutting down")
-        await self._in_flight.quiet(timeout - STREAM_GRACE)
 
     async def close(self) -> None:
         """Stop at once: cut off running calls, deactivate all actors, and wait for every task."""

@@ -6,6 +6,7 @@ transactions see only their ports. A part that actors need belongs here; one tha
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
 from importlib.util import find_spec
@@ -15,6 +16,7 @@ from orbit_lite._actors.workflows.control.scheduler import Scheduler
 from orbit_lite._actors.workflows.deliveries import Deliveries
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
+from orbit_lite._part import Drained
 from orbit_lite._store.machine import ACTORS
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite._two_phase.holds import HoldingJournal, connect_two_phase
@@ -95,7 +97,23 @@ class Wiring(Generic[_Hosting]):
                 Part("two-phase commit", start=driver.start, close=driver.close, samples=driver.samples)
             )
         #: The parts that run actors, and after them those that give them work: these drain first.
-        self.work = [*self.hosting.parts, self._deliver(node), membership.presence, self._schedule(node)]
+        self.work = [*self.hosting.parts, self._deliver(node), membership.presence]
+        self.work += [self._finish_steps(node), self._schedule(node)]
+
+    def _finish_steps(self, node: LocalNode) -> Part:
+        """Return the part whose drain waits for the running steps, while the node still serves calls and launches."""
+
+        async def drain(limit: float) -> Drained | None:
+            if not node.registry._workflows.programs:
+                return None
+            others = [view.node for view in self.homes.members() if view.is_active and view.node.id != node.node_id]
+            hosted = {name for other in others for name in other.capabilities.addressable_types}
+            has_successors = self.membership.agrees_on_homes and hosted.issuperset(node.registry.types)
+            if has_successors:  # otherwise some launches could be saved nowhere
+                self.membership.tell()
+            return await node.actors._finish_steps(limit, has_successors)
+
+        return Part("steps", drain=drain, share=0.9)
 
     def _schedule(self, node: LocalNode) -> Part:
         scheduler = Scheduler(
@@ -108,6 +126,7 @@ class Wiring(Generic[_Hosting]):
             check_clock=node._check_clock,
             members=self.homes.members,
             is_held=lambda: self.raft is not None and (self.raft.holds_calls or self._is_behind),
+            is_alone=self.storage.poll_interval == math.inf,
             is_left_to_stranger=self.storage.is_left_to_stranger,
         )
         return Part("schedules", start=scheduler.start, drain=lambda _: scheduler.close(), close=scheduler.close)

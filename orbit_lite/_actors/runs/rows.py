@@ -68,6 +68,15 @@ class Retry(StrEnum):
     FORCED = "force"
 
 
+class KeyUse(StrEnum):
+    """What has become of the key of a step that has not completed."""
+
+    #: An attempt has read it, or has called an actor on another node, which may have read it.
+    READ = "read"
+    #: Since then, `resume` has let the step keep it for other arguments.
+    KEPT = "kept"
+
+
 @dataclass(slots=True)
 class RunRow(Row):
     """One run. It is written when its status changes, and not for each step."""
@@ -77,7 +86,7 @@ class RunRow(Row):
         {
             *("ticket", "has_claims", "within", "placement"),
             *("followers", "children", "look", "failed_at", "has_timed_out", "retried", "deploy"),
-            *("was_warned", "assumed", "warned_steps", "disputed", "accepted", "blocked_by"),
+            *("was_warned", "assumed", "warned_steps", "disputed", "accepted", "blocked_by", "unfit"),
             *("key", "stamps", "stamp", "launcher", "defaults", "has_order"),
         }
     )
@@ -159,7 +168,10 @@ class RunRow(Row):
     disputed: str = ""
     #: The program for which `resume` has accepted such data.
     accepted: str = ""
-    #: The numbers of the added steps whose failure has paused the run. `resume` tries them again.
+    #: The last programs that have not fitted the paused run. Empty if it has paused for another reason.
+    unfit: list[str] = field(default_factory=list)
+    #: The numbers of the steps that have paused the run: added steps that have failed, which `resume` tries again, or
+    #: retried steps with other arguments, which it lets keep their keys.
     blocked_by: list[int] = field(default_factory=list)
     #: The `traceparent` of its spans. It has a row of its own; `kw_only` keeps it out of this one.
     trace: str = field(default="", kw_only=True, compare=False)
@@ -196,6 +208,10 @@ class RunRow(Row):
         """Whether it is no run, and only stands for a call of its parent in a queue."""
         return self.method.endswith(CLAIM)
 
+    def may_fit(self, program: str) -> bool:
+        """Return whether the run is paused until other code comes, and this program has not tried it."""
+        return self.status is RunState.PAUSED and bool(self.unfit) and program not in self.unfit
+
     def has_ticket(self, ticket: Ticket) -> bool:
         """Return whether the run waits in a queue, or holds a slot there, with this ticket."""
         if self.ticket is None or not self.ticket.is_same_stay(ticket):
@@ -228,13 +244,14 @@ class StepRow(Row):
             *("data", "given_data", "values", "program", "uuids", "target", "hint"),
             *("branch", "task", "anchor", "after", "came", "by_structure"),
             *("is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp"),
-            "holds_actors",
+            *("holds_actors", "launches", "key_use"),
         }
     )
     PARSERS: ClassVar = {
         "kind": StepKind,
         "status": StepState,
         "retry": Retry,
+        "key_use": KeyUse,
         "child": lambda fields: ChildRun(*fields),
         "calls": lambda calls: [MadeCall(*fields) for fields in calls],
     }
@@ -303,6 +320,10 @@ class StepRow(Row):
     by_structure: bool = False
     #: The step's function changes actors, so that another activation would undo it. Only set in a database.
     holds_actors: bool = False
+    #: The type of the actor on which the step launches a run. Releases up to 0.4.0 have not saved it.
+    launches: str = ""
+    #: None if no attempt is known to have read the `step_key()`, or the step has completed.
+    key_use: KeyUse | None = None
 
     def to_bytes(self) -> bytes:
         """Write the usual fields with one template, because each step is written twice."""

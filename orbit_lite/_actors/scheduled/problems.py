@@ -6,6 +6,7 @@ other module looks into them.
 
 from __future__ import annotations
 
+import re
 from enum import Enum, auto
 from typing import Final
 
@@ -15,6 +16,8 @@ from orbit_lite.errors import InvocationFailed, OrbitError
 _MAX_ERROR: Final = 500
 #: Stands before the error of a driver whose receiver's class no node has.
 _NO_HOST: Final = "no node hosts "
+#: Begins the message of `InvocationFailed.of`. The name of a type has no colon, unlike that of an actor.
+_METHOD_FAILED: Final = re.compile(r"\S+ on [^:]+ - ")
 
 
 class CallProblem(Enum):
@@ -22,8 +25,7 @@ class CallProblem(Enum):
 
     #: No attempt has failed.
     NONE = auto()
-    #: The text begins as the `description` of an InvocationFailed does. `write_problem` saves an error without that
-    #: beginning, as the releases do, so a method that has raised is read as OTHER.
+    #: Its receiver has refused it, or its method has raised.
     FAILED = auto()
     #: It is a driver, and no node has its receiver's class.
     NO_HOST = auto()
@@ -45,7 +47,7 @@ def read_problem(problem: str) -> CallProblem:
     """Return what the saved `problem` of a scheduled call means."""
     if not problem:
         return CallProblem.NONE
-    if problem.startswith(InvocationFailed.prefix):
+    if problem.startswith(InvocationFailed.prefix) or _METHOD_FAILED.match(problem):
         return CallProblem.FAILED
     if problem.startswith(_NO_HOST):
         return CallProblem.NO_HOST

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar, overload
 
@@ -16,9 +16,10 @@ from orbit_lite._actors.threads import Lane, NotBegun, Threads, current_step, st
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workers import refuse_while_importing
 from orbit_lite._actors.workers.pool import CannotTravel, WorkerCall, Workers
-from orbit_lite._actors.workflows.execution.step_calls import step_key
+from orbit_lite._actors.workflows.execution.step_calls import current_key
 from orbit_lite._actors.workflows.replay.replay import current_replay
 from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
+from orbit_lite._actors.workflows.step_waits import note_key_read
 
 _P = ParamSpec("_P")
 _Result = TypeVar("_Result")
@@ -56,13 +57,10 @@ def in_subprocess(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, 
         if current_replay() is not None:
             raise outside_step("use `in_subprocess`")
         refuse_while_importing("calls `in_subprocess`")
-        key = ""
-        with suppress(Misuse):
-            key = step_key()
         call = current_call.get()
         threads = None if call is None else threads_of(call)
         try:
-            work = WorkerCall(name, (function, args, keywords), key)
+            work = WorkerCall(name, (function, args, keywords), current_key(), note_key_read)
             if threads is not None:
                 return await _run(threads, work, in_worker)
             with closing(Threads(ActorConfig())) as threads:  # no node runs in this event loop

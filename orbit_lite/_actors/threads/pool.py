@@ -202,8 +202,12 @@ class Threads:
             self._inbox.put(None)
 
     async def quiet(self, timeout: float) -> None:
-        """Wait until the abandoned jobs have ended, `timeout` seconds at most."""
-        if timeout > 0 and (late := [job.done for job in self._started if job.is_abandoned]):
+        """Wait at most `timeout` seconds for the abandoned jobs of callers, and for killed workers.
+
+        To wait for any other job would let it have its effect twice, since its step or scheduled call runs again.
+        """
+        late = [job.done for job in self._started if job.is_abandoned and job.lane in (Lane.CALLER, Lane.WORKER)]
+        if timeout > 0 and late:
             await asyncio.wait(late, timeout=timeout)
 
     def close(self) -> None:

@@ -29,6 +29,7 @@ from orbit_lite.errors import (
     ClusterError,
     CommitRefused,
     ConfigurationError,
+    DrainingError,
     Executed,
     InternalError,
     InvocationFailed,
@@ -71,6 +72,8 @@ _MOST_ABORTED = 10_000
 #: The states in which the coordinator alone can abort an attempt.
 _OPEN = (State.RUNNING, State.WOUNDED)
 
+#: Seconds between two looks at the transactions for which a drain waits.
+_DRAIN_POLL = 0.02
 #: No node is replaced sooner.
 _LATE_MS = 500
 
@@ -112,6 +115,8 @@ class Transactions:
         #: The locks on the actors of this node.
         self.locks = Locks(records, self.ask, spawn)
         self._runs: dict[TransactionContext, LocalRun] = {}
+        #: For each `transact` that runs, its latest attempt.
+        self._functions: dict[object, LocalRun | None] = {}
         self._aborted: dict[TransactionContext, None] = {}  # the most recent
         self._numbers = itertools.count(secrets.randbits(48))
         #: How many attempts have reached each state.
@@ -129,18 +134,43 @@ class Transactions:
         """Run the function as a transaction; see `ActorCaller.run_transaction`."""
 
         first: int | None = None
+        token = object()
 
         async def begin(since: int | None) -> Run | Outcome:
             nonlocal first
+            if token not in self._functions:
+                raise DrainingError(f"node {self.node_id} has shut down before the transaction could commit")
             run = await self.begin(transaction, since, first=first)
-            if first is None and isinstance(run, LocalRun):
-                first = run.attempt.begun
+            if isinstance(run, LocalRun):
+                first = run.attempt.begun if first is None else first
+                if token in self._functions:
+                    self._functions[token] = run
+                else:
+                    run.wound()
             return run
 
         settle = None if transaction is None else partial(self.settle, transaction)
-        return await run_transaction(
-            begin, function, args, id=transaction, settle=settle, timeout=timeout, limits=limits
-        )
+        self._functions[token] = None
+        try:
+            return await run_transaction(
+                begin, function, args, id=transaction, settle=settle, timeout=timeout, limits=limits
+            )
+        finally:
+            self._functions.pop(token, None)
+
+    async def quiet(self, timeout: float) -> None:
+        """Wait until no `transact` runs, `timeout` seconds at most."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + timeout
+        while self._functions and clock() < deadline:  # noqa: ASYNC110  # for speed: no transaction tells of its end
+            await asyncio.sleep(_DRAIN_POLL)
+
+    def cut_off(self) -> None:
+        """Let each running `transact` fail with DrainingError at its next call, unless its commit is proposed."""
+        runs = list(filter(None, self._functions.values()))
+        self._functions.clear()
+        for run in runs:
+            run.wound()
 
     async def begin(
         self, transaction: str | None, since: int | None = None, *, name: str = "", first: int | None = None

@@ -12,12 +12,13 @@ when one worker dies. That of anyio leaves a worker's children running, and the 
 """
 
 import threading
+from collections.abc import Callable
 from contextvars import ContextVar
 
 from orbit_lite.errors import ConfigurationError
 
-#: In a worker, the `step_key()` of the running function; empty outside a step.
-worker_step_key: ContextVar[str] = ContextVar("orbit_lite.worker_step_key", default="")
+#: In a worker, returns the `step_key()` of the running function; empty outside a step.
+worker_step_key: ContextVar[Callable[[], str]] = ContextVar("orbit_lite.worker_step_key", default=str)
 #: Is set while this process is a worker that imports the program.
 is_importing = threading.Event()
 

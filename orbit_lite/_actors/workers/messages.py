@@ -20,6 +20,7 @@ class Kind(enum.IntEnum):
     CALL = enum.auto()  # the packed call, the step's key, and the levels of the loggers if they have changed
 
     LOG = enum.auto()  # a log line
+    KEY_READ = enum.auto()  # nothing: the function has called `step_key()`
 
     # Outcomes.
     RETURNED = enum.auto()  # the result

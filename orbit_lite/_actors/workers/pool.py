@@ -100,15 +100,19 @@ class WorkerCall:
     Args:
         name: that of the function, for messages.
         call: the function, its arguments and its keywords.
+        on_key_read: is called as soon as the function has read the step's key.
     """
 
-    def __init__(self, name: str, call: tuple[object, object, object], step_key: str) -> None:
+    def __init__(
+        self, name: str, call: tuple[object, object, object], step_key: str, on_key_read: Callable[[], None]
+    ) -> None:
         try:
             self._call, self._modules = pack_call(call)
         except Exception as error:
             raise CannotTravel("the function or an argument cannot travel to a worker process") from error
         self._name = name
         self._step_key = step_key
+        self._on_key_read = on_key_read
         self._lock = threading.Lock()
         self._worker: _Worker | None = None
         self._is_killed = False
@@ -168,8 +172,11 @@ class WorkerCall:
         try:
             send(child.writer, request, pack(value))
             kind, data = receive(child.reader)
-            while kind == Kind.LOG:
-                logs.handle_line(data)
+            while kind in (Kind.LOG, Kind.KEY_READ):
+                if kind == Kind.LOG:
+                    logs.handle_line(data)
+                else:
+                    self._on_key_read()
                 kind, data = receive(child.reader)
         except (EOFError, OSError):
             problem = f"the worker process of `{self._name}` has ended with {child.close(_EXIT_PATIENCE)}"

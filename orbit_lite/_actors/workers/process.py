@@ -10,7 +10,7 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -38,6 +38,11 @@ def main(pipes: list[str]) -> None:
         with sending:
             send(writer, kind, value)
 
+    def read_key(key: str) -> str:
+        if os.getpid() == pid:  # a forked child has no pipe
+            tell(Kind.KEY_READ, b"")
+        return key
+
     forwarder = Forwarder(partial(tell, Kind.LOG))
     in_forked_child(partial(logging.root.removeHandler, forwarder))
     with suppress(RuntimeError, OSError):  # there is no stderr
@@ -50,7 +55,7 @@ def main(pipes: list[str]) -> None:
                 outcome = Context().run(_load, *unpack(request))
                 forwarder.take_over()
             else:
-                outcome = Context().run(_call, *unpack(request))
+                outcome = Context().run(_call, read_key, *unpack(request))
             for stream in (sys.stdout, sys.stderr):
                 with suppress(AttributeError, OSError, ValueError):  # it is missing or closed
                     stream.flush()
@@ -81,10 +86,10 @@ def _load(path: list[str], argv: list[str], settings: dict[str, bytes] | None, m
     return Kind.RETURNED, pack(None)
 
 
-def _call(call: bytes, step_key: str, levels: dict[str, int] | None) -> _Outcome:
+def _call(read_key: Callable[[str], str], call: bytes, step_key: str, levels: dict[str, int] | None) -> _Outcome:
     if levels is not None:
         set_levels(levels)
-    worker_step_key.set(step_key)
+    worker_step_key.set(partial(read_key, step_key))
     try:
         function, args, keywords = unpack(call)
     except Exception as error:  # noqa: BLE001

@@ -41,14 +41,13 @@ from orbit_lite._actors.workflows.keywords import (
     without_partial,
 )
 from orbit_lite._actors.workflows.launching import Launch, launch_of
-from orbit_lite._actors.workflows.replay.history import History
 from orbit_lite._actors.workflows.replay.identity.arguments import actor_of, digest_of, may_have_objects, plain_text
 from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
 from orbit_lite._actors.workflows.replay.identity.data import data_digests, function_digest
 from orbit_lite._actors.workflows.replay.identity.earlier import values_digest
 from orbit_lite._actors.workflows.replay.identity.objects import SCALARS
 from orbit_lite._actors.workflows.replay.making import RequestMaker
-from orbit_lite._actors.workflows.replay.replay import StartOver, current_replay, running_replay
+from orbit_lite._actors.workflows.replay.replay import Replay, StartOver, current_replay, running_replay
 from orbit_lite._actors.workflows.replay.requests import Child, Place, Request, Step
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
 from orbit_lite._actors.workflows.targets import target_of
@@ -252,7 +251,7 @@ def step(
     request.form = form
     request.work = work
     request.function = function
-    _describe(request, args, keywords, instance, replay.history)
+    _describe(request, args, keywords, instance, replay, start=start)
     requested = _Requested(replay.maker, request, "step")
     return requested if start is None else _handle_of(start, requested)
 
@@ -341,9 +340,16 @@ def _call_with_copies(function: Any, arguments: Any, opaque: dict[int, object]) 
 
 
 def _describe(
-    request: Request, args: Sequence[Any], keywords: dict[str, Any], instance: object, history: History
+    request: Request,
+    args: Sequence[Any],
+    keywords: dict[str, Any],
+    instance: object,
+    replay: Replay,
+    *,
+    start: Launch | None,
 ) -> None:
-    """Set the digests by which a step finds its row."""
+    """Set the digests by which a step finds its row. start: the run that the step launches, if any."""
+    history = replay.history
     function = request.function
     plain = plain_text(args, keywords)
     request.digest = digest_of(plain)
@@ -351,6 +357,8 @@ def _describe(
     callee = actor_of(function.__self__) if type(function) is MethodType else None
     if callee is not None:
         request.target = digest_of(str(callee.key.value))  # without its type, which an operator may rename
+    if start is not None and request.name not in history.untyped_names:
+        request.launches = start.target.reference.addressable_type
 
     has_objects = may_have_objects(plain)
     digest = None if has_objects else function_digest(function, instance)
@@ -358,7 +366,11 @@ def _describe(
         request.data = digest
         return
     opaque = _held_by(instance)
-    request.data, request.given_data = data_digests(function, [*args, keywords] if has_objects else (), opaque)
+    unopened: list[object] = []
+    arguments = [*args, keywords] if has_objects else ()
+    request.data, request.given_data = data_digests(function, arguments, opaque, unopened)
+    if unopened:
+        replay.twins.note(request.name, (request.digest, request.target, request.data), unopened)
     if has_objects and request.name in history.earlier_names:
         request.values = values_digest(args, keywords, opaque)
 
@@ -382,7 +394,7 @@ async def launch(
     request = replay.maker.make(StepKind.STEP, f"launch {start.target.method.name}"[:LONGEST_NAME])
     request.work = work
     request.function = function
-    _describe(request, [start.run_id, *args], preset | named, context.recorder.host.instance, replay.history)
+    _describe(request, [start.run_id, *args], preset | named, context.recorder.host.instance, replay, start=start)
     return WorkflowRun(start.target, await replay.maker.submit(request))
 
 

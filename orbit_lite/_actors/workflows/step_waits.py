@@ -26,9 +26,12 @@ class StepWaits(Waits):
 
     #: `activation.lending.keep_lending` for the step's run; None: it has no slots.
     lend: Callable[[Awaited], Future[None]] | None = None
+    #: Records that the attempt has read its `step_key()`.
+    on_key_read: Callable[[], None] | None = None
 
     def send(self, call: ActorCall, send: _Send, timeout: float) -> Coroutine[Any, Any, JsonText]:
         """See `Waits`. A caller that awaits a run lends by itself, and a transaction cannot await one."""
+        note_key_read()  # no reply says whether an actor on another node has
         if self.lend is None or call.transaction or SYSTEM_METHODS.only_waits(call.method):
             return super().send(call, send, timeout)
         return self._send_lending(call, send, timeout)
@@ -40,7 +43,16 @@ class StepWaits(Waits):
     def close(self) -> None:
         """See `Waits`."""
         self.lend = None
+        self.on_key_read = None
         super().close()
+
+
+def note_key_read() -> None:
+    """In a step, record that its `step_key()` may have reached an outside service. Any thread may call this."""
+    waits = current_waits.get()
+    record = waits.on_key_read if isinstance(waits, StepWaits) else None
+    if record is not None:
+        record()
 
 
 @contextmanager

@@ -217,6 +217,8 @@ class Rename:
             )
         else:
             renamed = replace(row, child=row.child and self._renamed_relative(row.child))
+            if row.launches == self._old:
+                renamed.launches = self._new
         return None if renamed == row else renamed.to_bytes()
 
     def _renamed_relative(self, relative: _Relative) -> _Relative:

@@ -147,7 +147,7 @@ class Shard:
         link.serve(
             actors.reactivate, actors.references, actors.move, actors.drain, actors._step_aside, actors._supersede
         )
-        link.serve(actors._read_again, actors._check_working)
+        link.serve(actors._read_again, actors._check_working, actors._finish_steps)
         link.serve(actors.snapshot, actors.view, self.transactions, self.report, self.work, hosting.probation.verdict)
 
     def register(self, registration: Registration) -> None:

@@ -288,21 +288,26 @@ class Supervisor:
         return self._ask(name, *arguments, timeout=None)  # a shard that hangs is ended
 
     async def quiesce(self, timeout: float) -> int:
-        """See `ShardActors.quiesce`. End a blocked shard, which would keep the others from saving their actors."""
+        """See `ShardActors.quiesce`."""
+        return sum(await self._wind_down("quiesce", timeout))
+
+    async def _wind_down(self, name: str, timeout: float, *arguments: object) -> list[Any]:
+        """Run a phase of the drain in all shards. End a blocked shard, which would keep the others from saving."""
         self._is_draining = True
 
-        async def one(index: int, link: Link) -> int:
-            answer = link.ask("quiesce", timeout)
+        async def one(index: int, link: Link) -> Any:
+            answer = link.ask(name, timeout, *arguments)
             await asyncio.wait([answer], timeout=timeout + _OVERTIME)
             if not answer.done():
                 _log.error("shard %d does not drain, and is killed: a method blocks it", index)
                 link.abort()
             try:
-                return int(await answer)
+                return await answer
             except ConnectionLost:
-                return 0
+                return None
 
-        return sum(await asyncio.gather(*(one(slot.index, slot.link) for slot in self.slots if slot.link is not None)))
+        answers = await asyncio.gather(*(one(slot.index, slot.link) for slot in self.slots if slot.link is not None))
+        return [answer for answer in answers if answer is not None]
 
     def _check_grants(self) -> None:
         for slot in self.slots:

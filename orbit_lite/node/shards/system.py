@@ -134,13 +134,20 @@ class NodeActors(ShardActors):
     async def leave(self, timeout: float) -> None:
         await self._everywhere(super().leave(timeout), "leave", timeout)
 
+    async def _finish_steps(self, timeout: float, has_successors: bool) -> ActorsDrained:
+        theirs, ours = await asyncio.gather(
+            self.others._wind_down("_finish_steps", timeout, has_successors),
+            super()._finish_steps(timeout, has_successors),
+        )
+        return _total([ours, *theirs])
+
     async def drain(self, timeout: float) -> ActorsDrained:
         done = [ActorsDrained(sum(await asyncio.gather(self.others.quiesce(timeout), self.quiesce(timeout))))]
         for _ in range(_LAST_ROUNDS):
             done += (last := await self._everywhere(super().drain(0.0), "drain", 0.0))
             if not any(one.deactivated for one in last):
                 break
-        return ActorsDrained(*map(sum, zip(*map(astuple, done), strict=True)))
+        return _total(done)
 
     @property
     def in_flight(self) -> int:
@@ -162,3 +169,7 @@ def _refuse_other_shards() -> None:
     owner = None if (call := current_call.get()) is None else call.owner
     if isinstance(owner, ShardActors) and not isinstance(owner, NodeActors):
         raise ConfigurationError("the OrbitNode runs in shard 0, and this actor does not: use `self.context` instead")
+
+
+def _total(reports: Sequence[ActorsDrained]) -> ActorsDrained:
+    return ActorsDrained(*map(sum, zip(*map(astuple, reports), strict=True)))

@@ -19,6 +19,7 @@ from orbit_lite._values.arguments import parse_arguments, render_arguments
 from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Attempt, InvocationReason, InvocationRequest, NodeId
+from orbit_lite.model.records import delivery_of
 from orbit_lite.rpc import Cardinality, Channel, Metadata, PooledChannel, Unimplemented
 from orbit_lite.rpc.wire.metadata import NOTHING, as_metadata
 
@@ -136,6 +137,8 @@ class ActorPeer:
         if self._wrap_arguments:
             arguments = render_arguments(parse_arguments(request.arguments), wrapped=True)
             request = InvocationRequest(request.reference, request.method, arguments)
+        elif delivery_of(request.call_id):  # the names of saved arguments would wrap the first value
+            request = replace(request, arguments=render_arguments(parse_arguments(request.arguments)))
         if attempts:
             request = replace(request, reason=InvocationReason.REROUTED)
         return write_result(await self._stream.invoke(request, attempts=attempts, timeout=timeout))

@@ -355,6 +355,10 @@ async def test_a_retried_step_keeps_its_key_when_a_setting_has_changed(node, hol
     shop.is_broken = False
     await node.deploy()
     await run.retry()
+    if holder is str:
+        await asyncio.sleep(60)
+        assert await run.status() == "paused"
+        await run.resume()
     await run.result("1h")
     assert sorted(shop.keys[count:]) == sorted(shop.keys[:count])
 
@@ -366,14 +370,19 @@ async def test_the_next_item_of_a_loop_does_not_get_the_key_of_a_removed_item(no
         return int(text)
 
     async def flow(me):
-        return [await me.context.step("parse", parse, text) for text in ("1x3" if shop.is_broken else "13")]
+        texts = "1x34" if shop.is_broken else "134"
+        return [await me.context.step(names.get(text, "parse"), parse, text) for text in texts]
 
-    shop = Shop()
+    shop, names = Shop(), {}
     run = await node.start(flow)
     await asyncio.sleep(60)
     shop.is_broken = False
     await run.retry()
-    assert (await run.result(60), len(set(shop.keys))) == ([1, 3], 3)
+    await asyncio.sleep(60)
+    assert await run.status() == "paused"
+    names["3"] = "parse 3"
+    await node.deploy()
+    assert (await run.result(60), len(set(shop.keys))) == ([1, 3, 4], 4)
 
 
 @pytest.mark.parametrize(("data", "reports"), [("other", 2), ("same", 1), ("random", 1)])

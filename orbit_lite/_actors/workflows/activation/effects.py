@@ -57,6 +57,7 @@ class Effect:
     result: str | None = None
     error: BaseException | None = None
     has_met_outage: bool = False
+    has_read_key: bool = False
 
     def cancel(self) -> None:
         """Cancel the function, if it still runs and no execution would do that."""

@@ -49,7 +49,10 @@ class Engine:
         self.deadlocks = deadlocks
         self.batcher = batcher
         self.lister = lister
+        #: No step begins here any more.
         self.is_draining = False
+        #: Nor does a caller wait here for a run.
+        self.is_leaving = False
         self.effects = KeptEffects()
         #: Differs wherever the code of the workflows may.
         self.deploy = secrets.token_hex(4)

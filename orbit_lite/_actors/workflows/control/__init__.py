@@ -10,5 +10,6 @@ dequeuing       begins a run that has got its slot
 steering        cancels, terminates and resumes; `retrying` retries, with the rows that `reopening` chooses
 stopping        lets a stop reach all descendants
 scheduler       times the schedules on each node; `schedules` is the side of their actors
+deploys         wakes the paused runs that other code may fit
 delays          says whether load delays a run
 """

@@ -34,7 +34,7 @@ from orbit_lite._actors.workflows.control.actor_runs import ActorRuns, runs_in
 from orbit_lite._actors.workflows.control.starting import short_digest
 from orbit_lite._actors.workflows.control.strangers import saved_view
 from orbit_lite._actors.workflows.declaring import is_workflow
-from orbit_lite._actors.workflows.execution.execution import Origin
+from orbit_lite._actors.workflows.execution.execution import Execution, Origin
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.messages import Action, RunRequest, Stop
 from orbit_lite._runtime.program import program_digest
@@ -49,7 +49,10 @@ from orbit_lite.model.records import delivery_of
 _Result = TypeVar("_Result")
 #: Turns a method's result into its caller's; see `serving.run`.
 _Give = Callable[[object, str], _Result]
+_Move = Callable[[Sequence[AddressableReference]], Awaitable[object]]
 
+#: Seconds between two looks at the steps for which a drain waits.
+_DRAIN_POLL: Final = 0.1
 #: Seconds for which a `wait` waits for the end of its run, at most.
 _MAX_WAIT: Final = 43_200.0
 #: The same for any other call, which cannot be repeated for ever.
@@ -139,14 +142,48 @@ class Workflows:
             waiter = await saved_run(runs.host.records, actor, run_id)
             await lend(runs.host, waiter, call.reference, call.awaited)
 
-    def drain(self) -> None:
-        """Let the running steps end, begin no others, and send waiting callers to other nodes."""
+    # ------------------------------------------------------------ draining
+
+    def begin_no_steps(self) -> None:
+        """Let the running steps end, and begin no others. New runs are still saved."""
         self.engine.is_draining = True
         self.engine.effects.is_draining = True
+        for execution in self._executions():
+            execution.notifications.notify()
+
+    async def finish_steps(self, timeout: float, move: _Move | None) -> tuple[int, int]:
+        """After `begin_no_steps`, wait until the running steps are saved, and cut off those that take longer.
+
+        Args:
+            move: gives actors to other nodes, if there are any for them.
+
+        Returns:
+            How many runs have finished their steps, and how many were cut off.
+        """
+        awaited = [execution for execution in self._executions() if execution.has_attempts]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                while any(execution.has_attempts for execution in awaited):
+                    await asyncio.sleep(_DRAIN_POLL)
+                    if move is not None:
+                        await move(
+                            [runs.host.reference for runs in self._active() if runs.executions.wait_for_next_node]
+                        )
+        late = [execution for execution in awaited if execution.tasks.attempts and not execution.tasks.is_stopped]
+        for execution in late:
+            execution.stop()
+        await asyncio.sleep(0)  # they leave the node's calls
+        return len(awaited) - len(late), len(late)
+
+    def drain(self) -> None:
+        """Like `begin_no_steps`, and send waiting callers to other nodes."""
+        self.begin_no_steps()
+        self.engine.is_leaving = True
         for runs in self._active():
             runs.services.waiters.release()
-            for execution in runs.executions.by_run.values():
-                execution.notifications.notify()
+
+    def _executions(self) -> list[Execution]:
+        return [execution for runs in self._active() for execution in runs.executions.by_run.values()]
 
     # ------------------------------------------------------------ serving calls
 
@@ -162,7 +199,7 @@ class Workflows:
         if not operation:
             return give(await self._start_and_wait(cell, call), "the result")
         cell.system_calls += 1
-        if is_wait and engine.is_draining:
+        if is_wait and engine.is_leaving:
             cell.lifecycle.close_unused()
             raise DrainingError("the node is shutting down: wait for the run on another one")
         if is_wait and call.is_accepted:
@@ -226,7 +263,7 @@ class Workflows:
         end = cell.loop.time() + min((call.deadline - cell.loop.time()) / 2, _MAX_WAIT)
 
         def may_wait() -> bool:
-            return cell.loop.time() < end and not self.engine.is_draining
+            return cell.loop.time() < end and not self.engine.is_leaving
 
         return await _while_running(call, saved_view(cell, method, request, may_wait))
 
@@ -238,7 +275,7 @@ class Workflows:
             view = await _while_running(call, answer)
         finally:
             timer.cancel()
-        if view is None and is_wait and call.is_accepted and not self.engine.is_draining:
+        if view is None and is_wait and call.is_accepted and not self.engine.is_leaving:
             # A step's time limit stands still while its call waits here, and would run during a pause of `end_of`.
             await _while_running(call, asyncio.sleep(_SHORT_WAIT))
         return view

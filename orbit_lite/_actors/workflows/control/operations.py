@@ -143,7 +143,7 @@ class Operations:
         return {**run.view(), "is_spreading": True}  # a method of the run's own actor asks again after its commit
 
     def _wait_for_end(self, call: ActorCall, run: RunRow) -> None:
-        if run.status not in ENDED and not self._host.engine.is_draining:
+        if run.status not in ENDED and not self._host.engine.is_leaving:
             self._services.waiters.add(call, run.id)
 
     async def _status(self, run: RunRow) -> RunView:
@@ -251,8 +251,9 @@ class Operations:
             await self._dequeuing.check(run)
         elif run.is_claim:
             pass
-        elif run.status is RunState.PAUSED:  # this call may have taken the place of its mark
-            self._host.record(mark_of(self._host.reference, run))
+        elif run.status is RunState.PAUSED:
+            if not await self.steering.try_code(run):  # this call may have taken the place of its mark
+                self._host.record(mark_of(self._host.reference, run))
         elif run.status in ENDED:
             if await expire(self._host, run, has_state=not isinstance(self._host.turns.state.value, NoState)):
                 del self._host.cell.instance.state

@@ -36,6 +36,7 @@ from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.scheduled.plans import Plan
 from orbit_lite._actors.scheduled.schedule import moment_of
 from orbit_lite._actors.workflows.catalog import TAG, Schedule, WorkflowCatalog
+from orbit_lite._actors.workflows.control.deploys import DeployWatch
 from orbit_lite._actors.workflows.declaring import is_workflow
 from orbit_lite._actors.workflows.messages import ScheduleState
 from orbit_lite.background import Tasks
@@ -79,13 +80,14 @@ class _Mark(NamedTuple):
 
 
 class Scheduler:
-    """Follows the schedules of one node, and starts the audit of its queued runs.
+    """Follows the schedules of one node, and starts the audit of its queued runs and the watch over its paused runs.
 
     Args:
         node: the node's id, as text.
         marks: finds and cancels scheduled calls.
         check_clock: returns once the node's clock agrees with the cluster's.
         is_held: returns whether a restore has paused all scheduled work, or this node is behind the others.
+        is_alone: no other node can ever use its records.
         is_left_to_stranger: takes a workflow's label. Returns whether a node of another cluster follows its schedule.
     """
 
@@ -101,6 +103,7 @@ class Scheduler:
         check_clock: Callable[[], Awaitable[None]],
         members: Callable[[], Sequence[NodeView]],
         is_held: Callable[[], bool],
+        is_alone: bool = False,
         is_left_to_stranger: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._node = node
@@ -113,6 +116,9 @@ class Scheduler:
         self._members = members
         self._is_held = is_held
         self._is_left_to_stranger = is_left_to_stranger
+        self._is_alone = is_alone
+        self._deploys = DeployWatch(declared.programs, records, marks, invoke, members=members, is_held=is_held)
+        self._watch: asyncio.Task[None] | None = None
         self._now = records.now
         self._tasks = Tasks()
         #: How many of the registry's types it follows.
@@ -129,8 +135,8 @@ class Scheduler:
         self._catalog.watchers.pop(self._follow_new_types, None)
         await self._tasks.cancel()
 
-    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        Context().run(self._tasks.spawn, work, name)  # a type may be registered within a call
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        return Context().run(self._tasks.spawn, work, name)  # a type may be registered within a call
 
     def _follow_new_types(self) -> None:
         new_types = list(self._catalog.types)[self._followed :]
@@ -144,6 +150,8 @@ class Scheduler:
             workflows += [method for method in methods if is_workflow(method.function)]
         if workflows:
             self._spawn(audit(self._records, self._marks, workflows, self._has_queues), "audit of queued runs")
+            if self._watch is None or self._watch.done():
+                self._watch = self._spawn(self._deploys.run(is_alone=self._is_alone), "watch over paused runs")
 
     def _has_queues(self) -> bool:
         """Return whether this node or another member declares a queue."""

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import logging
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
 from typing import Final, cast
 
 from orbit_lite._actors.runs.links import Parent
 from orbit_lite._actors.runs.problems import Problem, problem_of_paused
-from orbit_lite._actors.runs.rows import CANCEL, Retry, RunRow, RunView
-from orbit_lite._actors.runs.states import ENDED, UNDER_WAY, RunEvent, RunState
+from orbit_lite._actors.runs.rows import CANCEL, KeyUse, Retry, RunRow, RunView
+from orbit_lite._actors.runs.states import ENDED, UNDER_WAY, RunEvent, RunState, StepState
 from orbit_lite._actors.workflows.activation.children import (
     CHECK_CHILDREN,
     RESTART_CHILDREN,
@@ -20,12 +24,18 @@ from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
 from orbit_lite._actors.workflows.control.reopening import refusal, reopen
 from orbit_lite._actors.workflows.control.retrying import Retrying
 from orbit_lite._actors.workflows.control.starting import Starter
+from orbit_lite._actors.workflows.execution.execution import new_replay
 from orbit_lite._actors.workflows.execution.executions import Executions
 from orbit_lite._actors.workflows.messages import Action, FromChild, StartChild, Stop, StoppedChild
+from orbit_lite._actors.workflows.replay.proof import replayed
 from orbit_lite._values.changes.stamps import BLANK
-from orbit_lite.errors import InvocationFailed, Status, quote
+from orbit_lite.errors import InvocationFailed, OrbitError, Status, quote
 from orbit_lite.model.records import FAILED_RUN
 
+_log = logging.getLogger("orbit_lite.actors")
+
+#: The earlier programs that a paused run remembers. Each of two versions that run side by side tries it only once.
+_MAX_UNFIT: Final = 3
 #: Followers to which one turn can send a result. Further followers find the result when they check on their children.
 _MAX_FOLLOWERS: Final = 3
 
@@ -115,7 +125,24 @@ class Steering:
 
     # ------------------------------------------------------------ resuming
 
-    async def _resume(self, run: RunRow) -> None:
+    async def try_code(self, run: RunRow) -> bool:
+        """Replay a paused run under code that has not tried it. Return whether that fits, so that the run goes on."""
+        host = self._host
+        if not run.may_fit(host.program) or run.id in self._executions.by_run:
+            return False
+        rows = await host.rows.steps(run)
+        fits = False
+        with suppress(OrbitError), closing(await replayed(partial(new_replay, host, run, rows))) as replay:
+            fits = replay.mismatch is None
+        if fits:
+            _log.info("run %s of %s goes on, because the deployed code fits it", quote(run.id), str(host))
+            await self._resume(run, is_by_operator=False)
+        else:
+            run.unfit = [*run.unfit[-_MAX_UNFIT:], host.program]
+            host.rows.save(run)
+        return fits
+
+    async def _resume(self, run: RunRow, *, is_by_operator: bool = True) -> None:
         if run.status is RunState.QUEUED:
             await self._dequeuing.check(run)
             return
@@ -124,8 +151,11 @@ class Steering:
             if run.problem:
                 tell_parents(self._host, run, run.parents)
             was_paused = run.status is RunState.PAUSED
-            if was_paused:
+            if was_paused and is_by_operator:
                 await self._lift_pause(run)
+            run.disputed = ""
+            run.blocked_by = []
+            run.unfit = []
             run.advance(RunEvent.WAKE)
             run.problem = ""
             run.losses = 0
@@ -141,12 +171,14 @@ class Steering:
         if problem_of_paused(run) is Problem.UNKNOWN_UPGRADE:
             run.assumed = BLANK
         run.accepted = run.disputed or run.accepted
-        run.disputed = ""
         for number in run.blocked_by:
             row = await host.rows.step(run, number)
-            if row is not None:
+            if row is None:
+                continue
+            if row.status is StepState.FAILED:
                 host.rows.save_step(run, reopen(row, host.now(), Retry.CHECKED), None)
-        run.blocked_by = []
+            else:
+                host.rows.save_step(run, replace(row, key_use=KeyUse.KEPT), None)
 
     # ------------------------------------------------------------ parents and children
 

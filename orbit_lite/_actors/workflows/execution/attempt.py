@@ -3,10 +3,11 @@
 An attempt begins only when its row and all earlier rows are durable. `outside` and `in_cluster` run its function, and
 `progress` tells how its result is saved.
 
-An exception means one of four things:
+An exception means one of five things:
 
     the step has failed             That is saved, and counts as an attempt. A retry may follow.
     the cluster could not serve it  The step is put off for a while, and that counts as no attempt.
+    an actor's node has other code  The same, for a step that changes actors; see `old_nodes`.
     the database was out            The same, whatever the step has raised; see `calls.outages`.
     its actor or node has failed    The execution ends, and saves nothing. The next execution makes the same attempt.
 """
@@ -32,6 +33,7 @@ from orbit_lite._actors.threads import Job, Lane, StepJobs, current_step
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workers import NoProcesses
 from orbit_lite._actors.workflows.activation.lending import keep_lending
+from orbit_lite._actors.workflows.execution.old_nodes import WaitsForDeploy, needs_deploy
 from orbit_lite._actors.workflows.execution.progress import Progress
 from orbit_lite._actors.workflows.execution.starts import ChildNotStarted
 from orbit_lite._actors.workflows.execution.step_calls import StepCall
@@ -54,6 +56,8 @@ _log = logging.getLogger("orbit_lite.actors")
 MIN_OUTAGE_PAUSE: Final = 100
 #: And at most.
 _MAX_OUTAGE_PAUSE: Final = 60_000
+#: The least pause of a step that waits for a deploy. It is long enough for the run to save why it waits.
+_MIN_DEPLOY_PAUSE: Final = 2_000
 #: Milliseconds before a step runs again that has met an outage of the database. The pause is saved, so that is back.
 _PAUSE_AFTER_OUTAGE: Final = 500
 #: Seconds between two attempts at most, unless `backoff` itself is longer.
@@ -144,6 +148,7 @@ class StepAttempt(ABC):
         current_workflow.set(host.turns)
         self._limit = asyncio.Timeout(None)
         self.waits = StepWaits(self._limit, self._step.timeout)
+        self.waits.on_key_read = request.note_key_read
         holder = slot_holder(request, run)
         if holder.ticket or holder.parent:
             self.waits.lend = partial(keep_lending, host, holder)
@@ -321,6 +326,10 @@ class StepAttempt(ABC):
         if (self.waits.has_met_outage or has_met_outage(error)) and not is_applied:  # that was no attempt
             self._progress.doubtful.add(request)  # its calls come again under the same ids
             self._put_off(error, calls or [], now=now, pause=_PAUSE_AFTER_OUTAGE)
+        elif self._holds_actors and not is_applied and needs_deploy(error, self._host.cell.shared.find_type):
+            awaited = WaitsForDeploy(f"the node of an actor has other code: {error}")
+            pause = min(max((now - request.began) // 2, _MIN_DEPLOY_PAUSE), _MAX_OUTAGE_PAUSE)
+            self._put_off(awaited, calls or [], now=now, pause=pause)
         elif min_pause:  # nor was that
             pause = min(max((now - request.began) // 2, min_pause), _MAX_OUTAGE_PAUSE)
             self._put_off(error, calls or [], now=now, pause=pause)

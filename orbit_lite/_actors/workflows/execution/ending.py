@@ -72,18 +72,22 @@ class Ending:
         run.was_warned |= mismatch.kind is MismatchKind.OTHER_PYTHON
         run.disputed = replay.history.program if is_disputed else ""
         run.blocked_by = [row.number for row in replay.additions.failed]
-        if is_disputed:
-            await self.pause(mismatch.text)
+        if mismatch.kind is MismatchKind.USED_KEY:
+            run.blocked_by = [row.number for row in replay.history.used_keys]
+        if is_disputed or mismatch.kind is MismatchKind.USED_KEY:
+            problem = mismatch.text
         elif replay.additions.failed:
             row = replay.additions.failed[0]
             step = named(row.kind, row.name, row.count)
-            await self.pause(f"the added {step} has failed, and `resume` tries it again: {row.problem}")
+            problem = f"the added {step} has failed, and `resume` tries it again: {row.problem}"
         else:
-            await self.pause(f"the code no longer fits: {mismatch.text}. Deploy code that fits, and resume the run")
+            problem = f"the code no longer fits: {mismatch.text}. Deploy code that fits, and the run goes on"
+        await self.pause(problem, waits_for_code=mismatch.kind is not MismatchKind.OTHER_PYTHON)
 
-    async def pause(self, problem: str) -> None:
-        """Pause the run, or end it if it was cancelled while it was paused."""
+    async def pause(self, problem: str, *, waits_for_code: bool = False) -> None:
+        """Pause the run, or end it if it was cancelled while it was paused. waits_for_code: see `RunRow.may_fit`."""
         run = self._run
+        run.unfit = [self._host.program] if waits_for_code else []
         await self._host.turn(partial(self._write_pause, problem), is_durable=True)
         if run.status is RunState.PAUSED:
             _log.error("run %s of %s is paused: %s", quote(run.id), str(self._host), run.problem)

@@ -255,7 +255,7 @@ class Execution:
         try:
             replay = await replayed(partial(new_replay, self._host, run, rows))
         except OrbitError as error:
-            await ending.pause(error.message)
+            await ending.pause(error.message, waits_for_code=True)
             return False
 
         services = self._services

@@ -80,6 +80,11 @@ class Executions:
 
     # ------------------------------------------------------------ ending them
 
+    @property
+    def wait_for_next_node(self) -> bool:
+        """Whether a drain has stopped a run that has more to do."""
+        return any(execution.tasks.is_stopped for execution in self.by_run.values())
+
     def discard(self, run_id: str) -> Execution | None:
         """Stop the execution of a run, if there is one, and return it."""
         execution = self.by_run.pop(run_id, None)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from orbit_lite._actors.runs.links import CLAIM, ChildRun, Placement
-from orbit_lite._actors.runs.rows import CHILD, RunRow, Signal, StepRow, child_id, full_name, key_for
+from orbit_lite._actors.runs.rows import CHILD, KeyUse, RunRow, Signal, StepRow, child_id, full_name, key_for
 from orbit_lite._actors.runs.states import STEP_TRANSITIONS, RunState, StepEvent, StepKind
 from orbit_lite._actors.workflows.activation.children import start_child, stop_child, view_in
 from orbit_lite._actors.workflows.activation.host import RunHost
@@ -125,6 +125,8 @@ class Ledger:
         row.at = request.began if event is _START else self.host.now()
         if earlier is not None:
             row.spent = earlier.spent
+            if (request.has_read_key or earlier.key_use) and event is not _COMPLETE:
+                row.key_use = KeyUse.READ
         request.identify(row)
         if self._has_database and request.kind is _STEP and not row.is_outcome:
             row.holds_actors = request.step.place is not Place.OUTSIDE

@@ -54,6 +54,7 @@ class OutsideAttempt(StepAttempt):
             effect.task = None
             effect.result = self._result
             effect.has_met_outage = self.waits.has_met_outage
+            effect.has_read_key = self.request.has_read_key
 
     async def _adopt(self, effect: Effect) -> None:
         """Take the outcome of a function that an earlier attempt has called, and that was not saved."""
@@ -61,6 +62,7 @@ class OutsideAttempt(StepAttempt):
         if effect.task is not None:
             await asyncio.wait([effect.task])
         self.waits.has_met_outage = effect.has_met_outage
+        self.request.has_read_key |= effect.has_read_key
         if effect.error is not None:
             raise effect.error
         self._result = effect.result

@@ -10,6 +10,7 @@ from orbit_lite._actors.runs.rows import key_for
 from orbit_lite._actors.threads import Job
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workers import worker_step_key
+from orbit_lite._actors.workflows.step_waits import note_key_read
 from orbit_lite.model.participation import PROTECTED
 
 __all__ = ["ReceiptedStepCall", "StepCall", "step_key"]
@@ -23,14 +24,22 @@ def step_key() -> str:
 
     This also works in the actors that the step calls. Raises TypeError outside a step.
     """
-    call = current_call.get()
-    call_id = "" if call is None else call.identify()
-    if call is not None and is_from_key(call_id):  # its idempotency key has taken the place of the step's
-        return sha256(f"{call.reference} {call_id}".encode()).hexdigest()[:32]
-    key = worker_step_key.get() if call is None else origin_of(call_id)
+    key = current_key()
     if not key:
         raise Misuse("`step_key()` works only in a function that a workflow runs by `self.context.step`")
+    note_key_read()
     return key
+
+
+def current_key() -> str:
+    """Return the `step_key()`, without recording in this process that it was read; empty outside a step."""
+    call = current_call.get()
+    if call is None:
+        return worker_step_key.get()()
+    call_id = call.identify()
+    if is_from_key(call_id):  # its idempotency key has taken the place of the step's
+        return sha256(f"{call.reference} {call_id}".encode()).hexdigest()[:32]
+    return origin_of(call_id)
 
 
 class StepCall(ActorCall):

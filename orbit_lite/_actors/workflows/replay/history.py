@@ -26,7 +26,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.rows import KeyUse, RunRow, StepRow
 from orbit_lite._actors.runs.states import RunState, StepKind, StepState
 from orbit_lite._actors.workflows.replay.mismatches import (
     Mismatch,
@@ -34,6 +34,7 @@ from orbit_lite._actors.workflows.replay.mismatches import (
     may_be_corrected,
     other_arguments,
     unclear_place,
+    used_key,
 )
 from orbit_lite._actors.workflows.replay.old_rows import OldRows, estimate_positions, may_lack_rows
 from orbit_lite._actors.workflows.replay.requests import LIMIT, Request, RequestId, id_of
@@ -42,6 +43,7 @@ from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 # Each row of a replay needs these, and Python 3.11 is slow to look up a member of an enum.
 _SLEEP: Final = StepKind.SLEEP
+_STEP: Final = StepKind.STEP
 _WAIT: Final = StepKind.WAIT
 _PATCH: Final = StepKind.PATCH
 _CANCEL: Final = StepKind.CANCEL
@@ -62,7 +64,7 @@ class _Level(NamedTuple):
 
 
 def _level(*place: str, with_detail: bool) -> _Level:
-    return _Level(attrgetter("kind", "name", "digest", "target", *place), with_detail, "after" in place)
+    return _Level(attrgetter("kind", "name", "digest", "target", "launches", *place), with_detail, "after" in place)
 
 
 _EXACT: Final = _level("anchor", "after", "task", with_detail=True)
@@ -135,6 +137,10 @@ class History:
         self.old_matches: list[tuple[Request, StepRow]] = []
         #: The names of the steps of which release 0.3.0 has saved a row.
         self.earlier_names: set[str] = set()
+        #: The names of the steps of which a row does not say what it launches. No such step is compared by that.
+        self.untyped_names = {row.name for row in rows if row.kind is _STEP and not row.launches}
+        #: The reopened steps whose keys were read, and that the code asks for with other arguments.
+        self.used_keys: list[StepRow] = []
         #: The steps that have not taken a spare row only because of their data, each with that row.
         self.passed_spares: Matches = {}
 
@@ -155,6 +161,8 @@ class History:
         self._indexes: dict[_Level, _Index] = {}
         #: The reopened steps that a request with other plain arguments may take.
         self._correctable: list[StepRow] = []
+        #: In a retried run, the names of the steps that have completed.
+        self._completed: set[str] = set()
         #: By their `_claim`, the rows that a request from another place has taken, each with that request.
         self._loosely_taken: dict[object, tuple[StepRow, Request]] = {}
 
@@ -184,10 +192,12 @@ class History:
         steps = [row for row in self.unasked.values() if row.is_work]
         if was_retried:
             steps = self._drop_replaced(steps)
-            completed = {row.name for row in steps if row.status is StepState.COMPLETED and not row.is_spare}
+            self._completed = {row.name for row in steps if row.status is StepState.COMPLETED and not row.is_spare}
             reopened = [row for row in steps if may_be_corrected(row) and not row.is_spare]
-            self._correctable = [row for row in reopened if row.name not in completed]
+            self._correctable = [row for row in reopened if row.key_use or row.name not in self._completed]
         for row in steps:
+            if row.launches and row.name in self.untyped_names:
+                row.launches = ""
             if not row.branch:
                 continue
             if not row.data:
@@ -333,18 +343,30 @@ class History:
     def _match_corrected(self, requests: list[Request], matches: Matches) -> None:
         """Give a retried step its row, and so its key, although its plain arguments have been corrected.
 
-        Once a step of its name has completed, other arguments mean another item of a loop, which needs its own key.
+        If an attempt has read that key, only `resume` can say that it is the same work. If none has, and a step of its
+        name has completed, other arguments mean another item of a loop.
         """
-        place_of = attrgetter("kind", "name", "target", "branch", "anchor")
-        self._correctable = [row for row in self._correctable if id_of(row) in self.unasked]
+        place_of = attrgetter("kind", "name", "target", "launches", "branch", "anchor")
+        names = {(request.branch, request.anchor): request.name for request in requests if request.work is not None}
+
+        def is_renamed_item(row: StepRow) -> bool:
+            return row.name in self._completed and names.get((row.branch, row.anchor), row.name) != row.name
+
+        self._correctable = [
+            row for row in self._correctable if id_of(row) in self.unasked and not is_renamed_item(row)
+        ]
         by_place = {place_of(row): row for row in self._correctable}
         old_by_id = {id_of(row): row for row in self._correctable if not row.branch}
         for request in requests:
             if request in matches:
                 continue
             row = by_place.pop(place_of(request), None) or old_by_id.get(id_of(request))
-            if row is not None:
-                self._take(matches, request, row)
+            if row is None:
+                continue
+            self._take(matches, request, row)
+            if row.key_use is KeyUse.READ and request.digest != row.digest:
+                self.used_keys.append(row)
+                self.mismatch = self.mismatch or used_key(row)
 
     # ------------------------------------------------------------ matching by levels
 
@@ -464,7 +486,7 @@ class History:
             if not rows:
                 continue
             row = rows[0]
-            if (request.digest, request.target) == (row.digest, row.target) and not self.differs(request, row):
+            if _BY_ORDER.attributes(request) == _BY_ORDER.attributes(row) and not self.differs(request, row):
                 self.mismatch = self.mismatch or unclear_place(row)
             else:
                 self.mismatch = self.mismatch or other_arguments(row)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from orbit_lite._actors.runs.rows import StepRow
-from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.runs.states import StepKind, StepState
 from orbit_lite._actors.workflows.replay.requests import Request, id_of, named
 
 #: Ends the texts of most mismatches.
@@ -25,6 +25,8 @@ class MismatchKind(enum.Enum):
     OTHER_DATA = enum.auto()
     #: The run may have begun on a Python that orders its steps differently. It pauses for that only once.
     OTHER_PYTHON = enum.auto()
+    #: A retried step has other arguments than the attempt that has read its key. `resume` lets it keep the key.
+    USED_KEY = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +57,16 @@ def other_arguments(row: StepRow) -> Mismatch:
     )
 
 
+def used_key(row: StepRow) -> Mismatch:
+    """Return the mismatch of a retried step that may or may not be the work for which its key was read."""
+    return Mismatch(
+        f"the {named(*id_of(row))} has other arguments than its failed attempt, which may have used its `step_key()`. "
+        "If it is the same work, `resume` the run, and the step keeps that key. If it is other work, give the step "
+        "another name, and it gets a new key",
+        MismatchKind.USED_KEY,
+    )
+
+
 def unclear_place(step: Request | StepRow) -> Mismatch:
     """Return the mismatch of a row that fits several requests."""
     return Mismatch(
@@ -71,6 +83,12 @@ def is_required(row: StepRow) -> bool:
     if row.is_added or row.kind is _SLEEP:
         return False
     return row.is_outcome or row.kind is StepKind.CHILD or bool(row.attempts or row.calls)
+
+
+def is_under_way(row: StepRow) -> bool:
+    """Return whether the run waits for a step or a signal, and no retry has opened it again."""
+    is_open = row.status in (StepState.STARTED, StepState.RETRYING)
+    return is_open and row.kind in (StepKind.STEP, StepKind.WAIT) and not row.spent and not row.is_added
 
 
 def is_reopened(row: StepRow) -> bool:

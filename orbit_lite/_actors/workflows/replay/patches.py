@@ -50,6 +50,11 @@ class Patches:
         self._last[name] = (place, answer)
         return answer
 
+    def unknown_before(self, step: StepRow) -> str | None:
+        """Return a patch that the run has saved before a step, and for which the code has not asked."""
+        saved = (row.name for row in self._rows if row.kind is StepKind.PATCH and row.number < step.number)
+        return next((name for name in saved if name not in self._last), None)
+
     def _add(self, name: str) -> None:
         request = self._maker.make(StepKind.PATCH, name)
         self._maker.note_used(request)

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
-from functools import partial
+from functools import cached_property, partial
 from itertools import repeat
 from typing import Final
 
@@ -36,8 +36,9 @@ from orbit_lite._actors.workflows.replay.additions import Additions, may_lead_on
 from orbit_lite._actors.workflows.replay.comparison import Comparison
 from orbit_lite._actors.workflows.replay.defaults import load_defaults
 from orbit_lite._actors.workflows.replay.history import Findings, History
+from orbit_lite._actors.workflows.replay.identity.twins import Twins
 from orbit_lite._actors.workflows.replay.making import RequestMaker
-from orbit_lite._actors.workflows.replay.mismatches import OTHER_UUID, Mismatch
+from orbit_lite._actors.workflows.replay.mismatches import OTHER_UUID, Mismatch, is_under_way
 from orbit_lite._actors.workflows.replay.outcomes import Outcomes, Results
 from orbit_lite._actors.workflows.replay.patches import Patches
 from orbit_lite._actors.workflows.replay.queued_calls import OwnCalls
@@ -49,6 +50,7 @@ from orbit_lite._actors.workflows.replay.uuids import Uuids
 from orbit_lite._runtime.internals import running_loop
 from orbit_lite._values.arguments import parse_arguments
 from orbit_lite._values.methods import Method
+from orbit_lite.errors import quote
 
 #: Each outcome needs it, and Python 3.11 is slow to look up a member of an enum.
 _SLEEP: Final = StepKind.SLEEP
@@ -230,6 +232,11 @@ class Replay:
 
     # ------------------------------------------------------------ requests
 
+    @cached_property
+    def twins(self) -> Twins:
+        """The steps that have opaque objects."""
+        return Twins(self.method)
+
     def _run_code(self) -> None:
         """Run the code until all its tasks wait, and take up the requests that it has made."""
         self.maker.newest = None
@@ -376,6 +383,14 @@ class Replay:
         if self.history.required:
             row = next(iter(self.history.required.values()))
             return Mismatch(f"the run has saved the {named(*id_of(row))}, but the code {self._activity()} instead")
+        for row in self.history.unasked.values():
+            # Older code must not take the other way: the newer code would not fit the run when it comes back.
+            is_latest = row.after >= self.history.frontier and is_under_way(row)
+            patch = self.patches.unknown_before(row) if is_latest else None
+            if patch is not None:
+                return Mismatch(
+                    f"the run is at the {named(*id_of(row))}, and the code lacks its patch {quote(patch)!r}"
+                )
         if self._losers and not self.has_stopped:
             loser = next(iter(self._losers))
             return Mismatch(f"the {loser} has lost a race or was cancelled, but the code waits for it")

@@ -97,6 +97,7 @@ class Request:
     given_data: str = ""
     program: str = ""
     target: str = ""
+    launches: str = ""
     hint: str = ""
     due: int = 0
     #: None for a wait, a sleep and a patch. `step`, `child` and `queued_call` return it with its type.
@@ -137,6 +138,8 @@ class Request:
     signal: str = ""
     #: The exception of its last attempt, if that ran in this execution.
     cause: BaseException | None = None
+    #: An attempt in this execution has read its `step_key()`.
+    has_read_key: bool = False
 
     def __str__(self) -> str:
         return named(self.kind, self.name, self.count)
@@ -167,6 +170,10 @@ class Request:
         """What errors call its result."""
         return f"the result of the {named(self.kind, self.name, self.count)}"
 
+    def note_key_read(self) -> None:
+        """Set `has_read_key`."""
+        self.has_read_key = True
+
     def identify(self, row: StepRow) -> None:
         """Put into a row what was asked, and where."""
         row.values = self.values
@@ -174,6 +181,7 @@ class Request:
         row.given_data = self.given_data
         row.program = self.program
         row.target = self.target
+        row.launches = self.launches
         row.hint = self.hint
         row.task = self.task
         row.branch = self.branch

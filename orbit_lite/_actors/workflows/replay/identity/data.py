@@ -49,17 +49,22 @@ _Part = tuple[str, Any]
 _Opened = tuple[str, list[_Part]]
 
 
-def data_digests(function: Any, arguments: Iterable[object], opaque: Container[int]) -> tuple[str, str]:
+def data_digests(
+    function: Any, arguments: Iterable[object], opaque: Container[int], unopened: list[object] | None = None
+) -> tuple[str, str]:
     """Return `StepRow.data` and `StepRow.given_data`.
 
     Args:
         function: the step's function.
         arguments: its arguments, if any of them is not plain.
         opaque: the ids of objects that are opaque whatever their class.
+        unopened: gets the other opaque objects.
     """
     values = [function, *arguments]
     walk = _Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=True)
     digest = digest_of(walk.text_of(values))
+    if unopened is not None:
+        unopened += [value for value in walk.unopened if id(value) not in opaque]
     if not walk.has_met_generated:
         return digest, ""
     return digest, digest_of(_Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=False).text_of(values))
@@ -84,6 +89,7 @@ def _name_digest(name: str) -> str:
 class _Walk:
     def __init__(self, opaque: Container[int], max_values: int, *, opens_sets: bool, with_generated: bool) -> None:
         self.has_met_generated = False
+        self.unopened: list[object] = []
         self._with_generated = with_generated
         self._opaque = opaque
         self._max_values = max_values
@@ -98,6 +104,7 @@ class _Walk:
             if text is None:
                 opened = self._open(value)
                 if opened is None:
+                    self.unopened.append(value)
                     continue
                 text, inner = opened
                 parts.extend(inner)

@@ -1,0 +1,90 @@
+"""Wakes the runs that have paused because their code did not fit, so that other code can try them.
+
+A paused run has only its mark, and nothing activates its actor. So each node reads the marks: after its start, whenever
+the members change, and once a minute. The actor's own node decides whether the run goes on; see `Steering.try_code`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from itertools import count
+from typing import Final
+
+from orbit_lite._actors.queues.batcher import Invoke
+from orbit_lite._actors.runs.marks import is_mark, marked_id
+from orbit_lite._actors.runs.reading import saved_run
+from orbit_lite._actors.scheduled.deliveries import Deliveries
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import LaterCall, NodeView, Records
+from orbit_lite.model.messages import WORKFLOW
+
+#: Seconds between two looks at the members.
+_TICK: Final = 5.0
+#: So many of those looks pass between two reads of the marks, at most.
+_MAX_TICKS: Final = 12
+#: Parked calls that one read takes, the oldest first.
+_MAX_MARKS: Final = 10_000
+#: Runs that a node wakes at once.
+_AT_ONCE: Final = 16
+
+
+class DeployWatch:
+    """The watch of one node.
+
+    Args:
+        programs: the `program_digest` of each type with workflows that the node hosts.
+        is_held: returns whether a restore has paused all work.
+    """
+
+    def __init__(
+        self,
+        programs: Mapping[str, str],
+        records: Records,
+        marks: Deliveries,
+        invoke: Invoke,
+        *,
+        members: Callable[[], Sequence[NodeView]],
+        is_held: Callable[[], bool],
+    ) -> None:
+        self._programs = programs
+        self._records = records
+        self._marks = marks
+        self._invoke = invoke
+        self._members = members
+        self._is_held = is_held
+        #: The numbers of the marks whose runs this node's code cannot help.
+        self._settled: set[int] = set()
+
+    async def run(self, *, is_alone: bool) -> None:
+        """Watch for ever. is_alone: no other node can pause a run, so one read is enough."""
+        seen = None
+        for tick in count():
+            await asyncio.sleep(_TICK)
+            members = [(view.node.id, view.node.status, view.reachable) for view in self._members()]
+            if self._is_held() or (members == seen and tick % _MAX_TICKS):
+                continue
+            with suppress(OrbitError):
+                await self._wake_all()
+                seen = members
+                if is_alone:
+                    return
+
+    async def _wake_all(self) -> None:
+        parked = await self._marks.find(0, _MAX_MARKS)
+        self._settled.intersection_update(parked)
+        marks = [(number, call) for number, call in parked.items() if number not in self._settled and is_mark(call)]
+        for start in range(0, len(marks), _AT_ONCE):
+            await asyncio.gather(*(self._wake(*mark) for mark in marks[start : start + _AT_ONCE]))
+
+    async def _wake(self, number: int, mark: LaterCall) -> None:
+        program = self._programs.get(mark.target.addressable_type)
+        if program is None:
+            return
+        with suppress(OrbitError):  # the next read tries again
+            run = await saved_run(self._records, mark.target, marked_id(mark))
+            if run is not None and run.may_fit(program):
+                await self._invoke(mark.target, WORKFLOW, ["wake", run.id])
+            else:
+                self._settled.add(number)
