@@ -1,6 +1,7 @@
 """An old node only delays new code, and changed code takes neither the launch nor the key of other work."""
 
 import asyncio
+from collections import UserDict
 from dataclasses import dataclass
 from fractions import Fraction
 
@@ -264,7 +265,7 @@ async def test_launches_of_which_an_earlier_release_has_saved_some_keep_their_ro
 @pytest.mark.parametrize(("paid", "way"), [([], "resume"), ([], "rename"), (["eve"], "resume")])
 @virtual_time
 async def test_a_key_that_was_read_passes_to_other_arguments_only_by_resume(node, paid, way):
-    keys = {}
+    keys = UserDict()  # it is opaque, so its changes are no other data
 
     def pay(payee):
         if payee not in keys:  # only the first attempt reads it
