@@ -61,8 +61,11 @@ def separated(pairs: list[tuple[str, str | bytes]]) -> list[tuple[str, str | byt
 
 
 async def test_a_deadline_ends_the_call_at_both_ends(connected: Connected) -> None:
-    outcome = await connected.client.call("Unary", ["hang"], timeout=0.3)
-    assert outcome.status == 4
+    timeout = 0.3
+    while not connected.watch.hanging.is_set():  # on a busy machine, the time may be over before the handler starts
+        outcome = await connected.client.call("Unary", ["hang"], timeout=timeout)
+        assert outcome.status == 4
+        timeout *= 2
     await connected.watch.cancelled.wait()
 
 

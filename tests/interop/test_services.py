@@ -258,14 +258,16 @@ async def test_a_node_is_administered(node: OrbitNode, messages: Messages) -> No
 async def test_every_method_of_a_node_understands_an_empty_request(node: OrbitNode) -> None:
     """Nothing crashes, nothing hangs: an answer, or a status that says what is missing."""
     grpc = importlib.import_module("grpc")
-    mistakes = {"UNKNOWN", "INTERNAL", "UNIMPLEMENTED"}
+    mistakes = {"UNKNOWN", "INTERNAL", "UNIMPLEMENTED", "DEADLINE_EXCEEDED"}
     assert node.server is not None
 
     def status_of(path: str) -> str:
         """Use the blocking API: if a write comes after the deadline, grpc.aio replaces the status by INTERNAL."""
-        call = channel.stream_stream(path)(iter([b""]), timeout=0.2)  # on the wire, all shapes are alike
+        call = channel.stream_stream(path)(iter([b""]), timeout=30)  # on the wire, all shapes are alike
         with suppress(grpc.RpcError):
-            list(call)
+            for _ in call:
+                if path.endswith(("/Watch", "/Attend")):  # these streams last until their caller leaves
+                    call.cancel()
         return str(call.code().name)
 
     with grpc.insecure_channel(f"127.0.0.1:{node.port}") as channel:

@@ -32,6 +32,7 @@ from orbit_proto.orbit.shared import (
     HealthServiceStub,
     NodeIdProto,
 )
+from tests.idle_time import idle_time
 
 ROOT = Path(__file__).parents[2]
 LIMIT = 200_000
@@ -161,14 +162,15 @@ def texts() -> list[str]:
 def tell() -> Any:
     logging.disable()
     try:
-        return json.loads(json.dumps([asyncio.run(story()), texts()]))
+        with idle_time():
+            return json.loads(json.dumps([asyncio.run(story()), texts()]))
     finally:
         logging.disable(logging.NOTSET)
 
 
 @pytest.mark.fast_path
 def test_calls_mean_the_same_on_the_fast_paths_and_on_the_plain_ones() -> None:
-    plain = subprocess.Popen([sys.executable, "-X", "orbit-plain", __file__], stdout=subprocess.PIPE, cwd=ROOT)
+    plain = subprocess.Popen([sys.executable, "-X", "orbit-plain", "-m", __name__], stdout=subprocess.PIPE, cwd=ROOT)
     fast = tell()
     output, _ = plain.communicate()
     is_fast, (calls, read) = json.loads(output)

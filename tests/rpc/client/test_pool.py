@@ -573,6 +573,7 @@ async def test_a_pool_reports_its_reserved_connections_and_drops_those_of_refuse
     assert list(ends.pool.samples()) == []
 
 
+@pytest.mark.idle_time
 async def test_a_cancelled_call_is_no_error_of_the_endpoint_and_frees_its_place(loop: Any) -> None:
     async def hang(stream: Any) -> None:
         await stream.recv_message()

@@ -305,6 +305,7 @@ async def test_an_http_1_server_is_recognised(pair: MakePair, give: Give) -> Non
         await fresh.wait_ready()
 
 
+@pytest.mark.idle_time
 async def test_a_silent_peer_is_given_up(pair: MakePair) -> None:
     joined = await pair(client_options={"keep_alive_interval": 0.01, "keep_alive_timeout": 0.01})
     ours = await joined.client.open_stream(request)

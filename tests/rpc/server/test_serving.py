@@ -838,6 +838,7 @@ def test_a_method_is_served_by_one_handler() -> None:
     assert Server([]).port is None
 
 
+@pytest.mark.idle_time
 async def test_a_deadline_passes_on_to_the_calls_of_a_handler(serve: Serve) -> None:
     inner = await serve(hang)
 

@@ -28,6 +28,8 @@ from orbit_lite.services.raft.admission import AdmissionService, Claim, JoinHand
 from orbit_lite.services.raft.links import who_is_at
 from orbit_lite.storage import MemoryLogStore
 
+pytestmark = pytest.mark.idle_time
+
 CONFIG = RaftConfig(election_timeout_min=0.2, election_timeout_max=0.4, heartbeat_interval=0.03)
 NOWHERE = "http://127.0.0.1:1"
 

@@ -452,6 +452,7 @@ async def test_the_messages_own_time_limit_ends_its_handling(
     assert (await stub.send_transaction_message(request())).success  # nothing of it was remembered
 
 
+@pytest.mark.idle_time
 async def test_the_calls_time_limit_ends_its_handling(
     stub: TransactionServiceStub, participant: Participant, until: Any
 ) -> None:
